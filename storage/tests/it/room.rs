@@ -50,11 +50,12 @@ fn fill(path: &Path) {
     }
 }
 
-fn await_state(storage: &CompositeStorage, wanted: DiskSpaceState) {
+/// Files are removed in the background: writes may be taken again before all room is back.
+fn await_room(storage: &CompositeStorage, free_bytes: u64) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let room = storage.look_at_room(0).unwrap();
-        if room.state == wanted {
+        if room.state == DiskSpaceState::Ample && room.free_bytes > free_bytes {
             return;
         }
         assert!(Instant::now() < deadline, "{room:?}");
@@ -101,11 +102,9 @@ fn a_disk_that_fills_by_data_takes_deletes_and_gets_its_room_back() {
     assert_eq!(storage.check(Duration::ZERO).data, Status::Healthy);
     shard.data().compact().unwrap();
     shard.data().give_back().unwrap();
-    await_state(&storage, DiskSpaceState::Ample);
-    let room = storage.room();
-    assert!(room.free_bytes > 300 << 20, "{room}");
+    await_room(&storage, 300 << 20);
     shard.data().write(object(0), Durability::Now).unwrap();
-    await_state(&storage, DiskSpaceState::Ample);
+    await_room(&storage, 0);
     assert!(data.join("ballast").exists(), "it is there for the next time");
 }
 
