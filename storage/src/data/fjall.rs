@@ -3,7 +3,8 @@
 //! A [`FjallEngine`] belongs to a node: its shards share a block cache and a budget for memtables.
 //! What this module holds to, and why:
 //! - Memtables are rotated by `memtables` alone, never by fjall, whose own rotation can fill the queue
-//!   that its workers drain, and has no limit over databases. Each database has two workers or more.
+//!   that its workers drain, and has no limit over databases.
+//! - A database has two workers of fjall's or more. While it is small it has none, and uses `shared_workers`.
 //! - Everything is read through a snapshot of the database, taken when a batch is complete: reads
 //!   beside it, or a snapshot taken at another moment, may see half a batch.
 //! - A file of fjall's that can't grow ends its database: what it writes waits for room before (`room`).
@@ -32,7 +33,9 @@ mod pointer;
 mod renew;
 mod restore;
 mod shared_space;
+mod shared_workers;
 mod store;
+mod trees;
 mod view;
 
 pub(crate) use dirs::sync_dir;

@@ -13,7 +13,8 @@ pub struct DataStoreOptions {
     /// What all shards of the node may hold in memtables before the largest is flushed. At least
     /// 8 MiB; default 256 MiB.
     pub write_buffer_bytes: u64,
-    /// Threads of each Fjall shard that flush and compact. 2 to 64; default 2. With one, a flush that
+    /// Threads of each Fjall shard that flush and compact; shards below 8 MiB share theirs.
+    /// 2 to 64; default 2. With one, a flush that
     /// asks for a compaction can wait for itself: Fjall then never writes its memtables again.
     pub worker_threads: usize,
     /// What one shard may hold in the memory store, rows with their overhead; writes beyond it are

@@ -15,6 +15,7 @@ mod data_fjall;
 mod data_full;
 mod data_kill;
 mod data_model;
+mod data_workers;
 mod doctor;
 mod doctor_migrate;
 mod failed_sync;

@@ -1,16 +1,19 @@
-//! An open fjall database with the keyspaces of a shard, and every call of fjall that its public
+//! An open fjall database with the keyspaces of a shard, and with `trees` every call of fjall that its public
 //! documentation does not promise: rotation, sizes of memtables, a shared cache, no workers.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
 
 use fjall::compaction::filter::Factory;
 use fjall::{AbstractTree, CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
 
 use super::shared_space::{MergeWatch, SharedSpace, merge_bytes};
+use super::shared_workers::{Member, SharedWorkers};
+use super::trees::Trees;
 use super::{check_current_dir, engine_error, journal, name};
 use crate::data::{Durability, Keyspace, WriteBatch};
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// Fjall's own rotation never starts below this.
@@ -19,6 +22,11 @@ const NEVER_ROTATE_BYTES: u64 = 1 << 50;
 const JOURNALS_BYTES: u64 = 8 << 30;
 /// Tables that a database keeps open: a node has hundreds of databases.
 const OPEN_FILES: usize = 128;
+/// From so many bytes of journals and tables on, a database has workers of its own.
+pub(super) const SMALL_BYTES: u64 = 8 << 20;
+/// What the journal adds to a row.
+const ROW_BYTES: u64 = 21;
+
 /// The block cache that the databases of a node share.
 pub(super) struct SharedCache(fjall::Config);
 
@@ -37,25 +45,33 @@ impl SharedCache {
 }
 
 /// Who opens a database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose<'a> {
     /// A shard: with so many workers that flush and compact.
     Serve(usize),
+    /// A shard whose files have so many bytes, fewer than [`SMALL_BYTES`]: without workers of its own.
+    ServeSmall(&'a SharedWorkers, u64),
     /// A reader of a checkpoint: nothing in it changes.
     Read,
 }
 
 /// A database and its four keyspaces.
 pub(super) struct Database {
-    path: PathBuf,
-    keyspaces: [fjall::Keyspace; 4],
-    db: Fjall,
+    small: Option<Small>,
+    trees: Trees,
     room: Arc<SharedSpace>,
+}
+
+/// What a database has in place of workers of its own.
+struct Small {
+    workers: Member,
+    /// About what its files have. Locked while a batch is written: no memtable may be sealed with half of one.
+    bytes: Mutex<u64>,
 }
 
 impl fmt::Debug for Database {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Database").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("Database").field("path", &self.path()).finish_non_exhaustive()
     }
 }
 
@@ -84,14 +100,14 @@ impl Database {
         path: &Path,
         cache: &SharedCache,
         room: &Arc<SharedSpace>,
-        purpose: Purpose,
+        purpose: Purpose<'_>,
     ) -> Result<Arc<Self>> {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
         journal::check_versions(path)?;
         let workers = match purpose {
             Purpose::Serve(workers) => workers,
-            Purpose::Read => 0,
+            Purpose::ServeSmall(..) | Purpose::Read => 0,
         };
         let merges: Arc<dyn Factory> = Arc::new(MergeWatch { room: room.clone(), path: path.to_owned() });
         let mut config = Fjall::builder(path)
@@ -107,61 +123,95 @@ impl Database {
         let [data, index, history, meta] = Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), options));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
-        Ok(Arc::new(Database { path: path.to_owned(), keyspaces, db, room: room.clone() }))
+        let trees = Trees { path: path.to_owned(), keyspaces, db };
+        let small = match purpose {
+            Purpose::ServeSmall(workers, bytes) => {
+                Some(Small { workers: workers.add(trees.clone()), bytes: Mutex::new(bytes) })
+            }
+            Purpose::Serve(_) | Purpose::Read => None,
+        };
+        Ok(Arc::new(Database { small, trees, room: room.clone() }))
+    }
+
+    /// Whether it uses the shared workers.
+    pub(super) fn is_small(&self) -> bool {
+        self.small.is_some()
+    }
+
+    /// Whether it is time to open it anew with workers of its own. Says so once; and again after some more writes, in case that
+    /// did not work.
+    pub(super) fn take_outgrown(&self) -> bool {
+        let Some(small) = &self.small else { return false };
+        let mut bytes = small.bytes.lock().unpoisoned();
+        let outgrown = *bytes >= SMALL_BYTES;
+        if outgrown {
+            *bytes = SMALL_BYTES / 2;
+        }
+        outgrown
     }
 
     pub(super) fn path(&self) -> &Path {
-        &self.path
+        &self.trees.path
     }
 
     pub(super) fn keyspace(&self, keyspace: Keyspace) -> &fjall::Keyspace {
-        &self.keyspaces[keyspace.slot()]
+        &self.trees.keyspaces[keyspace.slot()]
     }
 
     pub(super) fn snapshot(&self) -> Snapshot {
-        self.db.snapshot()
+        self.trees.db.snapshot()
     }
 
     /// Writes a batch in which no key comes twice. Waits for room.
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         let bytes =
             batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
-        self.room.await_batch(&self.path, bytes.sum::<usize>() as u64)?;
+        let bytes = bytes.sum::<usize>() as u64;
+        self.room.await_batch(self.path(), bytes)?;
         let mode = match durability {
             Durability::Later => PersistMode::Buffer,
             Durability::Now => PersistMode::SyncData,
         };
-        let mut commit = self.db.batch().durability(Some(mode));
+        let mut commit = self.trees.db.batch().durability(Some(mode));
         for (keyspace, key, value) in &batch.operations {
             match value {
                 Some(value) => commit.insert(self.keyspace(*keyspace), &key[..], &value[..]),
                 None => commit.remove(self.keyspace(*keyspace), &key[..]),
             }
         }
-        commit.commit().map_err(|error| engine_error("write", &self.path, error))
+        let mut writing = None;
+        if let Some(small) = &self.small {
+            small.workers.check()?;
+            **writing.insert(small.bytes.lock().unpoisoned()) +=
+                bytes + ROW_BYTES * batch.operations.len() as u64;
+        }
+        commit.commit().map_err(|error| engine_error("write", self.path(), error))
     }
 
     pub(super) fn sync(&self) -> Result<()> {
-        self.db.persist(PersistMode::SyncAll).map_err(|error| engine_error("fsync", &self.path, error))
+        self.trees.sync()
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        self.db.disk_space().unwrap_or_else(|_| self.keyspaces.iter().map(fjall::Keyspace::disk_space).sum())
+        self.trees
+            .db
+            .disk_space()
+            .unwrap_or_else(|_| self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).sum())
     }
 
     /// What the largest merge of tables may write.
     pub(super) fn merge_bytes(&self) -> u64 {
-        merge_bytes(self.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0))
+        merge_bytes(self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0))
     }
 
     /// Whether all memtables can be written to tables now.
     pub(super) fn has_room_to_flush(&self) -> bool {
         let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
-        self.room.fits_flush(&self.path, memtables)
+        self.room.fits_flush(self.path(), memtables)
     }
 
     pub(super) fn journals(&self) -> usize {
-        self.db.journal_count()
+        self.trees.db.journal_count()
     }
 
     pub(super) fn memtable_sizes(&self, keyspace: Keyspace) -> MemtableSizes {
@@ -176,16 +226,20 @@ impl Database {
 
     /// Hands the active memtable to a worker, which syncs the journal and writes a table.
     pub(super) fn rotate(&self, keyspace: Keyspace) -> Result<()> {
+        if let Some(small) = &self.small {
+            small.workers.check()?;
+            let _writing = small.bytes.lock().unpoisoned();
+            if self.keyspace(keyspace).tree.rotate_memtable().is_some() {
+                small.workers.wake();
+            }
+            return Ok(());
+        }
         let rotated = self.keyspace(keyspace).rotate_memtable();
-        rotated.map(drop).map_err(|error| engine_error("rotate", &self.path, error))
+        rotated.map(drop).map_err(|error| engine_error("rotate", self.path(), error))
     }
 
     /// Writes all memtables to tables, on this thread: it waits for no worker that compacts. Complete when
     /// nobody writes meanwhile.
-    ///
-    /// The journal is synced first, as fjall's workers do: else a crash in between could leave one
-    /// keyspace's part of a batch in a table and lose the others' with the journal. A worker that comes
-    /// to a memtable later than this finds it gone.
     ///
     /// Writers wait while fjall syncs its journal, so most of it is synced beside fjall before.
     ///
@@ -193,9 +247,9 @@ impl Database {
     /// [`Error::Full`] when there is no room for the tables: nothing was begun.
     pub(super) fn flush(&self) -> Result<()> {
         if !self.has_room_to_flush() {
-            return Err(Error::Full { path: self.path.clone() });
+            return Err(Error::Full { path: self.path().to_owned() });
         }
-        for (_, path) in journal::journals(&self.path)? {
+        for (_, path) in journal::journals(self.path())? {
             match std::fs::File::open(&path).and_then(|file| file.sync_data()) {
                 // It was flushed and removed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -205,23 +259,20 @@ impl Database {
         self.sync()?;
         for keyspace in Keyspace::ALL {
             self.rotate(keyspace)?;
-            let tree = &self.keyspace(keyspace).tree;
-            let threshold = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-            let flushed = tree.flush(&tree.get_flush_lock(), threshold);
-            flushed.map_err(|error| engine_error("flush", &self.path, error.into()))?;
+            self.trees.flush_sealed(self.keyspace(keyspace))?;
         }
         Ok(())
     }
 
     /// Rewrites all tables of all keyspaces.
     pub(super) fn compact(&self) -> Result<()> {
-        let compacted = self.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
-        compacted.map_err(|error| engine_error("compact", &self.path, error))
+        let compacted = self.trees.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
+        compacted.map_err(|error| engine_error("compact", self.path(), error))
     }
 
     /// The number that the next write takes.
     pub(super) fn sequence(&self) -> u64 {
-        self.db.supervisor.seqno.get()
+        self.trees.db.supervisor.seqno.get()
     }
 
     /// Rows, with versions and tombstones that are not compacted yet.
@@ -230,7 +281,7 @@ impl Database {
     }
 
     pub(super) fn tables(&self) -> u64 {
-        self.keyspaces.iter().map(|keyspace| keyspace.table_count() as u64).sum()
+        self.trees.keyspaces.iter().map(|keyspace| keyspace.table_count() as u64).sum()
     }
 
     /// Where a keyspace's tree lies, below the database.
@@ -248,22 +299,12 @@ impl Database {
     /// Passes a sequence number that no row has, so that what was there before can be forgotten. The
     /// caller excludes writes: else a batch with a lower number would become visible half applied.
     pub(super) fn advance(&self) {
-        let supervisor = &self.db.supervisor;
+        let supervisor = &self.trees.db.supervisor;
         supervisor.snapshot_tracker.publish(supervisor.seqno.next());
     }
 
-    /// Drops the memtables that old versions hold and no snapshot needs. fjall does it at the next
-    /// rotation, which an idle database never sees. It recounts its snapshots at every 10,000th close.
+    /// See [`Trees::forget_versions`].
     pub(super) fn forget_versions(&self) {
-        for _ in 0..10_000 {
-            drop(self.db.snapshot());
-        }
-        let watermark = self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc();
-        for keyspace in &self.keyspaces {
-            let forgotten = keyspace.tree.get_version_history_lock().maintenance(keyspace.path(), watermark);
-            if let Err(error) = forgotten {
-                tracing::warn!(?error, path = %self.path.display(), "old versions were not removed");
-            }
-        }
+        self.trees.forget_versions();
     }
 }

@@ -1,15 +1,16 @@
-//! What the stores of a node share: block cache, write buffers and their thread.
+//! What the stores of a node share: block cache, write buffers and their thread, workers for the small ones.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 
-use super::database::{Database, Purpose, SharedCache};
+use super::database::{Database, Purpose, SMALL_BYTES, SharedCache};
 use super::empty::EmptyDatabase;
 use super::journal;
 use super::memtables::WriteBuffers;
-use super::shared_space::SharedSpace;
+use super::shared_space::{SharedSpace, tree_bytes};
+use super::shared_workers::SharedWorkers;
 use crate::data::DataStoreOptions;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -36,6 +37,7 @@ pub struct FjallEngine {
     /// Checkpoints that a view holds open: a directory can be open once.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
     workers: usize,
+    shared_workers: SharedWorkers,
     /// Made with the first new database.
     empty: OnceLock<EmptyDatabase>,
     thread: Option<JoinHandle<()>>,
@@ -48,6 +50,7 @@ impl FjallEngine {
     /// [`Error::Options`], or [`Error::Io`] when no thread can be started.
     pub fn new(options: &DataStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
+        let shared_workers = SharedWorkers::start()?;
         let buffers = WriteBuffers::new(options.write_buffer_bytes);
         let thread = std::thread::Builder::new()
             .name("write-buffers".to_owned())
@@ -62,6 +65,7 @@ impl FjallEngine {
             room: Arc::default(),
             checkpoints: Mutex::default(),
             workers: options.worker_threads,
+            shared_workers,
             empty: OnceLock::new(),
             thread: Some(thread),
         }))
@@ -108,7 +112,19 @@ impl FjallEngine {
         Ok(())
     }
 
+    /// Opens a database with the workers that fit its size.
     pub(super) fn database(&self, path: &Path) -> Result<Arc<Database>> {
+        let bytes = journal::stored_bytes(path)? + tree_bytes(path).sum::<u64>();
+        // Only fjall's workers remove an older journal.
+        if bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1 {
+            return self.large_database(path);
+        }
+        journal::mend_pointers(path)?;
+        Database::open(path, &self.cache, &self.room, Purpose::ServeSmall(&self.shared_workers, bytes))
+    }
+
+    /// Opens a database with workers of its own.
+    pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
         journal::mend_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::Serve(self.workers))
     }

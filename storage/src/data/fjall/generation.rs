@@ -77,11 +77,21 @@ impl Generation {
     /// Frees the memtables that were flushed and that no view needs; not while someone writes, which it
     /// tells. It never waits for the gate: who holds that may wait for the thread that calls this.
     pub(super) fn release_memtables(&self) -> bool {
-        let Ok(_gate) = self.gate.try_lock() else { return false };
+        self.gate.try_lock().map(|gate| self.forget_versions(&gate)).is_ok()
+    }
+
+    /// Rewrites all tables without what no view needs, and removes the old ones.
+    pub(super) fn compact(&self) -> Result<()> {
+        self.forget_versions(&close_gate(&self.gate));
+        self.db().compact()?;
+        self.forget_versions(&close_gate(&self.gate));
+        Ok(())
+    }
+
+    fn forget_versions(&self, _gate: &MutexGuard<'_, ()>) {
         self.db().advance();
         self.publish();
         self.db().forget_versions();
-        true
     }
 
     /// Lets the directory go with the last reference.

@@ -43,6 +43,12 @@ impl FjallImport {
         Ok(FjallImport { store, number, path, database, progress: Progress::Empty })
     }
 
+    fn remove(&self) {
+        if let Err(error) = remove_dir(&self.path) {
+            tracing::warn!(%error, "an unfinished import stays until the next start");
+        }
+    }
+
     fn database(&self) -> &Database {
         self.database.as_ref().expect("only finish takes the database")
     }
@@ -66,7 +72,9 @@ impl DataImport for FjallImport {
         self.database().sync()?;
         sync_dir(&self.path)?;
         sync_dir(&self.store.dir)?;
-        let database = self.database.take().expect("only finish takes the database");
+        // It was empty when it was opened: now its size says which workers it needs.
+        self.database = None;
+        let database = self.store.engine.database(&self.path).inspect_err(|_| self.remove())?;
         let generation = Generation::new(
             self.number,
             database,
@@ -83,11 +91,8 @@ impl DataImport for FjallImport {
 
 impl Drop for FjallImport {
     fn drop(&mut self) {
-        if let Some(database) = self.database.take() {
-            drop(database);
-            if let Err(error) = remove_dir(&self.path) {
-                tracing::warn!(%error, "an unfinished import stays until the next start");
-            }
+        if self.database.take().is_some() {
+            self.remove();
         }
     }
 }

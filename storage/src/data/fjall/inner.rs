@@ -1,6 +1,5 @@
 //! What a store shares with its imports: the generation that serves, and what excludes writers from each other.
 
-use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
@@ -137,12 +136,11 @@ impl Drop for Inner {
     }
 }
 
-/// Keeps the last operation on each key: in one fjall batch all have the same sequence number.
+/// Keeps the last operation on each key: in one fjall batch all have the same sequence number. Sorts the keys, too: a
+/// memtable takes a key faster behind its neighbour.
 fn last_of_each_key(mut batch: WriteBatch) -> WriteBatch {
-    if batch.operations.len() > 1 {
-        let mut seen = HashSet::with_capacity(batch.operations.len());
-        batch.operations.reverse();
-        batch.operations.retain(|(keyspace, key, _)| seen.insert((*keyspace, key.clone())));
-    }
+    batch.operations.reverse();
+    batch.operations.sort_by(|a, b| (a.0.slot(), &a.1).cmp(&(b.0.slot(), &b.1)));
+    batch.operations.dedup_by(|a, b| (a.0, &a.1) == (b.0, &b.1));
     batch
 }

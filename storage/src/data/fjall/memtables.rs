@@ -1,6 +1,7 @@
 //! The write buffers of a node: one thread that decides which memtable of which shard is written to
 //! disk next, within one budget, and lets writers wait when the disk cannot follow.
 
+use std::cell::LazyCell;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ const LARGE_BYTES: u64 = 16 << 20;
 const SMALL_BYTES: u64 = 256 << 10;
 /// A memtable that saw no write for this long is written, so that its journal can go.
 const IDLE: Duration = Duration::from_secs(30);
+/// Not so one below this size in a small database: that keeps its journal anyway, and a table would cost more.
+const TINY_BYTES: u64 = 16 << 10;
 /// Journals of a database from which on all its memtables are written, to let the oldest go.
 const MANY_JOURNALS: usize = 3;
 /// Flushed memtables of a shard below this stay in memory until its next rotation, unless there are many shards.
@@ -170,7 +173,7 @@ impl WriteBuffers {
             let db = generation.db();
             merge = merge.max(db.merge_bytes());
             let journals = db.journals() >= MANY_JOURNALS;
-            let fits = db.has_room_to_flush();
+            let fits = LazyCell::new(|| db.has_room_to_flush());
             let mut kept = 0;
             for keyspace in Keyspace::ALL {
                 let sizes = db.memtable_sizes(keyspace);
@@ -178,12 +181,15 @@ impl WriteBuffers {
                 let wanted = sizes.active + seen.sealed_bytes();
                 (held, pending) = (held + sizes.all, pending + wanted);
                 kept += sizes.all.saturating_sub(wanted);
-                if sizes.active == 0 || sizes.sealed >= SEALED_LIMIT || !fits {
+                if sizes.active == 0 || sizes.sealed >= SEALED_LIMIT {
                     continue;
                 }
-                let quiet = now.duration_since(seen.since) >= IDLE;
+                let quiet =
+                    now.duration_since(seen.since) >= IDLE && !(db.is_small() && sizes.active < TINY_BYTES);
                 if sizes.active >= LARGE_BYTES.min(budget / 4) || quiet || journals {
-                    rotate(generation, keyspace, seen, sizes);
+                    if *fits {
+                        rotate(generation, keyspace, seen, sizes);
+                    }
                 } else {
                     candidates.push((sizes, generation, keyspace));
                 }
@@ -201,6 +207,9 @@ impl WriteBuffers {
         for (sizes, generation, keyspace) in candidates {
             if pending <= budget || sizes.active < small {
                 break;
+            }
+            if !generation.db().has_room_to_flush() {
+                continue;
             }
             rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);
             pending -= sizes.active;

@@ -1,13 +1,15 @@
 //! A new generation with the same tables, which leaves behind what only fjall still holds on to: journals whose batches
-//! are in tables, up to 64 MB of them for each database, and tables of merges that failed.
+//! are in tables, up to 64 MB of them for each database, and tables of merges that failed. It is also how a database that
+//! has grown gets workers of its own.
 
 use super::checkpoint;
 use super::dirs::remove_dir;
+use super::engine::FjallEngine;
 use super::generation::{Gate, close_gate};
 use super::inner::Inner;
 use super::{journal, restore};
 use crate::Result;
-use crate::data::CheckpointRequest;
+use crate::data::{CheckpointRequest, Writer};
 
 /// Where the tables are linked together; removed at the next open.
 pub(super) const LINKED_DIR: &str = "renewed";
@@ -23,7 +25,20 @@ pub(super) fn renew(store: &Inner) -> Result<()> {
     }
     before.db().flush()?;
     drop(before);
-    let mut writer = store.lock_writer();
+    reopen(store, &mut store.lock_writer())
+}
+
+/// Gives a database that is no longer small workers of its own. When that fails it goes on with the shared ones.
+pub(super) fn grow(store: &Inner, writer: &mut Writer<'_>) {
+    // Whoever holds it may wait for the writer.
+    let Ok(_one) = store.checkpointing.try_lock() else { return };
+    let outgrown = store.writable().is_ok_and(|generation| generation.db().take_outgrown());
+    if outgrown && let Err(error) = reopen(store, writer) {
+        tracing::warn!(%error, "a shard that has grown gets its own workers later");
+    }
+}
+
+fn reopen(store: &Inner, writer: &mut Writer<'_>) -> Result<()> {
     let _gate = close_gate(&store.gate);
     let linked = store.dir.join(LINKED_DIR);
     remove_dir(&linked)?;
@@ -31,10 +46,10 @@ pub(super) fn renew(store: &Inner) -> Result<()> {
     let (request, free) = (CheckpointRequest::default(), Gate::default());
     let manifest = checkpoint::take(&store.dir, store.writable()?.db(), &free, &linked, &request)?;
     let number = store.reserve_generation();
-    let opened = restore::open(store, &manifest, &linked, number);
+    let opened = restore::open(store, &manifest, &linked, number, FjallEngine::large_database);
     remove_dir(&linked)?;
     if opened.is_err() {
         remove_dir(&super::pointer::generation_dir(&store.dir, number))?;
     }
-    store.serve(&mut writer, opened?)
+    store.serve(writer, opened?)
 }

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::checkpoint::{ENGINE, copy, create_dir, link, sync_dirs};
+use super::database::Database;
 use super::dirs::{remove_dir, sync_dir};
+use super::engine::FjallEngine;
 use super::generation::Generation;
 use super::inner::Inner;
 use super::pointer;
@@ -20,7 +22,7 @@ pub(super) fn install(store: &Inner, checkpoint: &Path) -> Result<CheckpointMani
     let number = store.reserve_generation();
     let path = generation_dir(&store.dir, number);
     remove_dir(&path)?;
-    let generation = match open(store, &manifest, checkpoint, number) {
+    let generation = match open(store, &manifest, checkpoint, number, FjallEngine::database) {
         Ok(generation) => generation,
         Err(error) => {
             remove_dir(&path)?;
@@ -39,6 +41,7 @@ pub(super) fn open(
     manifest: &CheckpointManifest,
     checkpoint: &Path,
     number: u64,
+    open_database: fn(&FjallEngine, &Path) -> Result<Arc<Database>>,
 ) -> Result<Arc<Generation>> {
     let path = generation_dir(&store.dir, number);
     for file in &manifest.files {
@@ -52,7 +55,7 @@ pub(super) fn open(
     }
     sync_dirs(&path)?;
     sync_dir(&store.dir)?;
-    let database = store.engine.database(&path)?;
+    let database = open_database(&store.engine, &path)?;
     Ok(Generation::new(number, database, store.engine.buffers.inbox().clone(), store.gate.clone()))
 }
 

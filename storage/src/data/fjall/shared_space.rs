@@ -176,7 +176,7 @@ struct Merge {
 impl CompactionFilter for Merge {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         if self.begun.is_none() {
-            let bytes = merge_bytes(table_bytes(&self.path));
+            let bytes = merge_bytes(tree_bytes(&self.path).max().unwrap_or(0));
             self.room.begin_merge(&self.path, bytes);
             self.begun = Some(bytes);
         }
@@ -199,16 +199,16 @@ impl Drop for Merge {
     }
 }
 
-/// Bytes of the largest tree of a database. What is gone meanwhile counts as nothing.
-fn table_bytes(database: &Path) -> u64 {
+/// Bytes of the tables of each tree of a database. What is gone meanwhile counts as nothing.
+pub(super) fn tree_bytes(database: &Path) -> impl Iterator<Item = u64> {
     let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let tree = |tree: std::fs::DirEntry| -> u64 {
+    let tree = move |tree: std::fs::DirEntry| -> u64 {
         entries(&tree.path().join("tables"))
             .filter_map(|table| table.metadata().ok())
             .map(|file| file.len())
             .sum()
     };
-    entries(&database.join("keyspaces")).map(tree).max().unwrap_or(0)
+    entries(&database.join("keyspaces")).map(tree)
 }
 
 #[cfg(test)]

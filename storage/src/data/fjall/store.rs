@@ -171,6 +171,7 @@ impl ApplicationDataStorage for FjallData {
 
     fn write_as(&self, writer: &mut Writer<'_>, batch: WriteBatch, durability: Durability) -> Result<()> {
         writer.assert_of(&self.inner.writer);
+        renew::grow(&self.inner, writer);
         writer.wrote(&batch);
         let (puts, deletes) = batch.count();
         let taken = self.inner.write(batch, durability);
@@ -220,7 +221,7 @@ impl ApplicationDataStorage for FjallData {
 
     fn compact(&self) -> Result<()> {
         self.flush()?;
-        self.inner.writable()?.db().compact()
+        self.inner.writable()?.compact()
     }
 
     fn give_back(&self) -> Result<()> {
