@@ -29,7 +29,7 @@ use openraft::raft::{
 
 use super::clocks::VoterClocks;
 use super::message::{self, Header, Install, InstallState, Kind};
-use super::pipeline::{Pipeline, PipelineOptions, Sent};
+use super::pipeline::{Committed, Pipeline, PipelineOptions, Sent};
 use super::quorum_loss::QuorumLoss;
 use super::router::RaftRouter;
 use super::snapshot::SnapshotHandle;
@@ -44,6 +44,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 const HOLD_EMPTY: Duration = Duration::from_millis(5);
 /// How often appends with entries tell a follower of a commit.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
+/// The longest that entries or a commit are kept from a follower to gather more. When a follower of the majority stands still,
+/// writes wait this long for the next one.
+const LONGEST_DELAY: Duration = Duration::from_millis(30);
 /// How long one request about a snapshot may wait.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a follower is asked how far it is with a snapshot.
@@ -55,6 +58,7 @@ pub(crate) struct Network<R: Runtime> {
     pub(crate) group: GroupId,
     pub(crate) replica: u64,
     pub(crate) window_bytes: usize,
+    pub(crate) committed: Committed,
     /// From when on an answer is late.
     pub(crate) late: Duration,
     /// Tells the append streams of this process apart.
@@ -74,6 +78,7 @@ impl<R: Runtime> Network<R> {
             target,
             to: PeerId(member.node),
             kind,
+            committed: self.committed.clone(),
             window_bytes: self.window_bytes,
             late: self.late,
             streams: self.streams.clone(),
@@ -105,6 +110,7 @@ pub(crate) struct Peer<R: Runtime> {
     /// [`Kind::Append`] or [`Kind::Heartbeat`]: what its append streams are.
     kind: Kind,
     window_bytes: usize,
+    committed: Committed,
     late: Duration,
     streams: Arc<AtomicU64>,
     clocks: Arc<VoterClocks<R>>,
@@ -187,6 +193,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             window_bytes: self.window_bytes,
             hold,
             commit_interval: COMMIT_INTERVAL,
+            longest_delay: LONGEST_DELAY,
             late: self.late,
         };
         let stream = self.streams.fetch_add(1, Ordering::Relaxed);
@@ -213,7 +220,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             };
             Sent { bytes, answer: Box::pin(answer) }
         };
-        let pipeline = Pipeline::<R, _, _>::new(flow, input, transmit);
+        let pipeline = Pipeline::<R, _, _>::new(flow, peer.committed.clone(), input, transmit);
         Box::pin(async move {
             let answers = futures_util::stream::unfold(Some(pipeline), |pipeline| async move {
                 let mut pipeline = pipeline?;

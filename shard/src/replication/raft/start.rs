@@ -77,11 +77,13 @@ async fn open<R: Runtime>(
         .register(group, replica.0)
         .ok_or_else(|| Error::Invalid(format!("group {group} has a replica on this node already")))?;
     let quorum_loss = Arc::new(OnceLock::new());
+    let own_log = log.clone();
     let network = Network {
         router: router.clone(),
         group,
         replica: replica.0,
         window_bytes: options.window_bytes,
+        committed: Arc::new(move || own_log.committed().map(|at| at.index)),
         late: options.late(),
         streams: Arc::new(AtomicU64::new(R::random())),
         clocks: clocks.clone(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use openraft::{RaftMetrics, ServerState};
+use openraft_rt::watch::RecvError;
 use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::watch;
 
@@ -17,8 +18,10 @@ use crate::planted::{Bug, planted};
 use crate::replication::{Role, ShardStatus};
 use crate::runtime::Runtime;
 
-/// Under load the positions change with every batch: the status is updated at most this often.
+/// The status is updated at most this often.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(5);
+/// The same while only its positions change, as they do with every batch. Each update wakes all who watch the status.
+const POSITIONS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// When a replica last heard from its leader.
 pub(crate) struct LeaderContact<R: Runtime>(Mutex<R::Instant>);
@@ -50,8 +53,9 @@ pub(crate) async fn publish<R: Runtime>(
     patience: Duration,
     status: watch::Sender<ShardStatus>,
 ) {
-    let mut metrics = raft.metrics();
+    let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
     loop {
+        drop(roles.borrow_and_update());
         let (mut next, acknowledged, alone, votes) = {
             let metrics = metrics.borrow_and_update();
             hibernation.check_vote(&metrics.vote);
@@ -84,6 +88,7 @@ pub(crate) async fn publish<R: Runtime>(
             left.max(patience / 4)
         });
         clock.set_seeking(next.role == Role::Leaderless && votes && !hibernation.is_asleep());
+        let is_steady = matches!(next.role, Role::Serving | Role::Following) && next.applied.is_some();
         status.send_if_modified(|present| {
             let changed = *present != next;
             if changed {
@@ -91,9 +96,17 @@ pub(crate) async fn publish<R: Runtime>(
             }
             changed
         });
+        let reported = async {
+            metrics.changed().await?;
+            if is_steady {
+                // When openraft has ended, its last metrics say why.
+                let _ = R::timeout(POSITIONS_INTERVAL, roles.changed()).await;
+            }
+            Ok::<_, RecvError>(())
+        };
         let changed = async {
             let (metrics, changed) =
-                (std::pin::pin!(metrics.changed()), std::pin::pin!(hibernation.changed.notified()));
+                (std::pin::pin!(reported), std::pin::pin!(hibernation.changed.notified()));
             match select(metrics, changed).await {
                 Either::Left((changed, _)) => changed,
                 Either::Right(_) => Ok(()),
