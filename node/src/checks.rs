@@ -7,7 +7,7 @@ use odgm_shard::cluster::ClusterMap;
 use odgm_shard::object::{CollectionName, Partition};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Role, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 
 use crate::context::NodeContext;
 
@@ -93,7 +93,7 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
 
 /// Why a replica is not a full member of its group yet. After it has caught up once, elections and the loss of other
 /// replicas do not change the result.
-fn not_caught_up(name: &str, partition: Partition, raft: &RaftShard<TokioRuntime>) -> Option<String> {
+fn not_caught_up(name: &str, partition: Partition, raft: &RaftShard<CoreRuntime>) -> Option<String> {
     let votes = raft.status().borrow().voters.iter().any(|(voter, _)| *voter == raft.replica());
     let shard = format!("shard {name}/{partition}");
     if raft.has_caught_up() {

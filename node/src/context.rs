@@ -16,7 +16,7 @@ use odgm_shard::quantity::Size;
 use odgm_shard::replication::ShardFactory;
 use odgm_shard::replication::mst::MstRouter;
 use odgm_shard::replication::raft::{RaftRouter, RaftShard};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Budget, Limits, Quota};
 use odgm_transport::Session;
 use odgm_transport::link::Links;
@@ -63,7 +63,7 @@ pub(crate) struct NodeContext {
     pub(crate) other_clusters: OtherClusters,
     /// To the other nodes.
     pub(crate) links: Arc<Links>,
-    pub(crate) factory: ShardFactory<TokioRuntime>,
+    pub(crate) factory: ShardFactory<CoreRuntime>,
     pub(crate) enrolment: Arc<Enrolment>,
     pub(crate) serving: ServingNodes,
     pub(crate) low_disks: LowDisks,
@@ -148,7 +148,7 @@ impl NodeContext {
     }
 
     /// The Raft replica of a group on this node.
-    pub(crate) fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<TokioRuntime>>> {
+    pub(crate) fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
         match group {
             SYSTEM_GROUP => self.system().map(|system| system.raft.clone()),
             _ => self.shards.get(group).and_then(|running| running.replica.raft.clone()),

@@ -12,7 +12,7 @@ use odgm_shard::cluster::votes::Votes;
 use odgm_shard::cluster::{ClusterMap, CollectionSpec, NodeRecord};
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::{Class, Links, PeerId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
@@ -143,7 +143,7 @@ pub(crate) struct LogEnd {
 }
 
 impl LogEnd {
-    pub(crate) fn of(raft: &RaftShard<TokioRuntime>) -> Self {
+    pub(crate) fn of(raft: &RaftShard<CoreRuntime>) -> Self {
         let last = raft.last_entry().map(|last| (last.term, last.index));
         LogEnd { last, incomplete: raft.is_incomplete() }
     }

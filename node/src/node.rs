@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use odgm_shard::replication::ShardState;
-use odgm_shard::runtime::{Runtime as _, TokioRuntime};
+use odgm_shard::runtime::{CoreRuntime, Runtime as _};
 use odgm_transport::Session;
+use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::secrets::Secrets;
-use odgm_transport::timer::TokioTimer;
+use odgm_transport::timer::{Timer, TokioTimer};
 use odgm_transport::zenoh::ZenohSession;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
@@ -98,7 +99,11 @@ impl Node {
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
         options.secrets = secrets;
-        let links = Links::open(cluster.clone(), Arc::new(TokioTimer::current()?), options)?;
+        let timer: Arc<dyn Timer> = match Cores::running() {
+            Some(cores) => Arc::new(cores),
+            None => Arc::new(TokioTimer::current()?),
+        };
+        let links = Links::open(cluster.clone(), timer, options)?;
         let context =
             Arc::new(NodeContext::new(config, stores, identity, ClientSession::new(client), links)?);
         let tasks = TaskTracker::new();
@@ -224,7 +229,7 @@ impl Probe {
 /// equal. It has 63 bits, like node ids.
 fn new_epoch() -> u64 {
     const RANDOM: u64 = (1 << 20) - 1;
-    (TokioRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
+    (CoreRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
 }
 
 fn read_secrets(path: &str) -> anyhow::Result<Secrets> {

@@ -5,7 +5,7 @@ use odgm_shard::object::{GroupId, ReplicaId};
 use odgm_shard::replication::mst::MstShard;
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Opened, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_storage::composite::{DiskSpace, DiskSpaceState, Status};
 use odgm_storage::snapshot::SnapshotInfo;
 use serde_json::{Map, Value, json};
@@ -29,7 +29,7 @@ pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningRepl
 }
 
 /// The contents and the traffic of a replica that takes writes by itself. Replicas with equal roots are equal.
-fn digest(mst: &MstShard<TokioRuntime>) -> Value {
+fn digest(mst: &MstShard<CoreRuntime>) -> Value {
     let digest = mst.digest();
     let traffic = digest.traffic;
     json!({
@@ -50,7 +50,7 @@ fn replica(
     context: &NodeContext,
     (group, replica): (GroupId, ReplicaId),
     state: &dyn ShardState,
-    raft: Option<&RaftShard<TokioRuntime>>,
+    raft: Option<&RaftShard<CoreRuntime>>,
 ) -> Value {
     let status = state.status().borrow().clone();
     // The status is some milliseconds old; this is the present position.

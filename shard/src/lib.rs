@@ -21,6 +21,7 @@ pub mod runtime;
 pub mod shard;
 #[cfg(feature = "sim")]
 pub mod sim;
+pub mod start;
 pub mod state;
 pub mod text;
 

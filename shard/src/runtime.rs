@@ -1,11 +1,15 @@
-//! The one runtime trait that all async code of this crate takes: tokio in a node, a simulated one
+//! The one runtime trait that all async code of this crate takes: [`CoreRuntime`] in a node, a simulated one
 //! under test, so that everything runs from one seed.
+
+mod core;
 
 use std::future::Future;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime;
 use tokio::runtime::RuntimeFlavor;
+
+pub use self::core::{CoreRuntime, JoinError, JoinHandle};
 
 /// What may pass between two looks at clocks that are taken for one.
 const ONE_MOMENT: Duration = Duration::from_millis(50);
@@ -39,6 +43,13 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send;
 
+    /// As [`Runtime::blocking`], for a short call that mostly finds what it needs in memory.
+    fn seldom_blocking<T: Send + 'static>(
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        Self::blocking(call)
+    }
+
     /// Runs a call that may now and then wait for the disk where its task is: at once, with no other thread to be
     /// woken first. Other tasks go on elsewhere; what the same task has under way waits for the call.
     fn in_place<T: Send + 'static>(
@@ -54,7 +65,7 @@ const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
 
-/// The runtime of a node.
+/// Runs everything on the caller's tokio runtime.
 pub type TokioRuntime = openraft_rt_tokio::TokioRuntime;
 
 impl Runtime for TokioRuntime {

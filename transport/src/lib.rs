@@ -11,6 +11,7 @@
 //! The crate knows key expressions and bytes: no objects, no consensus, no storage.
 
 pub mod bandwidth;
+pub mod cores;
 pub mod endpoint;
 pub mod error;
 mod features;

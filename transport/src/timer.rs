@@ -16,6 +16,10 @@ pub trait Timer: Send + Sync + Debug {
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
     /// Runs a task to its end.
     fn spawn(&self, task: BoxFuture<'static, ()>);
+    /// Whether the other tasks go on while one of them blocks.
+    fn tasks_may_block(&self) -> bool {
+        false
+    }
 }
 
 /// The real clock, and the tasks of the tokio runtime in which it was made.

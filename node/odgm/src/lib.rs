@@ -24,6 +24,7 @@
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
 //!     odgm::node::prepare_runtime()?; // before any other thread: zenoh reads its settings once
 //!     odgm::node::end_on_panic(); // else a node may look alive and answer nobody
+//!     odgm::node::Cores::start()?; // threads on which a request needs less processor time
 //!     tokio::runtime::Runtime::new()?.block_on(async {
 //!         let node = odgm::node::Node::start(odgm::node::NodeConfig::default()).await?;
 //!         node.ready().await?;
@@ -54,5 +55,6 @@ pub mod node {
     pub use odgm_node::config::NodeConfig;
     pub use odgm_node::crash::end_on_panic;
     pub use odgm_node::node::Node;
+    pub use odgm_transport::cores::Cores;
     pub use odgm_transport::zenoh::prepare_runtime;
 }

@@ -7,7 +7,7 @@ use odgm_shard::cluster::ClusterMap;
 use odgm_shard::cluster::answers::{self, Answered, FirstAnswer};
 use odgm_shard::cluster::transaction::Refused;
 use odgm_shard::protocol::{Code, MAX_RID_BYTES, Refusal};
-use odgm_shard::runtime::{Runtime, TokioRuntime, unix_ms};
+use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard::state::Operation;
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ impl IdempotentRequest {
             let message = format!("rid has {} bytes, allowed are 1 to {MAX_RID_BYTES}", rid.len());
             return Err(Refusal::new(Code::InvalidParameter, message));
         }
-        let now_ms = unix_ms(TokioRuntime::wall_clock());
+        let now_ms = unix_ms(CoreRuntime::wall_clock());
         let window_ms = u64::try_from(window.as_millis()).unwrap_or(u64::MAX);
         Ok(Some(IdempotentRequest { rid, command: request.fingerprint(), now_ms, window_ms }))
     }

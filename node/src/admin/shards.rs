@@ -8,7 +8,7 @@ use odgm_shard::object::{GroupId, ReplicaId};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Role, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Query};
 use serde_json::{Value, json};
@@ -147,7 +147,7 @@ fn describe(context: &NodeContext, running: &RunningReplica) -> Value {
 }
 
 /// The Raft replica; other kinds of collections have none.
-fn raft<'a>(running: &'a RunningReplica, op: &str) -> Result<&'a RaftShard<TokioRuntime>, Refusal> {
+fn raft<'a>(running: &'a RunningReplica, op: &str) -> Result<&'a RaftShard<CoreRuntime>, Refusal> {
     running.replica.raft.as_deref().ok_or_else(|| {
         let message = format!("{op} is for raft collections: in this one every replica stands for itself");
         Refusal::new(Code::Unsupported, message)

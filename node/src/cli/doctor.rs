@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use odgm_shard::replication::raft;
-use odgm_shard::runtime::{Runtime, TokioRuntime, unix_ms};
+use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_storage::Error;
 use odgm_storage::composite::{DataBackend, LogLayer};
 use odgm_storage::data::ApplicationDataStorage;
@@ -83,7 +83,7 @@ fn migrate(doctor: &Doctor, wanted: LayerMove, format: Format) -> Result<u8, Fai
             (json!(moved), told)
         }
         LayerMove::Data(to) => {
-            let now = unix_ms(TokioRuntime::wall_clock());
+            let now = unix_ms(CoreRuntime::wall_clock());
             let moved = doctor.migrate_data(to, &describe, now).map_err(|error| refused(&error))?;
             let told = (moved.from != moved.to).then(|| tell_data(&moved));
             (json!(moved), told)

@@ -13,7 +13,7 @@ use odgm_shard::client::{ClientError, GridClient, Put, PutCondition};
 use odgm_shard::cluster::ClusterMap;
 use odgm_shard::object::{CollectionName, ObjectKey};
 use odgm_shard::protocol::Code;
-use odgm_shard::runtime::{Runtime, TokioRuntime, unix_ms};
+use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use odgm_shard::state::{ObjectView, Record, Selection};
 use odgm_storage::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine};
 use odgm_storage::disk::RealDisk;
@@ -180,7 +180,7 @@ async fn write(
 ) -> Result<Outcome, ClientError> {
     let ttl = match record.expires_unix_ms {
         0 => None,
-        expires => match expires.saturating_sub(unix_ms(TokioRuntime::wall_clock())) {
+        expires => match expires.saturating_sub(unix_ms(CoreRuntime::wall_clock())) {
             0 => return Ok(Outcome::Expired),
             left => Some(format!("{left}ms")),
         },

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use odgm_transport::cores::Cores;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
+    Cores::start().map_err(|error| Failure::Refused(format!("no threads: {error}")))?;
     let mut terminate = signals()?;
     let metrics = Metrics::install();
     let stop = CancellationToken::new();

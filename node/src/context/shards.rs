@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use odgm_shard::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
 use odgm_shard::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
 use odgm_shard::replication::{Opened, Role};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Limits, ObjectShard};
 use odgm_shard::state::{Retain, Settings};
 use odgm_storage::data::ApplicationDataStorage;
@@ -25,13 +25,13 @@ pub(crate) struct RunningReplica {
     pub(crate) partition: Partition,
     pub(crate) incarnation: String,
     pub(crate) record: ReplicaRecord,
-    pub(crate) replica: Opened<TokioRuntime>,
+    pub(crate) replica: Opened<CoreRuntime>,
     pub(crate) data: Arc<dyn ApplicationDataStorage>,
     /// The request id of the last compaction; held while one runs.
     pub(crate) compacted: tokio::sync::Mutex<Option<String>>,
     /// The request id of the last snapshot that was asked for; held while one is written.
     pub(crate) snapshotted: tokio::sync::Mutex<Option<String>>,
-    pub(crate) object: Arc<ObjectShard<TokioRuntime>>,
+    pub(crate) object: Arc<ObjectShard<CoreRuntime>>,
     pub(crate) settings: watch::Sender<Settings>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) stop: CancellationToken,

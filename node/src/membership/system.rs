@@ -10,7 +10,7 @@ use odgm_shard::cluster::transaction::Refused;
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::{RaftShard, RaftShardOptions};
 use odgm_shard::replication::{ChangeSink, Role, ShardFactory, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::state::{Command, Operation, Outcome};
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
@@ -28,7 +28,7 @@ const MAP_DEADLINE: Duration = Duration::from_secs(5);
 /// This node's replica of the system shard.
 #[derive(Debug)]
 pub(crate) struct SystemShard {
-    pub(crate) raft: Arc<RaftShard<TokioRuntime>>,
+    pub(crate) raft: Arc<RaftShard<CoreRuntime>>,
     map: watch::Sender<Arc<ClusterMap>>,
     changed: Arc<Notify>,
 }
@@ -37,7 +37,7 @@ impl SystemShard {
     /// Opens the replica. An initial member also initializes the Raft group, with the same members on all of them.
     pub(crate) async fn start(
         stores: Arc<Stores>,
-        factory: &ShardFactory<TokioRuntime>,
+        factory: &ShardFactory<CoreRuntime>,
         membership: &Membership,
     ) -> anyhow::Result<Arc<Self>> {
         let changed = Arc::new(Notify::new());
@@ -49,7 +49,7 @@ impl SystemShard {
             .context("opening the system shard")??;
         // Callers inside the node set no deadlines of their own.
         let raft = RaftShardOptions { request_deadline: factory.raft.deadline, ..factory.raft.clone() };
-        let raft = RaftShard::start(parts, factory.raft_router.clone(), raft)
+        let raft = odgm_shard::start::raft_shard(parts, factory.raft_router.clone(), raft)
             .await
             .context("starting the system shard")?;
         if !membership.initial_members.is_empty() {

@@ -9,7 +9,7 @@ use odgm_shard::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Role, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 
 use crate::context::NodeContext;
@@ -91,13 +91,13 @@ fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<Node
 }
 
 /// Whether a replica has a vote and all entries but the last ones, and no change of the members is under way.
-fn can_lead(raft: &RaftShard<TokioRuntime>, to: &ReplicaRecord) -> bool {
+fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
     let status = raft.status().borrow().clone();
     let votes = status.voters.contains(&(to.replica, to.node)) && status.learners.is_empty();
     votes && raft.progress().iter().any(|other| other.replica == to.replica && other.has_caught_up())
 }
 
-async fn give_back(raft: &RaftShard<TokioRuntime>, to: ReplicaId, node: &str) {
+async fn give_back(raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
     match raft.transfer_leader(to).await {
         Ok(()) => tracing::info!(group = %raft.group(), node, "another node leads again"),
         Err(error) => tracing::warn!(group = %raft.group(), node, %error, "leadership was not given back"),

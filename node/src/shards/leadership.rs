@@ -6,7 +6,7 @@ use std::time::Duration;
 use odgm_shard::object::{NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Role, ShardState};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use tokio::task::JoinSet;
 
 use crate::context::NodeContext;
@@ -16,7 +16,7 @@ const LONGEST_TRANSFER: Duration = Duration::from_secs(3);
 
 /// Transfers the leadership of all groups that this node leads, as far as other replicas can take it.
 pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
-    let mut rafts: Vec<Arc<RaftShard<TokioRuntime>>> =
+    let mut rafts: Vec<Arc<RaftShard<CoreRuntime>>> =
         context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
     rafts.extend(context.system().map(|system| system.raft.clone()));
     let mut tasks = JoinSet::new();
@@ -32,7 +32,7 @@ pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
 /// Transfers leadership to the replica with the smallest lag, of those on nodes that may lead. Returns whether there is
 /// one, and it was told.
 pub(crate) async fn transfer_leadership(
-    raft: &RaftShard<TokioRuntime>,
+    raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
 ) -> bool {
     let status = raft.status().borrow().clone();
@@ -56,7 +56,7 @@ pub(crate) async fn transfer_leadership(
 
 /// When the leader's node has disappeared from the cluster's session, there is no need to wait for the random part of
 /// the election timeout. Lease and pre-vote still apply.
-pub(super) async fn campaign_if_leader_is_gone(context: &NodeContext, raft: &RaftShard<TokioRuntime>) {
+pub(super) async fn campaign_if_leader_is_gone(context: &NodeContext, raft: &RaftShard<CoreRuntime>) {
     let status = raft.status().borrow().clone();
     let Some(serving) = status.serving else { return };
     let gone = serving != context.node && !context.links.peers().keys().any(|peer| peer.0 == serving.0);

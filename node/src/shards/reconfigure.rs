@@ -11,7 +11,7 @@ use odgm_shard::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Role, ShardState, ShardStatus};
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +39,7 @@ fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {
 pub(crate) async fn follow(
     context: Arc<NodeContext>,
     group: GroupId,
-    raft: Arc<RaftShard<TokioRuntime>>,
+    raft: Arc<RaftShard<CoreRuntime>>,
     stop: CancellationToken,
 ) {
     let Some(system) = context.system() else { return };
@@ -90,7 +90,7 @@ pub(crate) async fn follow(
 
 /// Does the next step; `true` when there is none, because the members are the wanted ones.
 async fn step(
-    raft: &RaftShard<TokioRuntime>,
+    raft: &RaftShard<CoreRuntime>,
     wanted: &[ReplicaRecord],
     group: GroupId,
     status: &ShardStatus,

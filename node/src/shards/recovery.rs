@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShard;
-use odgm_shard::runtime::TokioRuntime;
+use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +27,7 @@ const WAIT_FOR_OTHERS: Duration = Duration::from_secs(60);
 /// How often the state of a group is looked at.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-type Raft = RaftShard<TokioRuntime>;
+type Raft = RaftShard<CoreRuntime>;
 
 /// What an incomplete replica does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

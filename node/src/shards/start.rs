@@ -8,7 +8,7 @@ use odgm_shard::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard::object::{CollectionName, GroupId, Partition};
 use odgm_shard::replication::ReplicaParts;
 use odgm_shard::replication::raft::ReplicaData;
-use odgm_shard::shard::{EventManager, Limits, ObjectShard, ShardParts};
+use odgm_shard::shard::{EventManager, Limits, ShardParts};
 use odgm_shard::state::Settings;
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -63,11 +63,11 @@ pub(super) async fn start(
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
     let changed = incomplete.then(|| context.factory.incomplete());
     let factory = changed.as_ref().unwrap_or(&context.factory);
-    let opening = factory.open(wanted.replication, parts, wanted.shard.clone());
+    let opening = odgm_shard::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
     let replica = opening.await.context("starting the replica")?;
     let settings = watch::Sender::new(wanted.settings.clone());
     let limits = watch::Sender::new(wanted.limits.clone());
-    let object = ObjectShard::start(ShardParts {
+    let object = odgm_shard::start::object_shard(ShardParts {
         root: context.config.cluster.root.clone(),
         collection: wanted.collection.clone(),
         partition: wanted.partition,

@@ -98,7 +98,7 @@ impl<R: Runtime> RequestHandler<R> {
         if !points.is_empty() {
             let this = self;
             tasks.push(Box::pin(async move {
-                R::blocking(move || {
+                R::seldom_blocking(move || {
                     let view = this.state.view();
                     for (plane, point, query, arrived, reservation) in points {
                         this.answer_point(&view, plane, &point, query);

@@ -15,7 +15,7 @@ impl fmt::Display for PeerId {
 /// What a message may wait for. Nothing is ordered between two classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Votes and heartbeats: before everything else, sent at once, on a thread of its own. Always small.
+    /// Votes and heartbeats: before everything else, sent at once, by a sender of its own. Always small.
     Control,
     /// Log entries.
     Log,

@@ -1,8 +1,8 @@
 //! All senders of a node: for each peer one for control, and one for log and bulk.
 
 use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::JoinHandle;
 
 use uuid::Uuid;
 
@@ -22,7 +22,8 @@ pub(super) struct Lanes {
     timer: Arc<dyn Timer>,
     shared: Arc<Shared>,
     open: Mutex<BTreeMap<(PeerId, Lane), Arc<Outbox>>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
+    /// One for each sender that the session may block. It is disconnected when that has ended.
+    running: Mutex<Vec<Receiver<()>>>,
 }
 
 impl Lanes {
@@ -44,7 +45,7 @@ impl Lanes {
             peers,
             counters,
         });
-        Lanes { session, timer, shared, open: Mutex::default(), threads: Mutex::default() }
+        Lanes { session, timer, shared, open: Mutex::default(), running: Mutex::default() }
     }
 
     pub(super) fn set_cluster(&self, cluster: Uuid) {
@@ -105,15 +106,24 @@ impl Lanes {
             self.timer.spawn(Box::pin(sender.run_task()));
             return Ok(());
         }
-        let what = if lane == Lane::Control { "control" } else { "data" };
-        let name = format!("link-{}-{what}", sender.outbox.to);
-        let thread = std::thread::Builder::new()
-            .name(name)
-            .spawn(move || sender.run_thread())
-            .map_err(|error| Error::Session(format!("no thread for a link: {error}")))?;
-        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
-        threads.retain(|thread| !thread.is_finished());
-        threads.push(thread);
+        let (runs, ended) = mpsc::channel();
+        if self.timer.tasks_may_block() {
+            self.timer.spawn(Box::pin(async move {
+                sender.run_task().await;
+                drop(runs);
+            }));
+        } else {
+            let what = if lane == Lane::Control { "control" } else { "data" };
+            let thread = std::thread::Builder::new().name(format!("link-{}-{what}", sender.outbox.to));
+            let started = thread.spawn(move || {
+                sender.run_thread();
+                drop(runs);
+            });
+            started.map_err(|error| Error::Session(format!("no thread for a link: {error}")))?;
+        }
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|sender| sender.try_recv() == Err(TryRecvError::Empty));
+        running.push(ended);
         Ok(())
     }
 
@@ -134,11 +144,10 @@ impl Lanes {
 
     /// Waits for the senders that were closed.
     pub(super) fn join(&self) {
-        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
-        for thread in threads {
-            if thread.join().is_err() {
-                tracing::error!("a sending thread of the links panicked");
-            }
+        let running = std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        for sender in running {
+            // Nothing is ever sent.
+            let _ = sender.recv();
         }
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct State {
     pub(super) frames: u32,
     /// The sender waits for the window, not for messages.
     held: bool,
+    /// The sender waits for messages, and was not woken yet.
+    rests: bool,
     closed: bool,
 }
 
@@ -81,9 +83,9 @@ impl Outbox {
             return Err(Error::Unreachable(self.to.0));
         }
         state.queues[class as usize].push(line, message, limit)?;
-        let held = state.held;
+        let rests = std::mem::take(&mut state.rests);
         drop(state);
-        if !held {
+        if rests {
             self.wake();
         }
         Ok(())
@@ -120,7 +122,10 @@ impl State {
         if self.closed {
             return Step::End;
         }
-        let Some(class) = self.class() else { return Step::Rest };
+        let Some(class) = self.class() else {
+            self.rests = true;
+            return Step::Rest;
+        };
         let windowed = parts && lane == Lane::Data;
         let room = if windowed { self.window.room(now) } else { Ok(usize::MAX) };
         let room = match room {

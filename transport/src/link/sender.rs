@@ -1,5 +1,5 @@
-//! Sends what waits for a peer, in frames. A sender is a thread, since zenoh may block it; where the session never blocks it is
-//! a task.
+//! Sends what waits for a peer, in frames. zenoh may block a sender. So it is a task only where tasks may block, or the
+//! session never does; else it is a thread.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -12,7 +12,9 @@ use std::time::Duration;
 use zenoh::Wait;
 
 use super::{convert, session_error};
+use crate::cores::Cores;
 use crate::session::{Query, Reply, Responder};
+use crate::timer::Timer;
 use crate::{Error, Result, wire};
 
 /// How many threads there always are.
@@ -69,6 +71,10 @@ struct Queue {
     watched: bool,
     /// Jobs taken so far.
     taken: u64,
+    /// [`ReplyPool::dispatch`] will look at the jobs.
+    dispatching: bool,
+    /// It has taken one, which is not sent yet.
+    sends_lone: bool,
 }
 
 impl Queue {
@@ -135,13 +141,7 @@ impl ReplyPool {
                 if others_wait {
                     self.ready.notify_one();
                 }
-                if let Some(reply) = job.reply {
-                    // Counted; there is nobody left to tell.
-                    let _ = self.send(&job.query, reply);
-                }
-                drop(job.query);
-                queue = self.lock();
-                queue.bytes -= job.bytes;
+                queue = self.finish(job);
                 queue.active -= 1;
             } else if queue.closed || queue.threads > queue.active + THREADS {
                 queue.threads -= 1;
@@ -151,6 +151,33 @@ impl ReplyPool {
             } else {
                 queue = self.ready.wait(queue).unwrap_or_else(PoisonError::into_inner);
             }
+        }
+    }
+
+    /// Sends the reply, and ends the query.
+    fn finish(&self, job: Job) -> MutexGuard<'_, Queue> {
+        if let Some(reply) = job.reply {
+            // Counted; there is nobody left to tell.
+            let _ = self.send(&job.query, reply);
+        }
+        drop(job.query);
+        let mut queue = self.lock();
+        queue.bytes -= job.bytes;
+        queue
+    }
+
+    /// Runs on a core thread, after the tasks that were ready: so all replies of a batch are queued by now. A lone small
+    /// one is sent here. More of them are worth a thread, which also keeps them from waiting for one slow caller.
+    fn dispatch(self: Arc<Self>, cores: &'static Cores) {
+        let mut queue = self.lock();
+        queue.dispatching = false;
+        let is_lone = queue.jobs.len() == 1 && queue.bytes <= SMALL_BYTES && !queue.sends_lone;
+        let lone = if is_lone { queue.jobs.pop_front() } else { None };
+        queue.sends_lone |= is_lone;
+        drop(queue);
+        match lone {
+            Some(job) => cores.call(Box::new(move || self.finish(job).sends_lone = false)),
+            None => self.ready.notify_one(),
         }
     }
 
@@ -189,6 +216,14 @@ impl ReplyPool {
         }
         queue.bytes += bytes;
         queue.jobs.push_back(Job { query, reply, bytes });
+        if let Some(cores) = Cores::running().filter(|_| queue.active == 0) {
+            if !std::mem::replace(&mut queue.dispatching, true) {
+                drop(queue);
+                let pool = self.clone();
+                cores.spawn(Box::pin(async move { pool.dispatch(cores) }));
+            }
+            return;
+        }
         let wake = queue.active == 0 || !queue.watched || queue.wants_another();
         drop(queue);
         if wake {

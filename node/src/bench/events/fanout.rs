@@ -9,7 +9,7 @@ use bytes::Bytes;
 use odgm_shard::client::{ClientError, ClientOptions, GridClient, Put};
 use odgm_shard::object::{ObjectId, ObjectKey, Partition};
 use odgm_shard::protocol::{Attachment, Plane};
-use odgm_shard::runtime::{Runtime, TokioRuntime};
+use odgm_shard::runtime::{CoreRuntime, Runtime};
 use odgm_transport::zenoh::ZenohSession;
 use tokio::task::JoinSet;
 
@@ -155,7 +155,7 @@ impl Audience {
                 if taking.live(&attachment, &sample.payload().to_bytes())
                     && let Some(committed) = sample.timestamp()
                 {
-                    let passed = TokioRuntime::wall_clock().saturating_sub(committed.get_time().as_u64());
+                    let passed = CoreRuntime::wall_clock().saturating_sub(committed.get_time().as_u64());
                     delays.lock().unwrap_or_else(PoisonError::into_inner).record(of_ntp64(passed));
                 }
             })

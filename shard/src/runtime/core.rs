@@ -1,0 +1,204 @@
+//! The runtime of a node: tasks on the core threads of the process, or on tokio where it has none. Timers and channels are
+//! tokio's either way.
+
+use std::future::Future;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use odgm_transport::cores::Cores;
+use odgm_transport::timer::{BoxFuture, Timer};
+use openraft_rt::{AsyncRuntime, OptionalSend};
+use tokio::sync::oneshot;
+
+use super::{Runtime, TokioRuntime};
+
+/// Runs tasks on the [`Cores`] once they are started; until then it does what [`TokioRuntime`] does.
+#[derive(Debug)]
+pub struct CoreRuntime(TokioRuntime);
+
+/// Why a task has no result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    /// It panicked.
+    #[error("the task panicked")]
+    Panicked,
+    /// Its runtime has ended.
+    #[error("the task was cancelled")]
+    Cancelled,
+}
+
+/// The result of a task. The task goes on when this is dropped.
+#[derive(Debug)]
+pub struct JoinHandle<T>(oneshot::Receiver<Result<T, JoinError>>);
+
+impl<T> Future for JoinHandle<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll_unpin(context).map(|result| result.unwrap_or(Err(JoinError::Cancelled)))
+    }
+}
+
+/// Takes a boxed task, so that it is compiled once for each kind of result, and not for each task.
+fn spawn<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
+    let (done, result) = oneshot::channel();
+    let task: BoxFuture<'static, ()> = Box::pin(async move {
+        let result = AssertUnwindSafe(task).catch_unwind().await;
+        // Its owner may have stopped waiting.
+        let _ = done.send(result.map_err(|_| JoinError::Panicked));
+    });
+    match Cores::running() {
+        Some(cores) => cores.spawn(task),
+        None => drop(tokio::spawn(task)),
+    }
+    JoinHandle(result)
+}
+
+/// Has a call run by `run`, and waits for its result. A panic of the call goes on in the caller.
+async fn call_by<T: Send + 'static>(
+    run: fn(Box<dyn FnOnce() + Send>),
+    call: Box<dyn FnOnce() -> T + Send>,
+) -> T {
+    let (done, result) = oneshot::channel();
+    run(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(call))))));
+    match result.await {
+        Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
+        // The runtime ends and drops whoever waits.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+fn on_blocking_thread(call: Box<dyn FnOnce() + Send>) {
+    drop(tokio::task::spawn_blocking(call));
+}
+
+fn on_core_thread(call: Box<dyn FnOnce() + Send>) {
+    match Cores::running() {
+        Some(cores) => cores.call(call),
+        None => on_blocking_thread(call),
+    }
+}
+
+impl Runtime for CoreRuntime {
+    fn wall_clock() -> u64 {
+        TokioRuntime::wall_clock()
+    }
+
+    fn uptime() -> Duration {
+        TokioRuntime::uptime()
+    }
+
+    fn random() -> u64 {
+        TokioRuntime::random()
+    }
+
+    fn blocking<T: Send + 'static>(
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        call_by(on_blocking_thread, Box::new(call))
+    }
+
+    fn seldom_blocking<T: Send + 'static>(
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        call_by(on_core_thread, Box::new(call))
+    }
+
+    async fn in_place<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+        match Cores::running() {
+            Some(_) => Self::seldom_blocking(call).await,
+            None => TokioRuntime::in_place(call).await,
+        }
+    }
+}
+
+impl AsyncRuntime for CoreRuntime {
+    type JoinError = JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
+    type Sleep = tokio::time::Sleep;
+    type Instant = openraft_rt_tokio::TokioInstant;
+    type TimeoutError = tokio::time::error::Elapsed;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
+    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    type Mpsc = openraft_rt_tokio::TokioMpsc;
+    type Watch = openraft_rt_tokio::TokioWatch;
+    type Oneshot = openraft_rt_tokio::TokioOneshot;
+    type Mutex<T: OptionalSend + 'static> = openraft_rt_tokio::TokioMutex<T>;
+
+    fn spawn<T>(future: T) -> JoinHandle<T::Output>
+    where
+        T: Future + OptionalSend + 'static,
+        T::Output: OptionalSend + 'static,
+    {
+        spawn(Box::pin(future))
+    }
+
+    fn sleep(duration: Duration) -> Self::Sleep {
+        TokioRuntime::sleep(duration)
+    }
+
+    fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
+        TokioRuntime::sleep_until(deadline)
+    }
+
+    fn timeout<R, F: Future<Output = R> + OptionalSend>(
+        duration: Duration,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout(duration, future)
+    }
+
+    fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
+        deadline: Self::Instant,
+        future: F,
+    ) -> Self::Timeout<R, F> {
+        TokioRuntime::timeout_at(deadline, future)
+    }
+
+    fn is_panic(error: &JoinError) -> bool {
+        *error == JoinError::Panicked
+    }
+
+    fn thread_rng() -> Self::ThreadLocalRng {
+        TokioRuntime::thread_rng()
+    }
+
+    fn new(threads: usize) -> Self {
+        CoreRuntime(TokioRuntime::new(threads))
+    }
+
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
+        self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gives the name of the thread that a task ran on.
+    async fn results_and_panics_reach_their_owner() -> Option<String> {
+        let calls = CoreRuntime::spawn(async {
+            [
+                CoreRuntime::blocking(|| 1).await,
+                CoreRuntime::seldom_blocking(|| 2).await,
+                CoreRuntime::in_place(|| 3).await,
+            ]
+        });
+        assert_eq!(calls.await, Ok([1, 2, 3]));
+        let panics =
+            CoreRuntime::spawn(async { CoreRuntime::seldom_blocking(|| resume_unwind(Box::new(()))).await });
+        assert_eq!(panics.await, Err::<(), _>(JoinError::Panicked));
+        CoreRuntime::spawn(async { std::thread::current().name().map(str::to_owned) }).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn tasks_run_on_tokio_until_the_core_threads_are_started() {
+        assert_eq!(results_and_panics_reach_their_owner().await.as_deref(), std::thread::current().name());
+        Cores::start().unwrap();
+        assert_eq!(results_and_panics_reach_their_owner().await.as_deref(), Some("core"));
+    }
+}

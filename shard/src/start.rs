@@ -1,0 +1,45 @@
+//! Starts shards on the runtime of a node.
+//!
+//! Generic code is compiled in the crate that gives it its types. These functions do so here: openraft and the tasks of a
+//! shard are compiled with this crate and its optimization, and not with each program that starts a shard.
+
+use std::sync::Arc;
+
+use odgm_transport::timer::BoxFuture;
+
+use crate::Result;
+use crate::cluster::{Replication, ShardRecord};
+use crate::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
+use crate::replication::{Opened, ReplicaParts, ShardFactory};
+use crate::runtime::CoreRuntime;
+use crate::shard::{ObjectShard, ShardParts};
+
+/// [`ShardFactory::open`].
+#[inline(never)]
+pub fn replica(
+    factory: &ShardFactory<CoreRuntime>,
+    kind: Replication,
+    parts: ReplicaParts,
+    shard: ShardRecord,
+) -> BoxFuture<'static, Result<Opened<CoreRuntime>>> {
+    factory.open(kind, parts, shard)
+}
+
+/// [`RaftShard::start`].
+#[inline(never)]
+pub fn raft_shard(
+    parts: ReplicaParts,
+    router: Arc<RaftRouter<CoreRuntime>>,
+    options: RaftShardOptions,
+) -> BoxFuture<'static, Result<Arc<RaftShard<CoreRuntime>>>> {
+    RaftShard::start(parts, router, options)
+}
+
+/// [`ObjectShard::start`].
+///
+/// # Errors
+/// As there.
+#[inline(never)]
+pub fn object_shard(parts: ShardParts) -> Result<Arc<ObjectShard<CoreRuntime>>> {
+    ObjectShard::start(parts)
+}

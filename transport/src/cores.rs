@@ -1,0 +1,193 @@
+//! The core threads of a process: they run the tasks of its shards and links, on as few threads as can keep up.
+//!
+//! A write passes some twenty tasks, each of which works for microseconds. To wake a thread costs more than that, and
+//! tokio wakes one whenever two tasks are ready. Here one thread runs them all, in the order in which they became ready.
+//! Another one joins when tasks wait, and takes over when a task blocks. So a task may call zenoh or the data layer,
+//! which seldom wait, without a trip to another thread.
+//!
+//! Timers and calls that are known to wait are tokio's, in a runtime that lives as long as the process.
+
+mod pool;
+
+use std::io;
+use std::num::NonZero;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Runtime};
+
+use self::pool::Pool;
+use crate::timer::{BoxFuture, Timer};
+
+/// A call that takes longer is worth the trip to another thread.
+const SLOW_CALL: Duration = Duration::from_micros(500);
+/// After a slow call the next ones go to other threads, for this many times as long as it took.
+const DETOUR_FACTOR: u32 = 8;
+const LONGEST_DETOUR: Duration = Duration::from_secs(1);
+
+static CORES: OnceLock<Cores> = OnceLock::new();
+
+/// The core threads.
+#[derive(Debug)]
+pub struct Cores {
+    pool: Arc<Pool>,
+    runtime: Runtime,
+    started: Instant,
+    /// Until then no call runs on a core thread.
+    detour_until: Mutex<Instant>,
+}
+
+impl Cores {
+    /// Starts the core threads of this process, unless they run. Nodes that start later use them; without this call
+    /// they run on the caller's tokio runtime, and need more processor time. Such a node does not end with that
+    /// runtime: stop it.
+    ///
+    /// # Errors
+    /// When no thread can be started.
+    pub fn start() -> io::Result<&'static Cores> {
+        static STARTING: Mutex<()> = Mutex::new(());
+        let _one = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cores) = CORES.get() {
+            return Ok(cores);
+        }
+        let cores = Cores::new(std::thread::available_parallelism().map_or(1, NonZero::get))?;
+        Ok(CORES.get_or_init(|| cores))
+    }
+
+    /// Those of this process, once they were started.
+    pub fn running() -> Option<&'static Cores> {
+        CORES.get()
+    }
+
+    fn new(processors: usize) -> io::Result<Cores> {
+        // zenoh refuses to be called within a current-thread runtime.
+        let runtime =
+            Builder::new_multi_thread().worker_threads(1).thread_name("core-waits").enable_time().build()?;
+        match Pool::start(runtime.handle().clone(), processors) {
+            Ok(pool) => {
+                let started = Instant::now();
+                Ok(Cores { pool, runtime, started, detour_until: Mutex::new(started) })
+            }
+            Err(error) => {
+                runtime.shutdown_background();
+                Err(error)
+            }
+        }
+    }
+
+    /// Runs a call that seldom waits, after the tasks that are ready now. While such calls do wait, or take long, they
+    /// run side by side on other threads: a disk that hangs delays the tasks once, not once for each call.
+    pub fn call(&'static self, call: Box<dyn FnOnce() + Send>) {
+        self.pool.spawn(Box::pin(async move {
+            let begun = Instant::now();
+            if self.pool.has_blocked_thread() || begun < *self.detour_until() {
+                return drop(self.runtime.spawn_blocking(call));
+            }
+            call();
+            let took = begun.elapsed();
+            if took > SLOW_CALL {
+                *self.detour_until() = begun + took + (took * DETOUR_FACTOR).min(LONGEST_DETOUR);
+            }
+        }));
+    }
+
+    fn detour_until(&self) -> MutexGuard<'_, Instant> {
+        self.detour_until.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Timer for &'static Cores {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        let _guard = self.runtime.enter();
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        self.pool.spawn(task);
+    }
+
+    fn tasks_may_block(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Barrier, mpsc};
+
+    use super::*;
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    /// Those of a machine with one processor, apart from those of the process.
+    fn cores() -> &'static Cores {
+        Box::leak(Box::new(Cores::new(1).unwrap()))
+    }
+
+    fn thread_name() -> String {
+        std::thread::current().name().unwrap().to_owned()
+    }
+
+    /// The name of the thread that a call runs on.
+    fn thread_of_call(cores: &'static Cores) -> String {
+        let (tell, told) = mpsc::channel();
+        cores.call(Box::new(move || tell.send(thread_name()).unwrap()));
+        told.recv_timeout(PATIENCE).unwrap()
+    }
+
+    #[test]
+    fn tasks_and_timers_go_on_while_other_tasks_block() {
+        let (cores, all, (tell, told)) = (cores(), Arc::new(Barrier::new(8)), mpsc::channel());
+        for _ in 0..8 {
+            let (all, tell) = (all.clone(), tell.clone());
+            cores.spawn(Box::pin(async move {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+                all.wait();
+                tell.send(()).unwrap();
+            }));
+        }
+        (0..8).for_each(|_| told.recv_timeout(PATIENCE).unwrap());
+    }
+
+    #[test]
+    fn calls_leave_the_core_threads_while_one_blocks_and_come_back() {
+        let (cores, (release, released), (tell, told)) = (cores(), mpsc::channel::<()>(), mpsc::channel());
+        cores.spawn(Box::pin(async move {
+            tell.send(()).unwrap();
+            released.recv().unwrap_err();
+        }));
+        told.recv_timeout(PATIENCE).unwrap();
+        assert_eq!(thread_of_call(cores), "core-waits");
+        drop(release);
+        let since = Instant::now();
+        while thread_of_call(cores) != "core" {
+            assert!(since.elapsed() < PATIENCE);
+        }
+    }
+
+    #[test]
+    fn no_task_is_left_waiting_whichever_thread_wakes_it() {
+        let cores = cores();
+        std::thread::scope(|threads| {
+            for _ in 0..4 {
+                threads.spawn(|| {
+                    let ((ask, mut asked), (tell, told)) =
+                        (tokio::sync::mpsc::unbounded_channel(), mpsc::channel());
+                    cores.spawn(Box::pin(async move {
+                        while let Some(number) = asked.recv().await {
+                            tell.send(number).unwrap();
+                        }
+                    }));
+                    for number in 0..2_000 {
+                        ask.send(number).unwrap();
+                        assert_eq!(told.recv_timeout(PATIENCE), Ok(number));
+                    }
+                });
+            }
+        });
+    }
+}
