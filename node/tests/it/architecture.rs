@@ -106,3 +106,14 @@ fn no_files_use_each_other_in_a_circle() {
         assert!(left.is_empty(), "a circle of files in {folder}, and who uses it: {left:#?}");
     }
 }
+
+#[test]
+fn the_installed_program_is_built_like_that_of_a_clone() {
+    let release_profile = |manifest: &str| -> Vec<String> {
+        let text = std::fs::read_to_string(root().join(manifest)).unwrap();
+        let tables = text.split("\n[").filter(|table| table.starts_with("profile.release"));
+        tables.flat_map(str::lines).filter(|line| line.contains(" = ")).map(str::to_owned).collect()
+    };
+    assert!(!release_profile("Cargo.toml").is_empty());
+    assert_eq!(release_profile("Cargo.toml"), release_profile("node/odgm/Cargo.toml"));
+}
