@@ -1,9 +1,10 @@
 //! The session that clients connect to. When this node has to leave the clients' network, it is replaced by a session
 //! that is connected to no other node, and refuses every request with the reason.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use odgm_shard::protocol::{Code, Refusal};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, Query, QueryHandler, Replies,
@@ -79,7 +80,7 @@ impl ClientSession {
         let opened = ZenohSession::open(&options, "refusing").await;
         let refusing = opened.and_then(|session| refuse_all(session, root, &reason));
         match refusing {
-            Ok(refusing) => *self.refusing.lock().unwrap_or_else(PoisonError::into_inner) = Some(refusing),
+            Ok(refusing) => *self.refusing.lock().unpoisoned() = Some(refusing),
             Err(error) => tracing::error!(%error, "clients can't be told why they are not answered"),
         }
     }
@@ -178,7 +179,7 @@ impl Session for ClientSession {
     }
 
     fn close(&self) -> Result<()> {
-        match self.refusing.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.refusing.lock().unpoisoned().take() {
             Some(refusing) => refusing.session.close(),
             None if self.is_open() => self.inner.close(),
             None => Ok(()),

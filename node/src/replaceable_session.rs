@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, Weak};
 
 use bytes::Bytes;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler,
@@ -55,7 +56,7 @@ struct Slot<T: ?Sized> {
 
 impl<T: ?Sized> Slot<T> {
     fn set(&self, made: Option<Box<T>>) {
-        let before = std::mem::replace(&mut *self.made.write().unwrap_or_else(PoisonError::into_inner), made);
+        let before = std::mem::replace(&mut *self.made.write().unpoisoned(), made);
         drop(before);
     }
 }
@@ -88,12 +89,12 @@ impl Declaration for Renewable<dyn Declaration> {}
 
 impl Publisher for Renewable<dyn Publisher> {
     fn put(&self, payload: Bytes) -> Result<()> {
-        let made = self.0.made.read().unwrap_or_else(PoisonError::into_inner);
+        let made = self.0.made.read().unpoisoned();
         made.as_ref().map_or(Ok(()), |publisher| publisher.put(payload))
     }
 
     fn has_subscribers(&self) -> bool {
-        let made = self.0.made.read().unwrap_or_else(PoisonError::into_inner);
+        let made = self.0.made.read().unpoisoned();
         made.as_ref().is_some_and(|publisher| publisher.has_subscribers())
     }
 }
@@ -108,7 +109,7 @@ impl ReplaceableSession {
 
     /// Closes the session, to go on with another one. `false` when there was none.
     pub(crate) fn pause(&self) -> bool {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write().unpoisoned();
         let Current::Open(session) = &*current else { return false };
         let session = session.clone();
         *current = Current::BetweenTwo;
@@ -133,7 +134,7 @@ impl ReplaceableSession {
         let mut declared = self.declared();
         declared.retain(|slot| slot.strong_count() > 0);
         let renewed = declared.iter().filter_map(Weak::upgrade).try_for_each(|slot| slot.renew(&*next));
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write().unpoisoned();
         if matches!(*current, Current::Closed) {
             return next.close();
         }
@@ -145,11 +146,11 @@ impl ReplaceableSession {
     }
 
     fn current(&self) -> Current {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().unpoisoned().clone()
     }
 
     fn declared(&self) -> MutexGuard<'_, Vec<Weak<dyn Renewed>>> {
-        self.declared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.declared.lock().unpoisoned()
     }
 
     fn declare<T: ?Sized + Send + Sync + 'static>(
@@ -236,12 +237,11 @@ impl Session for ReplaceableSession {
         let alive: Arc<Mutex<HashSet<OwnedKeyExpr>>> = Arc::default();
         let declare = move |session: &dyn Session| {
             // Who goes between two sessions is seen by neither.
-            let before = std::mem::take(&mut *alive.lock().unwrap_or_else(PoisonError::into_inner));
+            let before = std::mem::take(&mut *alive.lock().unpoisoned());
             before.into_iter().for_each(|key| handler(key.into(), false));
             let (alive, handler) = (alive.clone(), handler.clone());
             let note: LivenessHandler = Arc::new(move |key, is_alive| {
-                let (mut alive, known) =
-                    (alive.lock().unwrap_or_else(PoisonError::into_inner), OwnedKeyExpr::from(key.clone()));
+                let (mut alive, known) = (alive.lock().unpoisoned(), OwnedKeyExpr::from(key.clone()));
                 if is_alive {
                     alive.insert(known)
                 } else {
@@ -256,7 +256,7 @@ impl Session for ReplaceableSession {
     }
 
     fn close(&self) -> Result<()> {
-        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.write().unpoisoned();
         let before = std::mem::replace(&mut *current, Current::Closed);
         drop(current);
         match before {

@@ -19,9 +19,10 @@ mod write;
 
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::Call;
 use odgm_transport::{KeyExpr, Session};
 use serde::{Deserialize, Serialize};
@@ -190,7 +191,7 @@ impl GridClient {
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<CollectionName, Arc<CollectionMeta>>> {
         // The map is whole between any two of its calls.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock().unpoisoned()
     }
 
     fn call(&self, key: KeyExpr<'static>, given: &[(&str, &str)]) -> Call {

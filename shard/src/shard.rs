@@ -33,6 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
@@ -187,7 +188,7 @@ impl<R: Runtime> ObjectShard<R> {
     /// From now on commands that add are refused as `READ_ONLY` for this reason, or no longer: the other replicas of the
     /// shard have no room for them.
     pub fn refuse_adds(&self, reason: Option<&str>) {
-        let mut refused = self.adds_refused.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut refused = self.adds_refused.lock().unpoisoned();
         if refused.as_deref() != reason {
             *refused = reason.map(Into::into);
         }

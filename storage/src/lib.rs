@@ -20,6 +20,6 @@ pub mod error;
 pub mod log;
 mod mend;
 pub mod snapshot;
-mod unpoisoned;
+pub mod unpoisoned;
 
 pub use error::{Error, Result};

@@ -5,8 +5,8 @@
 
 use std::sync::{LockResult, PoisonError};
 
-/// The one policy of this crate for poisoned locks.
-pub(crate) trait Unpoisoned<T> {
+/// The one policy for poisoned locks.
+pub trait Unpoisoned<T> {
     /// The guard, whatever the last holder of the lock did.
     fn unpoisoned(self) -> T;
 }

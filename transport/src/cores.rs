@@ -11,13 +11,14 @@ mod pool;
 
 use std::io;
 use std::num::NonZero;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
 use self::pool::Pool;
 use crate::timer::{BoxFuture, Timer};
+use crate::unpoisoned::Unpoisoned;
 
 /// A call that takes longer is worth the trip to another thread.
 const SLOW_CALL: Duration = Duration::from_micros(500);
@@ -46,7 +47,7 @@ impl Cores {
     /// When no thread can be started.
     pub fn start() -> io::Result<&'static Cores> {
         static STARTING: Mutex<()> = Mutex::new(());
-        let _one = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one = STARTING.lock().unpoisoned();
         if let Some(cores) = CORES.get() {
             return Ok(cores);
         }
@@ -92,7 +93,7 @@ impl Cores {
     }
 
     fn detour_until(&self) -> MutexGuard<'_, Instant> {
-        self.detour_until.lock().unwrap_or_else(PoisonError::into_inner)
+        self.detour_until.lock().unpoisoned()
     }
 }
 

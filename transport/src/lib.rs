@@ -33,6 +33,7 @@ pub mod suite;
 pub mod tcp_proxy;
 pub mod time_window;
 pub mod timer;
+mod unpoisoned;
 pub mod wire;
 pub mod zenoh;
 

@@ -36,7 +36,7 @@ mod window;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,6 +59,7 @@ use self::waiting::Waiting;
 pub use self::window::{LEAST_RATE, longest_way};
 use crate::session::Declaration;
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, Session};
 
 /// The links of one node. Close them before their session; dropping them closes them too (not from
@@ -112,7 +113,7 @@ impl Links {
 
     /// Sets the id of our cluster, once it is founded or joined.
     pub fn set_cluster(&self, cluster: Uuid) {
-        *self.inner.cluster.write().unwrap_or_else(PoisonError::into_inner) = cluster;
+        *self.inner.cluster.write().unpoisoned() = cluster;
         self.inner.lanes.set_cluster(cluster);
     }
 
@@ -186,8 +187,7 @@ impl Links {
     }
 
     fn shut_down(&self) {
-        let declarations =
-            std::mem::take(&mut *self.declarations.lock().unwrap_or_else(PoisonError::into_inner));
+        let declarations = std::mem::take(&mut *self.declarations.lock().unpoisoned());
         drop(declarations);
         self.inner.peers.clear();
         self.inner.lanes.close_all();

@@ -10,11 +10,12 @@ pub mod streams;
 
 use std::fmt;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crate::session::{Call, QueryHandler, Reply, Sample, SampleHandler, Session};
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{KeyExpr, Result};
 
 /// Longer than anything here takes, even on a loaded machine.
@@ -195,19 +196,19 @@ impl<T: Clone + Send + 'static> Seen<T> {
     }
 
     pub(crate) fn push(&self, value: T) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(value);
+        self.0.lock().unpoisoned().push(value);
     }
 
     pub(crate) fn all(&self) -> Vec<T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().unpoisoned().clone()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.0.lock().unpoisoned().len()
     }
 
     pub(crate) fn take(&self) -> Vec<T> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.0.lock().unpoisoned())
     }
 }
 

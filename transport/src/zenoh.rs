@@ -17,7 +17,7 @@ mod runtime;
 
 use std::fmt;
 use std::future::IntoFuture;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -42,6 +42,7 @@ use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Reply,
     Sample, SampleHandler, Session,
 };
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result, wire};
 
 /// The session's own count, and one call.
@@ -371,7 +372,7 @@ impl Delivery {
     }
 
     fn take(&self, reply: Reply) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock().unpoisoned();
         if waiting.is_empty() {
             waiting.reserve_exact(self.group);
         }
@@ -385,7 +386,7 @@ impl Delivery {
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        let waiting = std::mem::take(self.waiting.get_mut().unwrap_or_else(PoisonError::into_inner));
+        let waiting = std::mem::take(self.waiting.get_mut().unpoisoned());
         if !waiting.is_empty() {
             let _ = self.sender.send(waiting);
         }
@@ -405,7 +406,7 @@ impl Publisher for ZenohPublisher {
     }
 
     fn has_subscribers(&self) -> bool {
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.heard.lock().unpoisoned();
         // Known at once. To wait for it would take the thread from its runtime first.
         let status = self.publisher.matching_status().into_future().now_or_never();
         if status.is_some_and(|status| status.is_ok_and(|status| !status.matching())) {

@@ -7,6 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
+
 use crate::bench::echo;
 use crate::output::Failure;
 
@@ -186,7 +188,7 @@ impl Cluster {
     }
 
     fn children(&self) -> std::sync::MutexGuard<'_, Vec<Child>> {
-        self.children.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        self.children.lock().unpoisoned()
     }
 }
 

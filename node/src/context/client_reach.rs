@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_shard::object::NodeId;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::PeerId;
 use odgm_transport::session::{Declaration, LivenessHandler};
 use odgm_transport::{KeyExpr, Session};
@@ -34,7 +35,7 @@ impl ClientReach {
         let watching = seen.clone();
         let handler: LivenessHandler = Arc::new(move |key, alive| {
             let Some(name) = key.as_str().rsplit('/').next() else { return };
-            let mut seen = watching.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = watching.lock().unpoisoned();
             if alive {
                 seen.insert(name.to_owned());
             } else {
@@ -49,12 +50,12 @@ impl ClientReach {
 
     /// Notes a member's report.
     pub(crate) fn heard(&self, node: NodeId, ready: bool) {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).insert(node, ready);
+        self.members.lock().unpoisoned().insert(node, ready);
     }
 
     /// Whether a member has reported that it is ready.
     pub(crate) fn is_ready(&self, node: NodeId) -> bool {
-        self.members.lock().unwrap_or_else(PoisonError::into_inner).get(&node) == Some(&true)
+        self.members.lock().unpoisoned().get(&node) == Some(&true)
     }
 
     /// Notes that this node is ready. From now on it stays so, whatever happens to the others.
@@ -72,8 +73,8 @@ impl ClientReach {
         if self.was_ready() {
             return None;
         }
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock().unpoisoned().clone();
+        let seen = self.seen.lock().unpoisoned();
         find_failure(present, &members, &seen, uptime < FIRST_REPORTS)
     }
 }

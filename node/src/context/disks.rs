@@ -1,11 +1,12 @@
 //! What this node knows of disks: whether its own answers, and on which nodes they are nearly full.
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use odgm_shard::object::NodeId;
+use odgm_storage::unpoisoned::Unpoisoned;
 
 /// A disk hangs when a small write with its sync takes longer than this.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,12 +21,12 @@ pub(crate) struct DiskProbe {
 
 impl DiskProbe {
     pub(crate) fn note(&self, since: Option<Duration>) {
-        *self.since.lock().unwrap_or_else(PoisonError::into_inner) = since;
+        *self.since.lock().unpoisoned() = since;
     }
 
     /// For how long the disk has not answered, when that is too long; `now` by the node's clock.
     pub(crate) fn hangs(&self, now: Duration) -> Option<Duration> {
-        let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.since.lock().unpoisoned();
         since.map(|since| now.saturating_sub(since)).filter(|waited| *waited >= HANG_TIMEOUT)
     }
 }
@@ -41,7 +42,7 @@ pub(crate) struct LowDisks {
 impl LowDisks {
     /// Notes a node's report.
     pub(crate) fn heard(&self, node: NodeId, low: bool, now: Duration) {
-        let mut known = self.low.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.low.lock().unpoisoned();
         if low {
             known.insert(node, now);
         } else {
@@ -50,12 +51,12 @@ impl LowDisks {
     }
 
     pub(crate) fn is_any_low(&self, now: Duration) -> bool {
-        let known = self.low.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.low.lock().unpoisoned();
         known.values().any(|heard| now.saturating_sub(*heard) <= REPORT_VALID)
     }
 
     pub(crate) fn is_low(&self, node: NodeId, now: Duration) -> bool {
-        let known = self.low.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.low.lock().unpoisoned();
         known.get(&node).is_some_and(|heard| now.saturating_sub(*heard) <= REPORT_VALID)
     }
 }

@@ -1,10 +1,11 @@
 //! The other clusters with the same root that this node has seen on the clients' network.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -25,7 +26,7 @@ pub(crate) struct OtherClusters {
 impl OtherClusters {
     /// The other clusters that were seen since the start.
     pub(crate) fn met(&self, now: Duration) -> Vec<OtherCluster> {
-        let met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
+        let met = self.met.lock().unpoisoned();
         met.iter()
             .map(|(cluster, (nodes, at))| OtherCluster {
                 cluster: *cluster,
@@ -37,7 +38,7 @@ impl OtherClusters {
 
     /// All nodes that are announced now, with their clusters.
     pub(crate) fn present(&self) -> BTreeSet<(Uuid, String)> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.present.lock().unpoisoned().clone()
     }
 
     /// For how many milliseconds the own cluster has answered clients.
@@ -47,7 +48,7 @@ impl OtherClusters {
 
     /// Notes a node of another cluster.
     pub(crate) fn note(&self, cluster: Uuid, node: &str, now: Duration) {
-        let mut met = self.met.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut met = self.met.lock().unpoisoned();
         let (nodes, at) = met.entry(cluster).or_insert_with(|| {
             tracing::warn!(%cluster, node, "another cluster has the same root on the network of the clients");
             (BTreeSet::new(), now)

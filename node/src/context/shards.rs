@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
 use odgm_shard::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
@@ -11,6 +11,7 @@ use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Limits, ObjectShard};
 use odgm_shard::state::{Retain, Settings};
 use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -69,7 +70,7 @@ impl RunningReplica {
     /// Stops its tasks, then what answers clients, then the replication.
     pub(crate) async fn close(&self) {
         self.stop.cancel();
-        let tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        let tasks = std::mem::take(&mut *self.tasks.lock().unpoisoned());
         for task in tasks {
             let _ = task.await;
         }
@@ -97,11 +98,11 @@ pub(crate) struct Shards {
 
 impl Shards {
     pub(crate) fn to_delete(&self) -> MutexGuard<'_, BTreeSet<(GroupId, ReplicaId)>> {
-        self.to_delete.lock().unwrap_or_else(PoisonError::into_inner)
+        self.to_delete.lock().unpoisoned()
     }
 
     pub(crate) fn not_released(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaId>> {
-        self.not_released.lock().unwrap_or_else(PoisonError::into_inner)
+        self.not_released.lock().unpoisoned()
     }
 
     /// The last revision of the records for which nothing is left to start or to stop.
@@ -111,39 +112,39 @@ impl Shards {
 
     /// All running replicas.
     pub(crate) fn all(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
-        let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let running = self.running.lock().unpoisoned();
         running.iter().map(|(group, shard)| (*group, shard.clone())).collect()
     }
 
     /// One running replica.
     pub(crate) fn get(&self, group: GroupId) -> Option<Arc<RunningReplica>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        self.running.lock().unpoisoned().get(&group).cloned()
     }
 
     /// Notes a replica that runs now.
     pub(crate) fn insert(&self, running: Arc<RunningReplica>) {
         self.forget_failures(|group| *group == running.group);
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).insert(running.group, running);
+        self.running.lock().unpoisoned().insert(running.group, running);
     }
 
     /// Notes that a replica was closed.
     pub(crate) fn remove(&self, group: GroupId) {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.running.lock().unpoisoned().remove(&group);
     }
 
     /// Notes why a replica that is wanted here can't run.
     pub(crate) fn note_failure(&self, group: GroupId, reason: String) {
-        self.failing.lock().unwrap_or_else(PoisonError::into_inner).insert(group, reason);
+        self.failing.lock().unpoisoned().insert(group, reason);
     }
 
     /// Forgets why replicas of these groups could not run.
     pub(crate) fn forget_failures(&self, of: impl Fn(&GroupId) -> bool) {
-        self.failing.lock().unwrap_or_else(PoisonError::into_inner).retain(|group, _| !of(group));
+        self.failing.lock().unpoisoned().retain(|group, _| !of(group));
     }
 
     /// The replicas that are wanted here and can't run, with the reason.
     pub(crate) fn failing(&self) -> BTreeMap<GroupId, String> {
-        self.failing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.failing.lock().unpoisoned().clone()
     }
 
     /// Makes all shards keep little history, or again as much as their collections say.
@@ -169,7 +170,7 @@ impl Shards {
 
     /// Closes all of them.
     pub(crate) async fn close(&self) {
-        let running = std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        let running = std::mem::take(&mut *self.running.lock().unpoisoned());
         let mut closing: JoinSet<()> =
             running.into_values().map(|shard| async move { shard.close().await }).collect();
         while closing.join_next().await.is_some() {}

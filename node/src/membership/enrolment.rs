@@ -1,11 +1,12 @@
 //! Whether this node is a member of a cluster, and of which. It is on disk before anybody is told, and never changes.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use odgm_shard::cluster::NodeRecord;
 use odgm_shard::object::NodeId;
 use odgm_storage::disk::Disk;
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -30,7 +31,7 @@ impl Enrolment {
 
     /// This node.
     pub(crate) fn node(&self) -> NodeId {
-        self.identity.lock().unwrap_or_else(PoisonError::into_inner).node
+        self.identity.lock().unpoisoned().node
     }
 
     /// The membership; `None` until this node is a member.
@@ -45,12 +46,12 @@ impl Enrolment {
 
     /// Notes why this node is no member yet.
     pub(crate) fn set_waiting_reason(&self, reason: String) {
-        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = reason;
+        *self.waiting.lock().unpoisoned() = reason;
     }
 
     /// Why this node is no member yet; empty when nothing is known.
     pub(crate) fn waiting_reason(&self) -> String {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.waiting.lock().unpoisoned().clone()
     }
 
     /// Becomes an initial member of a new cluster. A repeat changes nothing. Waits for the disk.
@@ -76,7 +77,7 @@ impl Enrolment {
     }
 
     fn save(&self, membership: Membership) -> Result<(), String> {
-        let mut identity = self.identity.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut identity = self.identity.lock().unpoisoned();
         match &identity.membership {
             Some(present) if *present == membership => return Ok(()),
             Some(present) => return Err(format!("this node belongs to cluster {} already", present.cluster)),

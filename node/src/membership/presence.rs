@@ -18,10 +18,11 @@ mod witness;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use odgm_shard::object::NodeId;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::secrets::Secrets;
 use odgm_transport::session::{Call, Declaration, LivenessHandler, Query, QueryHandler};
 use odgm_transport::{KeyExpr, Session};
@@ -74,7 +75,7 @@ impl Presence {
         let watching = seen.clone();
         let handler: LivenessHandler = Arc::new(move |key, alive| {
             let Some(start) = parse_key(key.as_str()) else { return };
-            let mut seen = watching.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut seen = watching.lock().unpoisoned();
             if alive {
                 seen.insert(start);
             } else {
@@ -178,7 +179,7 @@ impl Presence {
     fn announce(&mut self, phase: Phase) -> anyhow::Result<()> {
         let key = key(&format!("{}/start/{:x}/{}/{:x}", self.root, self.node.0, phase.name(), self.epoch))?;
         self.own = Some(self.session.announce(&key)?);
-        *self.witness.phase.lock().unwrap_or_else(PoisonError::into_inner) = Some(phase);
+        *self.witness.phase.lock().unpoisoned() = Some(phase);
         Ok(())
     }
 

@@ -2,10 +2,11 @@
 //! and for people, nothing more.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use odgm_shard::object::{GroupId, NodeId};
+use odgm_storage::unpoisoned::Unpoisoned;
 
 /// How often a node repeats which shards it serves.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ pub(crate) struct ServingNodes {
 impl ServingNodes {
     /// Notes all shards that a node serves. A report of an older term than the known one is out of date.
     pub(crate) fn heard(&self, node: NodeId, groups: &[(GroupId, u64)], now: Duration) {
-        let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.reports.lock().unpoisoned();
         reports.retain(|group, known| known.node != node || groups.iter().any(|(served, _)| served == group));
         for (group, term) in groups {
             let fresh = Report { node, term: *term, at: now };
@@ -41,14 +42,14 @@ impl ServingNodes {
 
     /// All groups that somebody serves.
     pub(crate) fn groups(&self, now: Duration) -> Vec<GroupId> {
-        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let reports = self.reports.lock().unpoisoned();
         let fresh = reports.iter().filter(|(_, known)| now.saturating_sub(known.at) <= REPORT_VALID);
         fresh.map(|(group, _)| *group).collect()
     }
 
     /// Who serves a group.
     pub(crate) fn of(&self, group: GroupId, now: Duration) -> Option<NodeId> {
-        let reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
+        let reports = self.reports.lock().unpoisoned();
         reports
             .get(&group)
             .filter(|known| now.saturating_sub(known.at) <= REPORT_VALID)

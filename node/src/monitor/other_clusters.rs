@@ -7,11 +7,12 @@
 //!                                    cluster has, and for how many milliseconds it has answered: "3 86400000"
 //! ```
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Declaration, LivenessHandler, Query, QueryHandler, Sample};
 use uuid::Uuid;
@@ -136,7 +137,7 @@ fn declare(context: &Arc<NodeContext>, cluster: Uuid) -> anyhow::Result<Vec<Box<
         if other != cluster {
             context.other_clusters.note(other, node, context.now());
         }
-        let mut present = context.other_clusters.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut present = context.other_clusters.present.lock().unpoisoned();
         if alive {
             present.insert(token)
         } else {

@@ -1,6 +1,6 @@
 //! Starts one replica: its storage, its replication, and what answers its clients.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,6 +10,7 @@ use odgm_shard::replication::ReplicaParts;
 use odgm_shard::replication::raft::ReplicaData;
 use odgm_shard::shard::{EventManager, Limits, ShardParts};
 use odgm_shard::state::Settings;
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
@@ -112,6 +113,6 @@ pub(super) async fn start(
         }
         tasks.push(tokio::spawn(reconfigure::follow(context.clone(), group, raft, stop)));
     }
-    running.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
+    running.tasks.lock().unpoisoned().extend(tasks);
     Ok(running)
 }

@@ -13,6 +13,7 @@ use odgm_shard::planted::Bug;
 use odgm_shard::sim::history::{self, Operation};
 use odgm_shard::sim::linearize::{Verdict, check};
 use odgm_shard::sim::{Plan, Report, Totals, run};
+use odgm_storage::unpoisoned::Unpoisoned;
 
 /// Runs simulated clusters from seeds.
 #[derive(Debug, Parser)]
@@ -138,12 +139,12 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
                             "seed {seed}: {violation}\n  again: odgm-sim --kind {kind} --seed {seed}{planted}"
                         );
                     }
-                    totals.lock().unwrap_or_else(std::sync::PoisonError::into_inner).add(&report);
+                    totals.lock().unpoisoned().add(&report);
                 }
             });
         }
     });
-    let totals = totals.into_inner().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let totals = totals.into_inner().unpoisoned();
     print!("{totals}");
     let silent = totals.silent_kinds();
     if bug.is_none() && arguments.kind == Replication::Raft && totals.seeds >= 200 && !silent.is_empty() {

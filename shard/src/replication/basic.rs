@@ -5,9 +5,10 @@
 //! needs no barrier.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant;
 use tokio::sync::{mpsc, watch};
@@ -183,7 +184,7 @@ impl<R: Runtime> fmt::Debug for BasicShard<R> {
 
 impl<R: Runtime> ShardState for BasicShard<R> {
     fn write(&self, command: Command) -> BoxFuture<'static, Result<Outcome>> {
-        let queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = self.queue.lock().unpoisoned();
         let submitted = queue.as_ref().ok_or_else(stopped).and_then(|queue| queue.submit(command));
         drop(queue);
         let deadline = self.options.deadline;
@@ -223,9 +224,9 @@ impl<R: Runtime> ShardState for BasicShard<R> {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        drop(self.queue.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(self.queue.lock().unpoisoned().take());
         self.stop.cancel();
-        let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let writer = self.writer.lock().unpoisoned().take();
         Box::pin(async move {
             if let Some(writer) = writer
                 && let Err(error) = writer.await

@@ -11,8 +11,10 @@
 //! Real time is the uptime of the machine, including the time that it sleeps.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::planted::{Bug, planted};
 use crate::runtime::{ntp64, unix_ms};
@@ -139,7 +141,7 @@ impl LogClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

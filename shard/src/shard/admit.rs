@@ -1,9 +1,10 @@
 //! Admission: parses a request, and refuses what is wrong or cannot be done now. What belongs to another partition gets no
 //! answer here.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
 
@@ -202,7 +203,7 @@ impl<R: Runtime> RequestHandler<R> {
         if !command.operation.may_add() {
             return Ok(());
         }
-        let replicas = self.adds_refused.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let replicas = self.adds_refused.lock().unpoisoned().clone();
         let refused = match replicas {
             Some(reason) => Err(reason),
             None => self.budget.take_room(queue::size(command) as u64),

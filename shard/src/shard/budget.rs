@@ -4,9 +4,10 @@
 //! disk is full, commands that may add to it are refused as `READ_ONLY`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::quota::Quota;
@@ -79,7 +80,7 @@ impl Budget {
     /// From now on commands that add may bring so many bytes of values, all together, until this is called again. What
     /// goes beyond is refused, with `full` as the reason.
     pub fn set_room(&self, bytes: u64, full: &str) {
-        let mut reason = self.full.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reason = self.full.lock().unpoisoned();
         if **reason != *full {
             *reason = full.into();
         }
@@ -105,7 +106,7 @@ impl Budget {
         });
         taken.map(drop).map_err(|_| {
             self.lacked.store(true, Ordering::Relaxed);
-            self.full.lock().unwrap_or_else(PoisonError::into_inner).clone()
+            self.full.lock().unpoisoned().clone()
         })
     }
 

@@ -9,9 +9,10 @@
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use odgm_storage::data::Direction;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::session::{self, Congestion, Priority};
 use openraft_rt::Select2;
@@ -163,7 +164,7 @@ impl EventManager {
     /// Publishes until `stop`. Runs once per manager; changes that are still queued then are published by the replica that
     /// serves next.
     pub(crate) async fn run<R: Runtime>(self: Arc<Self>, parts: PublisherParts, stop: CancellationToken) {
-        let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let receiver = self.receiver.lock().unpoisoned().take();
         let Some(mut receiver) = receiver else { return };
         let blocks = parts.session.blocks();
         let mut publisher = Publisher {

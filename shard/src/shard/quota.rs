@@ -3,8 +3,9 @@
 //! A command is held against what was applied before it came: what is under way together may go beyond a share.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
 use crate::object::{ObjectId, ObjectKey, Value};
@@ -35,7 +36,7 @@ impl<I> Default for WriteRate<I> {
 impl<I: Instant> WriteRate<I> {
     /// Takes so many writes, of which the last ones may be owed: else no large transaction would ever fit.
     fn take(&self, writes: u64, per_second: u64, now: I) -> bool {
-        let mut left = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.0.lock().unpoisoned();
         let full = per_second as f64;
         let free = left.map_or(full, |(free, then)| (free + (now - then).as_secs_f64() * full).min(full));
         let fits = free >= 1.0;

@@ -4,11 +4,12 @@
 //! one. The first items are read by the thread that sends them: a second thread costs more than a few rows.
 
 use std::sync::mpsc::{Receiver, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::{Builder, Scope};
 use std::vec;
 
 use bytes::Bytes;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::Sample;
 
 use crate::Result;
@@ -54,7 +55,7 @@ where
         let shared = Arc::new(Mutex::new(Some(items)));
         let taken = shared.clone();
         let started = Builder::new().name("read-ahead".to_owned()).spawn_scoped(self.scope, move || {
-            let items = taken.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let items = taken.lock().unpoisoned().take();
             let mut items = items.into_iter().flatten();
             loop {
                 let (group, bytes) = gather(&mut items, size_of);
@@ -69,7 +70,7 @@ where
                 }
             }
         });
-        let left = || shared.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let left = || shared.lock().unpoisoned().take();
         match started {
             Ok(_) => Source::Thread(receiver),
             Err(error) => {

@@ -1,9 +1,10 @@
 //! The cluster as faults and clients see it: nodes that come and go, and who serves what.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::AsyncRuntime;
 
 use super::facts::{Seen, Spot};
@@ -59,7 +60,7 @@ impl Cluster {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Starts all nodes, and makes all groups.

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io::Read;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use odgm_storage::Result;
@@ -13,6 +13,7 @@ use odgm_storage::data::{
     ApplicationDataStorage, DataImport, DataStatistics, DataView, Direction, Durability, Keyspace,
     MemoryData, WriteBatch, Writer,
 };
+use odgm_storage::unpoisoned::Unpoisoned;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::world;
@@ -117,7 +118,7 @@ fn hash_of(view: &dyn DataView) -> Result<u64> {
 
 impl Kept {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     /// Everything up to now is durable.

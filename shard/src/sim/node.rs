@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use odgm_storage::disk::{Disk, SimDisk};
 use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage, LogSpace};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
 use openraft_rt::AsyncRuntime;
@@ -52,7 +53,7 @@ pub(crate) struct Process {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    mutex.lock().unpoisoned()
 }
 
 impl Process {

@@ -4,9 +4,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::oneshot;
 
 use super::facts::{Facts, Seen, Spot};
@@ -71,7 +72,7 @@ impl Oracle {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unpoisoned()
     }
 
     /// Checks every invariant, then adds what was seen to the facts.

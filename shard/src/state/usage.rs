@@ -5,11 +5,12 @@
 
 use std::fmt;
 use std::ops::Bound;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Durability, Keyspace, WriteBatch};
+use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::layout;
 use crate::Result;
@@ -99,7 +100,7 @@ impl Usage {
     /// What the partition holds; `view` is its present state. `None` while it is counted, which this call begins.
     pub(crate) fn held(&self, view: &dyn DataView) -> Option<Held> {
         self.wanted.store(true, Ordering::Relaxed);
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock().unpoisoned();
         // Kept until the next write: a full partition may refuse many before it has one.
         if known.is_none() && !self.has_begun.load(Ordering::Relaxed) {
             let mut sum = Sum::default();
@@ -118,7 +119,7 @@ impl Usage {
         if !self.wanted.load(Ordering::Relaxed) {
             return Ok(storage.write(batch, durability)?);
         }
-        let mut count = self.count.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut count = self.count.lock().unpoisoned();
         let is_first = !self.has_begun.load(Ordering::Relaxed);
         let counted = count.next(storage, &batch, is_first);
         storage.write(batch, durability)?;
@@ -133,7 +134,7 @@ impl Usage {
                 None
             }
         };
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = known;
+        *self.known.lock().unpoisoned() = known;
         self.has_begun.store(has_begun, Ordering::Relaxed);
         Ok(())
     }

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,7 @@ use async_task::Runnable;
 use tokio::runtime::Handle;
 
 use crate::timer::BoxFuture;
+use crate::unpoisoned::Unpoisoned;
 
 /// How often the monitor looks while there is work.
 const BUSY_INTERVAL: Duration = Duration::from_millis(2);
@@ -70,7 +71,7 @@ impl Pool {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     fn schedule(self: &Arc<Self>, runnable: Runnable) {

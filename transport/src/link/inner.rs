@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -17,6 +17,7 @@ use super::pending::Pending;
 use super::queue::{Line, SMALL};
 use super::stats::Counters;
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 pub(super) struct Inner {
@@ -39,7 +40,7 @@ impl fmt::Debug for Inner {
 
 impl Inner {
     pub(super) fn cluster(&self) -> Uuid {
-        *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
+        *self.cluster.read().unpoisoned()
     }
 
     /// Queues a message for a peer that is present.

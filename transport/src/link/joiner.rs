@@ -2,12 +2,13 @@
 //! place, is dropped whole.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::frame::{FRAME_VERSION, MESSAGE_BYTES};
 use super::{Class, Header, Kind, Message, PeerId};
+use crate::unpoisoned::Unpoisoned;
 
 /// What a part led to.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ impl Joiner {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Place, Joining>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open.lock().unpoisoned()
     }
 
     /// A message is announced. What else its sender left unfinished gives way when it is too much: an honest sender has

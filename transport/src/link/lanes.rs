@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, TryRecvError};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use uuid::Uuid;
 
@@ -13,6 +13,7 @@ use super::sender::{Sender, Shared};
 use super::stats::Counters;
 use super::{Class, Flow, LinkOptions, Message, PeerId};
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, Session};
 
 /// All senders of a node.
@@ -49,7 +50,7 @@ impl Lanes {
     }
 
     pub(super) fn set_cluster(&self, cluster: Uuid) {
-        *self.shared.cluster.lock().unwrap_or_else(PoisonError::into_inner) = cluster;
+        *self.shared.cluster.lock().unpoisoned() = cluster;
     }
 
     pub(super) fn post(&self, to: PeerId, class: Class, line: Line, message: Message) -> Result<()> {
@@ -79,11 +80,11 @@ impl Lanes {
     }
 
     fn opened(&self, to: PeerId, lane: Lane) -> Option<Arc<Outbox>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).get(&(to, lane)).cloned()
+        self.open.lock().unpoisoned().get(&(to, lane)).cloned()
     }
 
     fn outbox(&self, to: PeerId, lane: Lane) -> Result<Arc<Outbox>> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock().unpoisoned();
         if let Some(outbox) = open.get(&(to, lane)) {
             return Ok(outbox.clone());
         }
@@ -121,7 +122,7 @@ impl Lanes {
             });
             started.map_err(|error| Error::Session(format!("no thread for a link: {error}")))?;
         }
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock().unpoisoned();
         running.retain(|sender| sender.try_recv() == Err(TryRecvError::Empty));
         running.push(ended);
         Ok(())
@@ -129,7 +130,7 @@ impl Lanes {
 
     /// Forgets what waits for a peer and ends its senders.
     pub(super) fn close(&self, to: PeerId) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock().unpoisoned();
         for lane in [Lane::Control, Lane::Data] {
             if let Some(outbox) = open.remove(&(to, lane)) {
                 outbox.close();
@@ -138,13 +139,13 @@ impl Lanes {
     }
 
     pub(super) fn close_all(&self) {
-        let open = std::mem::take(&mut *self.open.lock().unwrap_or_else(PoisonError::into_inner));
+        let open = std::mem::take(&mut *self.open.lock().unpoisoned());
         open.values().for_each(|outbox| outbox.close());
     }
 
     /// Waits for the senders that were closed.
     pub(super) fn join(&self) {
-        let running = std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        let running = std::mem::take(&mut *self.running.lock().unpoisoned());
         for sender in running {
             // Nothing is ever sent.
             let _ = sender.recv();

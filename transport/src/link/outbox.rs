@@ -1,6 +1,6 @@
 //! What waits to be sent to a peer: a bounded queue for each class, and whose turn it is.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use super::frame::FRAME_BYTES;
 use super::queue::{Line, Queue};
 use super::window::Window;
 use super::{Class, Kind, Message, PeerId};
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 /// Every such frame is one of bulk while the others are full of log entries.
@@ -74,7 +75,7 @@ impl Outbox {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     pub(super) fn push(&self, class: Class, line: Line, message: Message, limit: usize) -> Result<()> {

@@ -1,11 +1,12 @@
 //! The peers that are present, and the frame versions that they read, by liveliness tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
 use super::PeerId;
+use crate::unpoisoned::Unpoisoned;
 
 /// The present starts of each peer, the newest last: a restarted node may be seen before its
 /// predecessor is given up.
@@ -32,7 +33,7 @@ impl Default for Peers {
 
 impl Peers {
     fn lock(&self) -> MutexGuard<'_, Present> {
-        self.present.lock().unwrap_or_else(PoisonError::into_inner)
+        self.present.lock().unpoisoned()
     }
 
     /// The newest start of a peer; `None` when it is not present.
@@ -46,13 +47,13 @@ impl Peers {
 
     /// This start of a peer reads messages in parts.
     pub(super) fn note_parts(&self, peer: PeerId, epoch: u64) {
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).insert((peer, epoch));
+        self.parts.lock().unpoisoned().insert((peer, epoch));
     }
 
     /// Whether the newest start of a peer reads messages in parts.
     pub(super) fn reads_parts(&self, peer: PeerId) -> bool {
         let Some(epoch) = self.epoch(peer) else { return false };
-        self.parts.lock().unwrap_or_else(PoisonError::into_inner).contains(&(peer, epoch))
+        self.parts.lock().unpoisoned().contains(&(peer, epoch))
     }
 
     pub(super) fn names(&self) -> watch::Receiver<BTreeMap<PeerId, String>> {

@@ -1,12 +1,13 @@
 //! The table of the requests that wait for an answer: bounded, each with its peer's start.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::PeerId;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 #[derive(Debug)]
@@ -37,7 +38,7 @@ impl Pending {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unpoisoned()
     }
 
     /// Expects an answer: under which number, and where it comes out.

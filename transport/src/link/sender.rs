@@ -2,7 +2,7 @@
 //! session never does; else it is a thread.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::select;
 use uuid::Uuid;
@@ -14,6 +14,7 @@ use super::{Class, Header, Message, PeerId, encode, key};
 use crate::secrets::Secrets;
 use crate::session::{Congestion, Priority, Publisher};
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, Session};
 
 /// What every sender reads.
@@ -87,7 +88,7 @@ impl Sender {
         let shared = self.shared.clone();
         let header = Header {
             class,
-            cluster: *shared.cluster.lock().unwrap_or_else(PoisonError::into_inner),
+            cluster: *shared.cluster.lock().unpoisoned(),
             from: shared.me,
             to: self.outbox.to,
             epoch: shared.epoch,

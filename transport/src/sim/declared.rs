@@ -1,11 +1,12 @@
 //! What a session has declared.
 
 use std::fmt;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use super::state::{SimNetwork, Tokens};
 use crate::KeyExpr;
 use crate::session::Declaration;
+use crate::unpoisoned::Unpoisoned;
 
 /// Removes what was declared, when it is dropped.
 pub(super) struct Undeclare {
@@ -64,7 +65,7 @@ impl SimNetwork {
         let watchers: Vec<_> = self.lock().nodes[node].declared.watchers.values().cloned().collect();
         for watcher in watchers {
             // Held over the handler, so that it sees the changes in order.
-            let mut known = watcher.known.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = watcher.known.lock().unpoisoned();
             let visible = self.lock().visible(node, &watcher.key);
             let without = |one: &Tokens, other: &Tokens| -> Vec<KeyExpr<'static>> {
                 one.iter().filter(|(key, _)| !other.contains_key(*key)).map(|(_, key)| key.clone()).collect()

@@ -1,12 +1,13 @@
 //! The links: order, latency, faults, partitions.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::Rng;
 
 use super::faults::Scope;
 use super::state::{Arrival, Queue, SimNetwork, Way, ends};
+use crate::unpoisoned::Unpoisoned;
 
 impl SimNetwork {
     /// Sends something with a payload of so many bytes over a link. `scope` is the narrowest scope of faults that it
@@ -54,7 +55,7 @@ impl SimNetwork {
         else {
             return;
         };
-        let _order = order.lock().unwrap_or_else(PoisonError::into_inner);
+        let _order = order.lock().unpoisoned();
         let arrival = {
             let mut state = self.lock();
             let blocked = state.blocked.contains(&(way.from, way.to));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use rand::Rng;
@@ -14,6 +14,7 @@ use super::faults::{Faults, SimStats};
 use crate::KeyExpr;
 use crate::session::{LivenessHandler, Priority, QueryHandler, Reply, SampleHandler};
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 
 /// The network.
 pub struct SimNetwork {
@@ -29,7 +30,7 @@ impl fmt::Debug for SimNetwork {
 
 impl SimNetwork {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 }
 

@@ -8,13 +8,14 @@
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use crate::bandwidth::time_for;
 use crate::session::Sample;
+use crate::unpoisoned::Unpoisoned;
 
 /// From this size on a sample is large: zenoh's own queue has room for one that is smaller.
 const LARGE: usize = 256 << 10;
@@ -75,7 +76,7 @@ impl LargeSamples {
             return None;
         }
         let payload = sample.payload.take()?;
-        let turn = self.sending.lock().unwrap_or_else(PoisonError::into_inner);
+        let turn = self.sending.lock().unpoisoned();
         let (sending, taken) = channel();
         if self.now_ms() <= self.small_ms.load(Ordering::Relaxed) + PAUSE.as_millis() as u64 {
             // Nothing comes before the time is over.

@@ -10,7 +10,7 @@
 use std::any::Any;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -25,6 +25,8 @@ use zenoh_transport::unicast::TransportUnicast;
 use zenoh_transport::{
     TransportEventHandler, TransportMulticastEventHandler, TransportPeer, TransportPeerEventHandler,
 };
+
+use crate::unpoisoned::Unpoisoned;
 
 /// How long after its first link others may join a transport: peers dial each other at about the same time. Less than
 /// the lease (2 s unless configured), which a peer must have waited out before it dials again.
@@ -89,7 +91,7 @@ pub(super) fn sibling(follower: u128) -> u128 {
 
 /// The transport with the peer of this id, while it has links.
 fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, Instant)> {
-    let last = last.lock().unwrap_or_else(PoisonError::into_inner);
+    let last = last.lock().unpoisoned();
     let found = last.iter().find(|(peer, _)| number(peer) == id);
     let (peer, (transport, opened)) = found.filter(|(_, (transport, _))| transport.get_links().is_ok())?;
     Some((*peer, transport.clone(), *opened))
@@ -116,7 +118,7 @@ impl AllOrNone {
 
     /// Those that live, or did lately.
     pub(super) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock().unpoisoned();
         last.iter().map(|(peer, (transport, _))| (*peer, transport.clone())).collect()
     }
 
@@ -129,7 +131,7 @@ impl AllOrNone {
     /// They take the place of those that were.
     pub(super) fn lead(self: &Arc<Self>, followers: Arc<AllOrNone>, peers: Follower) {
         followers.leader.get_or_init(|| (peers, Arc::downgrade(self)));
-        let mut led = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut led = self.followers.lock().unpoisoned();
         led.retain(|(known, _)| *known != peers);
         led.push((peers, followers));
     }
@@ -184,7 +186,7 @@ impl TransportEventHandler for AllOrNone {
             known: Mutex::default(),
             lost: Mutex::default(),
         };
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock().unpoisoned();
         last.retain(|_, (transport, _)| transport.get_links().is_ok());
         if let Some((forgotten, _)) = last.insert(peer.zid, (transport, watched.opened))
             && let Ok(links) = forgotten.get_links()
@@ -222,7 +224,7 @@ struct Watched {
 impl Watched {
     /// Changes what is known, and returns the links that there are when one of those known before is among them.
     fn standing(&self, change: impl FnOnce(&mut Vec<Link>)) -> Option<Vec<Link>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock().unpoisoned();
         let before = known.clone();
         change(&mut known);
         let links = self.transport.get_links().ok()?;
@@ -231,7 +233,7 @@ impl Watched {
     }
 
     fn lost(&self) -> MutexGuard<'_, Option<Link>> {
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lost.lock().unpoisoned()
     }
 
     /// Closes a link that joined an old transport: nothing is received over it before this returns. Nothing is sent over it
@@ -315,7 +317,7 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn closed(&self) {
-        let followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let followers = self.followers.lock().unpoisoned().clone();
         for (peers, followers) in followers {
             let (last, id) = (self.last.clone(), self.id);
             followers.lose(peers.of(id), move || standing(&last, id).is_some());

@@ -8,7 +8,7 @@
 
 use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio_util::task::AbortOnDropHandle;
@@ -19,6 +19,7 @@ use zenoh::sample::SampleKind;
 
 use super::session_error;
 use crate::session::{Declaration, LivenessHandler};
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result};
 
 /// How often a watch asks.
@@ -96,7 +97,7 @@ struct Told {
 
 impl Told {
     fn event(&self, token: OwnedKeyExpr, alive: bool) {
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock().unpoisoned();
         // Under the lock, so that the handler is told in order.
         if tokens.event(&token, alive) {
             (self.handler)(token.into(), alive);
@@ -104,7 +105,7 @@ impl Told {
     }
 
     fn compare(&self, found: &HashSet<OwnedKeyExpr>) {
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = self.tokens.lock().unpoisoned();
         for (token, alive) in tokens.compare(found) {
             tracing::warn!(%token, alive, "zenoh did not tell of a change of presence");
             (self.handler)(token.into(), alive);

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use zenoh::Wait;
@@ -15,6 +15,7 @@ use super::{convert, session_error};
 use crate::cores::Cores;
 use crate::session::{Query, Reply, Responder};
 use crate::timer::Timer;
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, wire};
 
 /// How many threads there always are.
@@ -120,7 +121,7 @@ impl ReplyPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock().unpoisoned()
     }
 
     /// One thread sends as long as there is something: handing replies around costs more than
@@ -149,7 +150,7 @@ impl ReplyPool {
             } else if queue.active > 0 && !queue.watched {
                 queue = self.watch(queue);
             } else {
-                queue = self.ready.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                queue = self.ready.wait(queue).unpoisoned();
             }
         }
     }
@@ -186,7 +187,7 @@ impl ReplyPool {
         queue.watched = true;
         while queue.active > 0 && !queue.closed && !queue.wants_another() {
             let taken = queue.taken;
-            queue = self.ready.wait_timeout(queue, WATCH).unwrap_or_else(PoisonError::into_inner).0;
+            queue = self.ready.wait_timeout(queue, WATCH).unpoisoned().0;
             if queue.taken == taken && !queue.jobs.is_empty() {
                 break;
             }
@@ -295,7 +296,7 @@ impl ReplyPool {
     fn turn(&self, query: &zenoh::query::Query) -> Arc<Turn> {
         // The clones of a query share its key expression, and each holds it for as long as it has the turn.
         let shared = std::ptr::from_ref(query.key_expr()).addr();
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock().unpoisoned();
         if let Some(turn) = turns.get(&shared).and_then(Weak::upgrade) {
             return turn;
         }
@@ -349,7 +350,7 @@ impl Responder for ZenohResponder {
         let query = self.query.as_ref().ok_or_else(|| Error::Session("the query has ended".into()))?;
         self.streamed.store(true, Ordering::Relaxed);
         let turn = self.turn.get_or_init(|| self.pool.turn(query));
-        let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = turn.lock().unpoisoned();
         self.pool.send(query, reply)
     }
 }

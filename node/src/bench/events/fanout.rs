@@ -2,7 +2,7 @@
 //! every change, once and in order. What is right is known from the acknowledgements.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use odgm_shard::client::{ClientError, ClientOptions, GridClient, Put};
 use odgm_shard::object::{ObjectId, ObjectKey, Partition};
 use odgm_shard::protocol::{Attachment, Plane};
 use odgm_shard::runtime::{CoreRuntime, Runtime};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::zenoh::ZenohSession;
 use tokio::task::JoinSet;
 
@@ -68,7 +69,7 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     report.push(Row::new("deliveries", deliveries, "events/s").limit(limit));
     let mut delays = Measured::default();
     for measured in &audience.delays {
-        delays.beside(measured.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        delays.beside(measured.lock().unpoisoned().clone());
     }
     let row = Row::new("from commit time to a live delivery, p99", delays.quantile_ms(0.99), "ms");
     report.push(row.latencies(&delays));
@@ -156,7 +157,7 @@ impl Audience {
                     && let Some(committed) = sample.timestamp()
                 {
                     let passed = CoreRuntime::wall_clock().saturating_sub(committed.get_time().as_u64());
-                    delays.lock().unwrap_or_else(PoisonError::into_inner).record(of_ntp64(passed));
+                    delays.lock().unpoisoned().record(of_ntp64(passed));
                 }
             })
             .background()

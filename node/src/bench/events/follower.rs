@@ -2,13 +2,14 @@
 //! nothing else: it drops what it has, takes what comes next, and asks for what is missing by `from=`. Every sample
 //! is judged where zenoh hands it over, so that a subscriber that is too slow makes its link full and not its memory.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard::object::{CollectionName, Partition};
 use odgm_shard::protocol::reply::{Answer, decode};
 use odgm_shard::protocol::{Attachment, Code, End, Keys, Plane};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::session::Call;
 use tokio::sync::Notify;
@@ -200,7 +201,7 @@ impl Follower {
 
     fn lock(&self) -> MutexGuard<'_, Place> {
         // Numbers that are whole between any two calls.
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+        self.place.lock().unpoisoned()
     }
 }
 

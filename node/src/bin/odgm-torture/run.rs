@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use odgm_harness::clock::WallClocks;
 use odgm_harness::load::{Load, LoadOptions};
 use odgm_shard::object::CollectionName;
+use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::Options;
@@ -100,7 +101,7 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     nemesis.grid.stop().await;
     beating.abort();
     (report.seed, report.seconds) = (options.seed, began.elapsed().as_secs_f64());
-    report.stood_still = *beat.stood_still.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    report.stood_still = *beat.stood_still.lock().unpoisoned();
     (report.faults, report.notes) = (nemesis.fired.clone(), nemesis.notes.clone());
     report.gaps = nemesis.gaps.iter().map(|(kind, gaps)| (*kind, Gaps::of(gaps))).collect();
     (report.violations, report.violated) = shared.record.violations();
@@ -155,7 +156,7 @@ impl Beat {
             tokio::time::sleep(BEAT).await;
             if at.elapsed() > STILL {
                 let millis = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-                let mut still = self.stood_still.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                let mut still = self.stood_still.lock().unpoisoned();
                 *still = (still.0 + 1, still.1.max(millis));
             }
         }

@@ -1,7 +1,9 @@
 //! The starts of nodes, as they are announced and told to others.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use odgm_storage::unpoisoned::Unpoisoned;
 
 /// How far a process has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +37,7 @@ pub(super) struct Start {
 pub(super) type Seen = Arc<Mutex<BTreeSet<(u64, Start)>>>;
 
 pub(super) fn starts_of(seen: &Seen, node: u64) -> BTreeSet<Start> {
-    let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+    let seen = seen.lock().unpoisoned();
     seen.iter().filter(|(of, _)| *of == node).map(|(_, start)| *start).collect()
 }
 

@@ -7,12 +7,13 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use odgm_shard::object::NodeId;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::secrets::Secrets;
 use odgm_transport::session::{Call, Query, Sample};
 use odgm_transport::{KeyExpr, Session, proof};
@@ -76,7 +77,7 @@ impl Witness {
     }
 
     fn line(&self, nonce: &str) -> String {
-        let phase = *self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+        let phase = *self.phase.lock().unpoisoned();
         let Some(phase) = phase else { return String::new() };
         let start = format!("{} {:x}", phase.name(), self.epoch);
         let proof = proof::prove(&self.secrets, statement(self.node, &start, nonce).as_bytes());

@@ -5,10 +5,11 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
 use tokio::sync::mpsc;
 
@@ -106,7 +107,7 @@ impl MstRouter {
         let Some((route, body)) = Route::read(payload) else {
             return refuse(reply, "a malformed message between replicas");
         };
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.read().unpoisoned();
         let Some(slot) = slots.get(&route.group).filter(|slot| slot.replica == route.target) else {
             return refuse(reply, "no such replica here");
         };
@@ -119,7 +120,7 @@ impl MstRouter {
 
     /// Opens the mailbox of a replica; `None` when the group has a replica here already.
     pub(super) fn register(&self, group: GroupId, replica: ReplicaId) -> Option<Mailbox> {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.write().unpoisoned();
         if slots.contains_key(&group) {
             return None;
         }
@@ -131,7 +132,7 @@ impl MstRouter {
 
     /// Closes the mailbox of a group: its receiver ends.
     pub(super) fn unregister(&self, group: GroupId) {
-        self.slots.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.slots.write().unpoisoned().remove(&group);
     }
 
     /// Whether a node is reachable, as far as is known.

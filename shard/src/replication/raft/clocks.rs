@@ -4,10 +4,11 @@
 //! times of events and expiries of the whole group, and log time never goes back.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
 use super::encode::Malformed;
@@ -71,7 +72,7 @@ impl<R: Runtime> VoterClocks<R> {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, R::Instant)>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        self.heard.lock().unpoisoned()
     }
 }
 

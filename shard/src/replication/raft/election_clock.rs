@@ -3,7 +3,9 @@
 //! It is off while the replica does not need it: while it hibernates, leads a group without others, or waits for its turn
 //! to stand for election ([`ElectionTurns`]).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::election_turns::ElectionTurns;
 use super::state_machine::Raft;
@@ -46,7 +48,7 @@ impl<R: Runtime> ElectionClock<R> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     fn switch(&self, change: impl FnOnce(&mut State)) {

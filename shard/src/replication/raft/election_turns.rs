@@ -4,9 +4,10 @@
 //! election ends. So most of them wait with their clocks off; they still vote, and follow a leader that another one finds.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
 use crate::object::GroupId;
@@ -50,7 +51,7 @@ impl<R: Runtime> Default for ElectionTurns<R> {
 
 impl<R: Runtime> ElectionTurns<R> {
     fn lock(&self) -> MutexGuard<'_, Seekers<R>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().unpoisoned()
     }
 
     /// A replica looks for a leader from now on; it is told whether it has to wait for its turn.

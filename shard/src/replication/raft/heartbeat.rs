@@ -5,12 +5,13 @@
 //! whether the follower follows this leader. For that the leader's vote must be on disk, and it is once one heartbeat of
 //! this leader was answered in full.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::raft::AppendEntriesRequest;
 use openraft_rt::Instant;
 
@@ -57,7 +58,7 @@ impl<R: Runtime> Heartbeats<R> {
                 let response = response.map_err(|error| error.to_string())?;
                 let result = response.into_stream_result(matched, matched);
                 if result.is_ok() {
-                    *self.durable.lock().unwrap_or_else(PoisonError::into_inner) = Some(vote);
+                    *self.durable.lock().unpoisoned() = Some(vote);
                 }
                 result
             }
@@ -72,7 +73,7 @@ impl<R: Runtime> Heartbeats<R> {
     /// vote on disk.
     async fn has_renewed(&self, vote: Vote, came: R::Instant) -> bool {
         R::sleep(DISK_TIMEOUT).await;
-        if *self.durable.lock().unwrap_or_else(PoisonError::into_inner) != Some(vote) {
+        if *self.durable.lock().unpoisoned() != Some(vote) {
             return false;
         }
         let renewed = move |state: &openraft::RaftState<Types<R>>| {

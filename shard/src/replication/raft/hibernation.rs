@@ -11,10 +11,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, PeerId};
 use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::Notify;
@@ -127,7 +128,7 @@ impl<R: Runtime> Hibernation<R> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State<R>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unpoisoned()
     }
 
     pub(crate) fn is_asleep(&self) -> bool {

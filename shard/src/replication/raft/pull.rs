@@ -3,13 +3,14 @@
 //!
 //! One transfer at a time. What is here already is kept over errors and restarts of the transfer.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use odgm_storage::snapshot::{SnapshotMeta as StoredMeta, SnapshotReceiver};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, PeerId};
 use openraft::vote::RaftVote;
 use openraft_rt::WatchReceiver;
@@ -55,7 +56,7 @@ pub(crate) struct Puller<R: Runtime> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unpoisoned()
 }
 
 impl<R: Runtime> Puller<R> {

@@ -4,9 +4,10 @@
 //! other node falls silent.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, Links, PeerId};
 use openraft_rt::Instant;
 
@@ -64,7 +65,7 @@ impl<R: Runtime> Pulses<R> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Sleepers<R>> {
-        self.sleepers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sleepers.lock().unpoisoned()
     }
 
     /// How many replicas hibernate.

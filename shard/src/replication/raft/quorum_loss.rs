@@ -4,9 +4,10 @@
 //! for a while, in which the others can elect another one, then asks again, and so on. openraft has such a rule too, but
 //! takes a group that hibernated for one that lost its quorum.
 
-use std::sync::{Mutex, PoisonError, Weak};
+use std::sync::{Mutex, Weak};
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::{Instant, WatchReceiver};
 
 use super::hibernation::Hibernation;
@@ -53,7 +54,7 @@ impl<R: Runtime> QuorumLoss<R> {
 
     /// For how long the leader of this vote has asked without an answer.
     fn leads_for(&self, vote: Vote) -> Duration {
-        let mut unanswered = self.unanswered.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unanswered = self.unanswered.lock().unpoisoned();
         let since = unanswered.filter(|(of, _)| *of == vote).map(|(_, since)| since);
         let since = since.unwrap_or_else(R::Instant::now);
         *unanswered = Some((vote, since));

@@ -5,9 +5,10 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 
 use bytes::Bytes;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Incoming, Links, PeerId, ReplyToken};
 use tokio::sync::mpsc;
 
@@ -81,7 +82,7 @@ impl<R: Runtime> RaftRouter<R> {
 
     /// How many replicas this node has.
     pub(crate) fn replicas(&self) -> usize {
-        self.slots.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.slots.read().unpoisoned().len()
     }
 
     /// While the disk of this node is full its replicas take no entries. They fall behind, and catch up when there is room;
@@ -110,7 +111,7 @@ impl<R: Runtime> RaftRouter<R> {
             Ok(decoded) => decoded,
             Err(malformed) => return reply.refuse(malformed.to_string()),
         };
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.read().unpoisoned();
         let Some(slot) = slots.get(&header.group) else {
             return reply.refuse(format!("no replica of group {} here", header.group));
         };
@@ -139,7 +140,7 @@ impl<R: Runtime> RaftRouter<R> {
 
     /// Opens the mailbox of a replica; `None` when the group has a replica here already.
     pub(crate) fn register(&self, group: GroupId, replica: u64) -> Option<Mailbox> {
-        let mut slots = self.slots.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.write().unpoisoned();
         if slots.contains_key(&group) {
             return None;
         }
@@ -151,7 +152,7 @@ impl<R: Runtime> RaftRouter<R> {
 
     /// Closes the mailbox of a group: its receivers end.
     pub(crate) fn unregister(&self, group: GroupId) {
-        self.slots.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
+        self.slots.write().unpoisoned().remove(&group);
     }
 }
 

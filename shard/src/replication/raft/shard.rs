@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_storage::log::RaftLogStorage;
 use odgm_storage::snapshot::SnapshotInfo;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::watch;
@@ -306,7 +307,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
             if let Err(error) = raft.shutdown().await {
                 tracing::error!(%group, %error, "openraft did not stop cleanly");
             }
-            let tasks = std::mem::take(&mut *tasks.lock().unwrap_or_else(PoisonError::into_inner));
+            let tasks = std::mem::take(&mut *tasks.lock().unpoisoned());
             for task in tasks {
                 if let Err(error) = task.await {
                     tracing::error!(%group, %error, "a task of the replica failed");

@@ -8,13 +8,14 @@
 use std::fmt;
 use std::io::Read;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_storage::data::{ApplicationDataStorage, DataImport, DataView, SnapshotCapableStorage};
 use odgm_storage::log::LogPosition;
 use odgm_storage::snapshot::{RaftSnapshotStorage, RetainPolicy, SnapshotInfo, SnapshotMeta, checkpoints};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_storage::{Error, Result};
 use uuid::Uuid;
 
@@ -147,7 +148,7 @@ pub(crate) struct SnapshotSet {
 }
 
 fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unpoisoned()
 }
 
 impl SnapshotSet {

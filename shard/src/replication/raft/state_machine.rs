@@ -6,11 +6,12 @@
 use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 
 use futures_util::{Stream, TryStreamExt};
 use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
 use odgm_storage::snapshot::SnapshotMeta as StoredMeta;
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft_rt::Instant;
@@ -59,12 +60,12 @@ impl ReplicaState {
 
     /// The present state.
     pub(crate) fn view(&self) -> ObjectView {
-        self.views.read().unwrap_or_else(PoisonError::into_inner).view()
+        self.views.read().unpoisoned().view()
     }
 
     /// The last position whose effect is in the views.
     pub(crate) fn applied(&self) -> Option<Position> {
-        *self.applied.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.applied.lock().unpoisoned()
     }
 
     /// The log time of what is applied, NTP64.
@@ -75,21 +76,21 @@ impl ReplicaState {
     fn apply(&self, inputs: Vec<(Position, Input)>) -> crate::Result<Applied> {
         let last = inputs.last().map(|(position, _)| *position);
         let applied = self.table().apply(inputs)?;
-        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = last;
+        *self.applied.lock().unpoisoned() = last;
         Ok(applied)
     }
 
     fn table(&self) -> MutexGuard<'_, ObjectTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock().unpoisoned()
     }
 
     /// Opens the table anew after the data below it were replaced.
     fn reopen(&self) -> crate::Result<Option<Position>> {
         let table = ObjectTable::open(self.snapshots.data())?;
         let applied = table.applied();
-        *self.views.write().unwrap_or_else(PoisonError::into_inner) = table.views();
+        *self.views.write().unpoisoned() = table.views();
         *self.table() = table;
-        *self.applied.lock().unwrap_or_else(PoisonError::into_inner) = applied;
+        *self.applied.lock().unpoisoned() = applied;
         Ok(applied)
     }
 

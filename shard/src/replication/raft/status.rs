@@ -1,9 +1,10 @@
 //! The status of a replica, kept up to date from openraft's metrics.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::{RaftMetrics, ServerState};
 use openraft_rt::watch::RecvError;
 use openraft_rt::{Instant, WatchReceiver};
@@ -35,11 +36,11 @@ impl<R: Runtime> Default for LeaderContact<R> {
 impl<R: Runtime> LeaderContact<R> {
     /// An append or heartbeat came.
     pub(crate) fn note(&self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = R::Instant::now();
+        *self.0.lock().unpoisoned() = R::Instant::now();
     }
 
     fn silence(&self) -> Duration {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed()
+        self.0.lock().unpoisoned().elapsed()
     }
 }
 
