@@ -64,7 +64,7 @@ accepted numbers --set access.enabled=true,serviceMonitor.enabled=true --set-str
 
 helm template grid helm --namespace grid --set replicaCount=7 >"$rendered/seven.yaml"
 python3 - "$rendered/default.yaml" "$rendered/seven.yaml" <<'PY'
-"""What the pods are told: each finds those before it, pod 0 founds, the config file is the values' own, and no pod restarts
+"""What the pods are told: each finds those before it, pod 0 bootstraps, the config file is the values' own, and no pod restarts
 when there are more of them."""
 import json, sys, yaml
 documents, seven = ([d for d in yaml.safe_load_all(open(name)) if d] for name in sys.argv[1:])

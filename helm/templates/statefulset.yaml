@@ -8,7 +8,7 @@ spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicaCount }}
   minReadySeconds: {{ .Values.minReadySeconds }}
-  # The founders wait for each other, and after a full stop a quorum must come up together.
+  # The first members wait for each other, and after a full stop a quorum must come up together.
   podManagementPolicy: Parallel
   updateStrategy: { type: RollingUpdate }
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }

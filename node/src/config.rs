@@ -123,8 +123,8 @@ pub struct ClusterOptions {
     pub peers: Vec<String>,
     /// How many nodes found the cluster. Default 1.
     pub expected_nodes: u32,
-    /// The one node that founds the cluster, once, when all expected nodes answer and none has data.
-    /// Default `odgm-0`; a node that is alone and was given none founds its own.
+    /// The one node that bootstraps the cluster, once, when all expected nodes answer and none has data.
+    /// Default `odgm-0`; a node that is alone and was given none bootstraps its own.
     pub bootstrap: String,
     /// Whether this node becomes a member by itself, when it has no data and finds a cluster. Default `false`: it waits for
     /// `odgm node undrain` or `replace`. A node with the name of a member always waits.

@@ -111,7 +111,7 @@ impl Links {
         }
     }
 
-    /// Sets the id of our cluster, once it is founded or joined.
+    /// Sets the id of our cluster, once it is bootstrapped or joined.
     pub fn set_cluster(&self, cluster: Uuid) {
         *self.inner.cluster.write().unpoisoned() = cluster;
         self.inner.lanes.set_cluster(cluster);

@@ -176,7 +176,7 @@ impl SessionOptions {
     fn defaults(&self) -> Vec<(&'static str, Value)> {
         let connect: Vec<&String> =
             self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to)).collect();
-        // Both peers dial each other within the founding second of their transport (`zenoh/links.rs`), also when one of
+        // Both peers dial each other within the first second of their transport (`zenoh/links.rs`), also when one of
         // them was away for long.
         let retry = json!({
             "period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2,

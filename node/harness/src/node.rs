@@ -116,7 +116,7 @@ impl Node {
 
 /// Its process.
 impl Node {
-    /// Starts the process, which does not run, on the data that there are.
+    /// Starts the stopped process on its present data.
     pub fn launch(&mut self) {
         assert!(self.child.is_none(), "{} runs", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();

@@ -47,7 +47,7 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
         return refuse(query, Refusal::new(Code::Unavailable, "the node belongs to no cluster yet"));
     };
     if map.counters.is_none() {
-        return refuse(query, Refusal::new(Code::Unavailable, "the cluster is not founded yet"));
+        return refuse(query, Refusal::new(Code::Unavailable, "the cluster is not bootstrapped yet"));
     }
     if asked.contains('*') {
         let root = query.key.clone();

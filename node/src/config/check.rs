@@ -120,7 +120,7 @@ impl NodeConfig {
             faults.add(
                 "cluster.bootstrap",
                 format!(
-                    "a node without peers founds its own cluster, allowed is its name {:?}",
+                    "a node without peers bootstraps its own cluster, allowed is its name {:?}",
                     self.node.name
                 ),
             );

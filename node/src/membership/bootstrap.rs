@@ -48,7 +48,7 @@ async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
 pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Result<(), String> {
     match &stores.old_data {
         Some(holder) if enrolment.cluster().is_none() => Err(format!(
-            "{} holds data of an earlier cluster, and no new one is founded beside them: see \"A cluster is not founded \
+            "{} holds data of an earlier cluster, and no new one is bootstrapped beside them: see \"A cluster is not bootstrapped \
              beside data\" in docs/operations.md",
             holder.display()
         )),

@@ -1,7 +1,7 @@
 //! One process for one node: second processes on a data directory, and on copies of it, are refused with the
-//! reason; and founding, which makes one cluster whatever happens to the nodes meanwhile.
+//! reason; and bootstrapping, which makes one cluster whatever happens to the nodes meanwhile.
 //!
-//! `ODGM_FOUNDINGS` says how often a cluster is founded (default 1).
+//! `ODGM_BOOTSTRAPS` says how often a cluster is bootstrapped (default 1).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -111,8 +111,8 @@ async fn a_node_goes_on_and_starts_again_though_a_stranger_says_that_it_runs_twi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founding_makes_one_cluster_though_the_bootstrap_node_is_killed_at_random_moments() {
-    for _ in 0..sized("ODGM_FOUNDINGS", 1) {
+async fn bootstrapping_makes_one_cluster_though_the_bootstrap_node_is_killed_at_random_moments() {
+    for _ in 0..sized("ODGM_BOOTSTRAPS", 1) {
         let random = Uuid::new_v4().into_bytes();
         let moment = |n: usize| Duration::from_millis(u64::from(random[n]) * 8);
         let mut cluster = Cluster::prepare(&Setup { partitions: 1, ..Setup::default() });

@@ -106,7 +106,7 @@ async fn nodes_that_stand_still_again_and_again_go_on_answering() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rolling_restart_under_load_loses_nothing_and_a_leader_hands_over_before_it_stops() {
+async fn a_rolling_restart_under_load_loses_nothing_and_a_leader_transfers_leadership_before_it_stops() {
     let limit = Duration::from_millis(sized("ODGM_GAP_MS", 3_000));
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     for turn in 0..3 {

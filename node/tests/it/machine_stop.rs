@@ -63,7 +63,7 @@ async fn a_single_node_that_is_its_own_peer_comes_back_with_what_it_has() {
     let mut cluster = Cluster::prepare(&unsynced(1));
     let own = format!("cluster.peers=[tcp/localhost:{}]", cluster[0].cluster.number());
     cluster[0].set(&own);
-    // A name that is not the bootstrap's: it founds because it is alone.
+    // A name that is not the bootstrap's: it bootstraps because it is alone.
     cluster[0].set("node.name=single");
     cluster[0].restart();
     let client = cluster.client(0).await;
@@ -82,10 +82,12 @@ fn no_cluster_is_founded_beside_data_that_a_node_holds() {
     std::fs::create_dir_all(&aside).unwrap();
     cluster.iter_mut().for_each(Node::launch);
     let says = |node: usize, words: &str| cluster[node].fetch("/readyz?verbose").contains(words);
-    until("the one that founds says who holds data", || says(0, "odgm-1 holds data of an earlier cluster"));
+    until("the one that bootstraps says who holds data", || {
+        says(0, "odgm-1 holds data of an earlier cluster")
+    });
     until("that one says where", || says(1, "damaged/shards holds data"));
     assert!((0..3).all(|node| !cluster[node].is_ready()));
-    // Taken away, and started again, it founds with the others.
+    // Taken away, and started again, it bootstraps with the others.
     cluster[1].kill();
     std::fs::remove_dir_all(cluster[1].data_dir().join("damaged")).unwrap();
     cluster[1].launch();

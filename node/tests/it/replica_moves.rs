@@ -153,7 +153,7 @@ fn replicas_move_to_a_node_that_joins_and_off_one_that_is_drained_and_removed() 
         await_that(kind, || is_settled(&cluster, &[1, 2, new], kind, 3));
     }
     let serves = |cluster: &Cluster| cluster[0].shard("@system").unwrap()["role"] == "serving";
-    await_that("handed over", || !serves(&cluster));
+    await_that("leadership is transferred", || !serves(&cluster));
     read_all(&cluster, new);
 
     cluster[1].done(&["node", "remove", "odgm-0"]);

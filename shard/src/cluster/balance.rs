@@ -182,19 +182,19 @@ pub(super) fn even_serving(shards: &mut [ShardRecord], load: &mut Load, may: imp
     let next = |shards: &[ShardRecord], load: &Load| {
         load.uneven(&nodes)
             .into_iter()
-            .find_map(|(from, to)| Some((from, to, handovers(shards, from, to, &may)?)))
+            .find_map(|(from, to)| Some((from, to, leader_transfers(shards, from, to, &may)?)))
     };
-    while let Some((from, to, handovers)) = next(shards, load) {
-        for (partition, replica) in handovers {
+    while let Some((from, to, leader_transfers)) = next(shards, load) {
+        for (partition, replica) in leader_transfers {
             shards[partition].replicas.swap(0, replica);
         }
         load.shift(from, to);
     }
 }
 
-/// The fewest partitions to hand over, and to which replica, until `from` serves one less and `to` one more: `from` may hand
-/// to a third node which hands one of its own on.
-fn handovers(
+/// The fewest transfers of leadership, each a partition and its new leader, after which `from` serves one less and `to` one
+/// more. They may pass through a third node, which gains one partition and loses another.
+fn leader_transfers(
     shards: &[ShardRecord],
     from: NodeId,
     to: NodeId,
@@ -215,12 +215,12 @@ fn handovers(
             }
         }
     }
-    let (mut at, mut handovers) = (to, Vec::new());
+    let (mut at, mut leader_transfers) = (to, Vec::new());
     while let Some((before, partition, index)) = reached.get(&at)? {
-        handovers.push((*partition, *index));
+        leader_transfers.push((*partition, *index));
         at = *before;
     }
-    Some(handovers)
+    Some(leader_transfers)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub enum Refused {
     #[error("{0}")]
     NotNow(String),
     /// The cluster is not made, or not known here yet.
-    #[error("the cluster is not founded yet")]
+    #[error("the cluster is not bootstrapped yet")]
     NotBootstrapped,
 }
 

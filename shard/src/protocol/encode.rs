@@ -48,7 +48,7 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
             let ttl = ttl_ms.map_or_else(|| "none".to_owned(), |ttl| format!("{ttl}ms"));
             pairs.extend([("op", "touch".to_owned()), ("ttl", ttl)]);
         }
-        // None of a client's: a server refuses the name.
+        // Clients may not send it: a node refuses this name.
         Operation::Upkeep(_) => pairs.push(("op", "upkeep".to_owned())),
         Operation::Txn { checks, then, otherwise } => {
             pairs.push(("op", "txn".to_owned()));

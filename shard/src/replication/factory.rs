@@ -1,4 +1,4 @@
-//! The factory: the one place where the kind of replication decides anything.
+//! The factory: the one place where the kind of replication chooses the code of a replica.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -88,7 +88,7 @@ impl<R: Runtime> ShardFactory<R> {
         }
     }
 
-    /// Opens a replica of a shard, and founds the shard when this is one of its founders.
+    /// Opens a replica of a shard, and bootstraps the shard when this is one of its first replicas.
     ///
     /// # Errors
     /// When the options cannot be, a layer fails, or a replica of the group is open on this node.

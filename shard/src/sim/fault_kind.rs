@@ -37,7 +37,7 @@ pub enum Kind {
     DiskFull,
     /// Each fsync takes long.
     SlowDisk,
-    /// The leader hands over.
+    /// The leader transfers its leadership.
     Transfer,
     /// A snapshot is taken, and the log purged behind it.
     Snapshot,

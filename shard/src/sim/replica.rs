@@ -138,7 +138,7 @@ impl Starting {
             sink,
         };
         let nodes = 1..=around.plan.nodes;
-        // A group with a log is founded once, by the harness.
+        // A group with a log is bootstrapped once, by the harness.
         let replicas = nodes.map(|id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) }).collect();
         let shard = ShardRecord { group: GroupId(at.group), founders: Vec::new(), replicas };
         let mut opened = factory.open(kind, parts, shard).await?;

@@ -50,7 +50,7 @@ async fn a_single_replica_serves_at_once_and_again_after_a_restart(layers: Layer
     assert!(began.elapsed() < Duration::from_secs(1), "served again after {:?}", began.elapsed());
     grid.shard(1).read_barrier().await.unwrap();
     assert_eq!(read(grid.shard(1), "alice").unwrap(), "2");
-    // Founding is remembered.
+    // The bootstrap is remembered.
     let others = [(ReplicaId(9), NodeId(9)), (ReplicaId(1), NodeId(1))].into();
     grid.shard(1).initialize(others).await.unwrap();
     assert_eq!(status(grid.shard(1)).voters, [(ReplicaId(1), NodeId(1))]);

@@ -94,7 +94,7 @@ impl Message {
 pub struct Header {
     /// The class of all messages of the frame.
     pub class: Class,
-    /// The sender's cluster, nil before the founding.
+    /// The sender's cluster, nil before the bootstrap.
     pub cluster: Uuid,
     /// The sender.
     pub from: PeerId,

@@ -69,7 +69,7 @@ pub struct Incoming {
     pub from: PeerId,
     /// The sender's start: differs after each restart of the peer.
     pub epoch: u64,
-    /// The sender's cluster; nil before its founding. Never another one than ours, when we have one.
+    /// The sender's cluster; nil before its bootstrap. Never another one than ours, when we have one.
     pub cluster: Uuid,
     /// The class it came in; a reply takes the same.
     pub class: Class,

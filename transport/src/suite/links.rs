@@ -235,7 +235,7 @@ pub async fn another_cluster_is_refused(mesh: Mesh) {
     assert!(other.stats().foreign >= 1);
 }
 
-/// Before the founding, and by one who has no cluster yet.
+/// Before the bootstrap, and by one who has no cluster yet.
 pub async fn a_node_without_a_cluster_is_heard(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.set_cluster(Uuid::from_u128(2));

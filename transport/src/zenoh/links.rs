@@ -222,7 +222,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Changes what is known, and returns the links that there are when one of those known before is among them.
+    /// Changes the known links. Returns the open links of the transport, if one that was known before is still open.
     fn standing(&self, change: impl FnOnce(&mut Vec<Link>)) -> Option<Vec<Link>> {
         let mut known = self.known.lock().unpoisoned();
         let before = known.clone();

@@ -57,7 +57,7 @@ fn answer_request(
             changes = merged.changes;
             Response::Given { held: 0 }
         }
-        Request::Done { initiator: theirs, answerer: ours } => {
+        Request::Done { initiator: theirs, responder: ours } => {
             table.exchange_ended(initiator, theirs, ours);
             Response::Done
         }
@@ -71,7 +71,7 @@ fn answer_request(
     Ok((response, changes))
 }
 
-/// Answers a replica that is not of the placement: it may hand over what it has, and nothing else.
+/// Answers a replica that is not of the placement: it may push what it has, and nothing else.
 ///
 /// # Errors
 /// As [`answer`].

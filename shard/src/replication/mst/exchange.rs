@@ -125,12 +125,12 @@ impl Exchange {
             }
             self.traffic.pages += ranges.len() as u64;
             Request::Compare(ranges)
-        } else if let (false, false, (Some(initiator), Some(answerer))) =
+        } else if let (false, false, (Some(initiator), Some(responder))) =
             (self.finished, self.partial, self.clocks)
         {
             self.finished = true;
-            table.exchange_ended(self.peer, answerer, initiator);
-            Request::Done { initiator, answerer }
+            table.exchange_ended(self.peer, responder, initiator);
+            Request::Done { initiator, responder }
         } else {
             return Ok(None);
         };

@@ -24,8 +24,8 @@ pub(super) enum Request {
     Leaves(Vec<Leaf>),
     /// Take these.
     Give { clock: u64, entries: Vec<Entry> },
-    /// The exchange that began at these times of the initiator's and the answerer's clock is complete.
-    Done { initiator: u64, answerer: u64 },
+    /// The exchange that began at these times of the initiator's and the responder's clock is complete.
+    Done { initiator: u64, responder: u64 },
     /// Last writes of a replica that left the placement.
     Inherit { entries: Vec<Entry> },
     /// Lead an exchange with me.

@@ -80,7 +80,7 @@ impl<R: Runtime> Puller<R> {
     /// under way.
     pub(crate) fn offer(&self, raft: &Raft<R>, install: Install, from: PeerId, sender: u64) -> InstallState {
         let own = raft.metrics().borrow_watched().vote;
-        // Not to pull gigabytes for a leader that is none any more.
+        // A former leader must not make this replica pull gigabytes.
         if matches!(RaftVote::partial_cmp(&install.vote, &own), Some(std::cmp::Ordering::Less)) {
             return InstallState::Done(own);
         }

@@ -36,7 +36,7 @@ impl Invariant for DurablyElected {
                 }
                 let from = (at.group, term, leader, 0);
                 let votes = self.votes.range(from..=(at.group, term, leader, u64::MAX)).count();
-                // The first leader of a group makes itself one, by founding it.
+                // The first leader of a group makes itself one, by bootstrapping it.
                 if votes * 2 > facts.copies || !facts.committed.contains_key(&at.group) {
                     return Ok(());
                 }

@@ -195,7 +195,7 @@ async fn a_deletion_is_forgotten_when_all_replicas_have_seen_it_and_not_before()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_leaves_hands_over_what_only_it_has_and_a_new_one_fills_from_empty() {
+async fn a_replica_that_leaves_pushes_what_only_it_has_and_a_new_one_fills_from_empty() {
     let grid = Grid::start(Replication::Mst, 3).await;
     grid.network.partition(&[&name(3)], &[&name(1), &name(2)]);
     grid.until("it is cut off", |grid| grid.nodes[&3].links.peers().is_empty()).await;

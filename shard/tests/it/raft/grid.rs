@@ -78,7 +78,7 @@ impl Grid {
         Grid { network, timer, layers, options, nodes: BTreeMap::new(), epochs: AtomicU64::new(1) }
     }
 
-    /// Replicas 1..=count, on nodes of the same numbers, founded and served by one of them.
+    /// Replicas 1..=count, on nodes of the same numbers, bootstrapped and served by one of them.
     pub(crate) async fn bootstrap(layers: Layers, count: u64, options: RaftShardOptions) -> Self {
         let mut grid = Grid::new(layers, options);
         for id in 1..=count {
