@@ -91,7 +91,10 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
             }
             let is_one = takes_one_rid(&command);
             let connected = session::Connected::open(&common).await?;
-            let done = ask(&connected, &common, command).await;
+            let done = tokio::select! {
+                done = ask(&connected, &common, command) => done,
+                never = connected.report_wrong_root(&common) => match never {},
+            };
             connected.close().await;
             done.map_err(|failure| if is_one { failure } else { failure.without_rid() })?;
         }

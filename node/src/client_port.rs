@@ -185,6 +185,7 @@ async fn open_session(
     nodes: &ZenohSession,
 ) -> odgm_transport::Result<Arc<ZenohSession>> {
     let session = ZenohSession::open(options, "client").await?;
+    tracing::info!(endpoints = session.locators().join(" "), "listening for clients");
     match keys.access {
         Some(_) => nodes.lead_both(&session, None),
         None => nodes.lead(&session),

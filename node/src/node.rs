@@ -76,6 +76,7 @@ impl Node {
             None => config.cluster_session(),
         };
         let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster's session")?;
+        tracing::info!(endpoints = nodes.locators().join(" "), "listening for other nodes");
         let cluster: Arc<dyn Session> = nodes.clone();
 
         tracing::info!(%node, "looking for other processes with this node id");

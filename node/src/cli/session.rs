@@ -1,13 +1,16 @@
 //! The session of a command.
 
+use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard::client::{ClientOptions, GridClient};
-use odgm_transport::Session;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
+use odgm_transport::session::LivenessHandler;
 use odgm_transport::zenoh::ZenohSession;
+use odgm_transport::{KeyExpr, Session};
 
 use super::arguments::Common;
 use crate::output::{Failure, Format, say};
@@ -106,6 +109,37 @@ impl Connected {
             }
             Err(error) => Err(Failure::Unreachable(error)),
         }
+    }
+
+    /// Runs beside a command. When that takes long, and all nodes in sight have another root, says so. The command goes on:
+    /// the right nodes may be starting.
+    pub(super) async fn report_wrong_root(&self, common: &Common) -> Infallible {
+        if common.output == Format::Text {
+            tokio::time::sleep(SILENCE).await;
+            let roots = self.roots().await.unwrap_or_default();
+            if !roots.is_empty() && !roots.contains(&common.root) {
+                let (wanted, found) = (&common.root, Vec::from_iter(roots));
+                say(&format!(
+                    "no node has the root {wanted:?}; those in sight have {found:?}. --root chooses one"
+                ));
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// The roots of the nodes, from their liveliness tokens. Waits until one is in sight.
+    async fn roots(&self) -> Option<BTreeSet<String>> {
+        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let seen: LivenessHandler = Arc::new(move |token, _| {
+            if let Some((root, _)) = token.as_str().rsplit_once("/@live/node/") {
+                // The command may have ended.
+                let _ = tell.send(root.to_owned());
+            }
+        });
+        let _watch = self.session.watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
+        let first = told.recv().await?;
+        tokio::time::sleep(PROBE_TIMEOUT).await;
+        Some(std::iter::from_fn(|| told.try_recv().ok()).chain([first]).collect())
     }
 
     /// Closes the session, without waiting long.

@@ -348,3 +348,18 @@ fn a_second_node_on_the_same_data_is_refused() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr(&output).contains("in use"), "{output:?}");
 }
+
+#[test]
+fn a_node_says_where_it_listens_and_a_command_says_that_its_root_is_wrong() {
+    let node = Node::start();
+    let log = node.log();
+    assert!(
+        log.lines().any(|line| line.contains("listening for clients") && line.contains(node.endpoint())),
+        "{log}"
+    );
+    let wrong =
+        odgm(&["--connect", node.endpoint(), "--root", "site/7", "--timeout", "6s", "get", "default/alice"]);
+    let said = stderr(&wrong);
+    assert!(!wrong.status.success());
+    assert!(said.contains(r#"no node has the root "site/7"; those in sight have ["odgm"]"#), "{said}");
+}
