@@ -19,7 +19,12 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 const NEARLY_CAUGHT_UP: u64 = 32;
 
 /// Takes snapshots as they become due and removes old ones, until dropped.
-pub(crate) async fn run<R: Runtime>(raft: Raft<R>, state: Arc<ReplicaState>, started: R::Instant) {
+pub(crate) async fn run<R: Runtime>(
+    raft: Raft<R>,
+    state: Arc<ReplicaState>,
+    keep_entries: u64,
+    started: R::Instant,
+) {
     loop {
         let (due, sweep) = (std::pin::pin!(state.growth.due()), std::pin::pin!(R::sleep(SWEEP)));
         match select(due, sweep).await {
@@ -27,9 +32,9 @@ pub(crate) async fn run<R: Runtime>(raft: Raft<R>, state: Arc<ReplicaState>, sta
                 let previous = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
                 if let Err(error) = snapshot(&raft, &state, SNAPSHOT_TIMEOUT).await {
                     tracing::warn!(%error, "a snapshot that was due was not taken");
-                } else if let Some(previous) = previous {
-                    // openraft keeps a number of entries, however large they are: purge up to the snapshot before.
-                    purge(&raft, previous).await;
+                } else {
+                    // The entries that are kept may be large: none stay that the snapshot before holds.
+                    purge(&raft, previous, keep_entries).await;
                 }
             }
             Either::Right(_) => {
@@ -47,6 +52,7 @@ pub(crate) async fn run<R: Runtime>(raft: Raft<R>, state: Arc<ReplicaState>, sta
 pub(crate) async fn compact<R: Runtime>(
     raft: &Raft<R>,
     state: &Arc<ReplicaState>,
+    keep_entries: u64,
     timeout: Duration,
 ) -> Result<()> {
     snapshot(raft, state, timeout).await?;
@@ -59,24 +65,21 @@ pub(crate) async fn compact<R: Runtime>(
             matched.map(|id| id.index).filter(|matched| matched.saturating_add(NEARLY_CAUGHT_UP) >= last);
         close.chain(metrics.snapshot.map(|id| id.index)).min()
     };
-    if let Some(upto) = upto {
-        purge(raft, upto).await;
-    }
+    purge(raft, upto, keep_entries).await;
     Ok(())
 }
 
-async fn purge<R: Runtime>(raft: &Raft<R>, upto: u64) {
+/// Purges up to an index, and further when more than `keep_entries` of the snapshot would stay.
+async fn purge<R: Runtime>(raft: &Raft<R>, upto: Option<u64>, keep_entries: u64) {
+    let snapshot = raft.metrics().borrow_watched().snapshot;
+    let Some(upto) = upto.max(snapshot.and_then(|id| id.index.checked_sub(keep_entries))) else { return };
     if let Err(fatal) = raft.trigger().purge_log(upto).await {
         tracing::warn!(%fatal, "the log was not purged behind a snapshot");
     }
 }
 
-/// Takes a snapshot and waits until it is there; the log behind it is purged by openraft.
-pub(crate) async fn snapshot<R: Runtime>(
-    raft: &Raft<R>,
-    state: &Arc<ReplicaState>,
-    timeout: Duration,
-) -> Result<()> {
+/// Takes a snapshot and waits until it is there.
+async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout: Duration) -> Result<()> {
     let mut metrics = raft.metrics();
     let Some(applied) = metrics.borrow_watched().last_applied.map(|id| id.index) else { return Ok(()) };
     if metrics.borrow_watched().snapshot.is_some_and(|id| id.index >= applied) {

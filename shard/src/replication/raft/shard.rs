@@ -99,7 +99,8 @@ impl<R: Runtime> RaftShard<R> {
     /// [`Error::Timeout`] when it was not within the options' deadline: the reason is logged.
     pub fn snapshot(&self) -> BoxFuture<'static, Result<()>> {
         let (raft, state, deadline) = (self.raft.clone(), self.state.clone(), self.options.deadline);
-        Box::pin(async move { compaction::compact(&raft, &state, deadline).await })
+        let keep_entries = self.options.keep_entries;
+        Box::pin(async move { compaction::compact(&raft, &state, keep_entries, deadline).await })
     }
 
     /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds.

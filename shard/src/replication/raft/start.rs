@@ -244,7 +244,8 @@ impl<R: Runtime> Work<R> {
         tasks.push(R::spawn(async move {
             let _ = token.run_until_cancelled(hibernation.run()).await;
         }));
-        let (token, compaction) = (stop.clone(), compaction::run(raft, state.clone(), started));
+        let (token, compaction) =
+            (stop.clone(), compaction::run(raft, state.clone(), options.keep_entries, started));
         tasks.push(R::spawn(async move {
             let _ = token.run_until_cancelled(compaction).await;
         }));
@@ -264,9 +265,8 @@ fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
         install_snapshot_timeout: 60_000,
         max_payload_entries: 1024,
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: options.keep_entries,
-        // The log is purged after a snapshot, all at once.
-        purge_batch_size: 1,
+        // Only `compaction` purges: openraft's own rule would take back a purge that waits for a follower.
+        max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4096),
         notification_channel_size: Some(4096),
         enable_elect: elects,
