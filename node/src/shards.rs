@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use odgm_shard::cluster::formats::common_formats;
 use odgm_shard::cluster::{ClusterMap, ReplicaRecord, Replication};
 use odgm_shard::object::GroupId;
 use tokio::task::{JoinError, JoinSet};
@@ -62,7 +63,7 @@ async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
 
 /// The replicas that the records want here, and those that their groups have not released yet.
 fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica> {
-    let mut wanted = BTreeMap::new();
+    let (mut wanted, formats) = (BTreeMap::new(), common_formats(map));
     for (name, collection, partition, shard) in map.shards() {
         let here = shard.replicas.iter().find(|replica| replica.node == context.node).copied();
         let not_released = context.shards.not_released().get(&shard.group).copied();
@@ -78,6 +79,7 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
                 settings: context.shards.settings(&collection.spec),
                 limits: context.limits_of(&collection.spec.limits),
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
+                formats,
                 record,
                 shard: shard.clone(),
             };
@@ -129,6 +131,7 @@ async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, Wan
         if let Some(running) = context.shards.get(group) {
             running.apply_settings(wanting.settings);
             running.limits.send_replace(wanting.limits);
+            running.object.allow_formats(wanting.formats);
             continue;
         }
         // A group has one log on a node, and it is deleted with the earlier replica: that comes first.

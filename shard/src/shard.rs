@@ -30,7 +30,7 @@ mod write;
 
 use std::fmt::{self, Debug};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -100,6 +100,7 @@ pub struct ObjectShard<R: Runtime> {
     tasks: Mutex<Option<Tasks<R>>>,
     adds_refused: Arc<std::sync::Mutex<Option<Arc<str>>>>,
     answers: Arc<AtomicBool>,
+    formats: Arc<AtomicU32>,
 }
 
 /// In the order in which they end.
@@ -145,7 +146,9 @@ impl<R: Runtime> ObjectShard<R> {
             stop: abort.clone(),
             runtime: std::marker::PhantomData,
         });
-        let upkeep = UpkeepTask::new(state.clone(), events.clone(), encoder.clone(), parts.settings);
+        let formats = Arc::new(AtomicU32::new(1));
+        let upkeep =
+            UpkeepTask::new(state.clone(), events.clone(), encoder.clone(), parts.settings, formats.clone());
         let publisher = PublisherParts {
             encoder: encoder.clone(),
             session: session.clone(),
@@ -171,7 +174,7 @@ impl<R: Runtime> ObjectShard<R> {
             upkeep: R::spawn(upkeep.run::<R>(stop.clone())),
         };
         let tasks = Mutex::new(Some(tasks));
-        Ok(Arc::new(ObjectShard { encoder, state, stop, abort, tasks, adds_refused, answers }))
+        Ok(Arc::new(ObjectShard { encoder, state, stop, abort, tasks, adds_refused, answers, formats }))
     }
 
     /// The replica behind it.
@@ -192,6 +195,12 @@ impl<R: Runtime> ObjectShard<R> {
         if refused.as_deref() != reason {
             *refused = reason.map(Into::into);
         }
+    }
+
+    /// Lets the shard use these [formats](crate::cluster::formats::common_formats), which all nodes read. One that it has
+    /// begun to use stays in use.
+    pub fn allow_formats(&self, formats: u32) {
+        self.formats.store(formats, Ordering::Relaxed);
     }
 
     /// Undeclares the keys, answers what was taken, for seconds at most, and ends. The replica goes

@@ -15,6 +15,7 @@ pub(crate) mod overlay;
 pub(crate) mod recent;
 pub(crate) mod requests;
 pub mod selection;
+mod sequence;
 pub mod settings;
 pub mod table;
 pub mod usage;

@@ -30,6 +30,7 @@ pub(super) struct WantedReplica {
     pub(super) settings: Settings,
     pub(super) limits: Limits,
     pub(super) tombstones: Duration,
+    pub(super) formats: u32,
     pub(super) record: ReplicaRecord,
     pub(super) shard: ShardRecord,
 }
@@ -83,6 +84,7 @@ pub(super) async fn start(
         events,
     })
     .context("serving the shard")?;
+    object.allow_formats(wanted.formats);
     let stop = context.stop.child_token();
     let running = Arc::new(RunningReplica {
         group,

@@ -8,7 +8,11 @@ use serde::{Deserialize, Serialize};
 /// |---|---|
 /// | 1 | version 0.1.0 |
 /// | 2 | [quotas](super::limits::LimitsSpec) in the records of collections |
-pub const FORMATS: u32 = 2;
+/// | 3 | combined rows in the data of partitions |
+pub const FORMATS: u32 = COMBINED_ROWS;
+
+/// The first [`FORMATS`] with combined rows.
+pub const COMBINED_ROWS: u32 = 3;
 
 /// The program that a node runs, as the node says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

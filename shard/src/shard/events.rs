@@ -45,6 +45,8 @@ pub struct EventManager {
     epoch: AtomicU64,
     /// A change did not fit the queue: the history has to be read.
     behind: AtomicBool,
+    /// A change was applied since the start.
+    has_changed: AtomicBool,
     wake: Notify,
     /// The same as `serving`, for the upkeep to wait for.
     watched: watch::Sender<bool>,
@@ -80,6 +82,7 @@ impl EventManager {
             serving: AtomicBool::new(false),
             epoch: AtomicU64::new(0),
             behind: AtomicBool::new(false),
+            has_changed: AtomicBool::new(false),
             wake: Notify::new(),
             watched: watch::Sender::new(false),
             published: AtomicU64::new(0),
@@ -123,6 +126,11 @@ impl EventManager {
         self.published.load(Ordering::SeqCst)
     }
 
+    /// Whether this replica has applied a change since its start.
+    pub(super) fn has_changed(&self) -> bool {
+        self.has_changed.load(Ordering::Relaxed)
+    }
+
     fn publishes(&self) -> bool {
         self.serving.load(Ordering::SeqCst) && self.enabled.load(Ordering::SeqCst)
     }
@@ -133,6 +141,7 @@ impl EventManager {
     }
 
     fn enqueue(&self, mut changes: Vec<Change>) {
+        self.has_changed.fetch_or(!changes.is_empty(), Ordering::Relaxed);
         self.earliest_deadline.note(&changes);
         if !self.publishes() || changes.is_empty() {
             return;

@@ -8,6 +8,7 @@ mod expiry;
 mod replica;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -17,6 +18,7 @@ use self::expiry::Expiry;
 use self::replica::Replica;
 use super::events::EventManager;
 use crate::Result;
+use crate::cluster::program::COMBINED_ROWS;
 use crate::protocol::ReplyEncoder;
 use crate::replication::{MaintainedBy, Role, ShardState, ShardStatus};
 use crate::runtime::Runtime;
@@ -50,6 +52,10 @@ pub(super) struct UpkeepTask {
     settings: watch::Receiver<Settings>,
     /// The settings that the state is known to have.
     configured: Option<Settings>,
+    /// The formats that all nodes read.
+    formats: Arc<AtomicU32>,
+    /// Whether the state is known to combine rows.
+    combines_rows: bool,
     /// Whether an index may still have to be built or dropped.
     indexes_pending: bool,
     /// The last value of [`EventManager::published`] that the state is known to have.
@@ -64,6 +70,7 @@ impl UpkeepTask {
         events: Arc<EventManager>,
         encoder: Arc<ReplyEncoder>,
         settings: watch::Receiver<Settings>,
+        formats: Arc<AtomicU32>,
     ) -> Self {
         let (status, serving) = (state.status(), events.watch_serving());
         let maintained_by = state.capabilities().maintained_by;
@@ -78,6 +85,8 @@ impl UpkeepTask {
             expiry,
             settings,
             configured: None,
+            formats,
+            combines_rows: false,
             indexes_pending: false,
             recorded: 0,
             last_revision: None,
@@ -148,6 +157,7 @@ impl UpkeepTask {
         if self.serves() {
             self.expiry.run::<R>().await?;
         }
+        self.combine_rows::<R>().await?;
         self.build_indexes::<R>().await?;
         if self.serves() {
             self.last_revision = None;
@@ -175,6 +185,18 @@ impl UpkeepTask {
         }
         self.configured = Some(wanted);
         self.indexes_pending = true;
+        Ok(())
+    }
+
+    /// Changes to combined rows once all nodes read them. Not before a write: a partition that nobody uses stays asleep.
+    async fn combine_rows<R: Runtime>(&mut self) -> Result<()> {
+        let is_allowed = self.formats.load(Ordering::Relaxed) >= COMBINED_ROWS;
+        if is_allowed && !self.combines_rows && self.events.has_changed() {
+            if !self.replica.read::<R, _>(|view| view.combines_rows()).await? {
+                self.replica.propose::<R>(Upkeep::CombineRows).await?;
+            }
+            self.combines_rows = true;
+        }
         Ok(())
     }
 

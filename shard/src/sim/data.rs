@@ -91,7 +91,7 @@ fn export(view: &dyn DataView) -> Result<Remains> {
 fn counters(view: &dyn DataView) -> Result<layout::Counters> {
     match view.get(Keyspace::Meta, layout::COUNTERS)? {
         None => Ok(layout::Counters::default()),
-        Some(bytes) => layout::decode_record("counters", &bytes).map_err(|_| odgm_storage::Error::Closed),
+        Some(bytes) => layout::decode_counters(&bytes).map_err(|_| odgm_storage::Error::Closed),
     }
 }
 

@@ -19,6 +19,7 @@ use super::log::WatchedLog;
 use super::runtime::SimulatedRuntime;
 use super::state::{Shard, WatchedState};
 use super::surroundings::Surroundings;
+use crate::cluster::program::FORMATS;
 use crate::cluster::{ReplicaRecord, Replication, ShardRecord};
 use crate::object::{GroupId, NodeId, Partition, ReplicaId};
 use crate::replication::raft::ReplicaData;
@@ -161,6 +162,7 @@ impl Starting {
             settings: watch::Sender::new(Settings::default()).subscribe(),
             session: front,
         })?;
+        object.allow_formats(FORMATS);
         Ok(Running { replica: Arc::new(opened), _object: object, data })
     }
 }

@@ -131,6 +131,9 @@ pub enum Upkeep {
     Configure(Settings),
     /// Take the next objects into an index that is being built, or out of one that is being dropped.
     IndexStep,
+    /// From now on records that are written together share a row. Only when all nodes read
+    /// [`COMBINED_ROWS`](crate::cluster::program::COMBINED_ROWS).
+    CombineRows,
 }
 
 /// A command as a client gave it.

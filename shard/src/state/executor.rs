@@ -5,7 +5,7 @@ use odgm_storage::data::Keyspace;
 
 use super::expiry;
 use super::index::StoredSettings;
-use super::layout::{self, Counters, Head, Stored};
+use super::layout::{self, Counters, Head, RowFormat, Stored};
 use super::overlay::Overlay;
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey, Value};
@@ -130,6 +130,7 @@ impl Executor<'_, '_> {
                 self.settings.configure(settings);
                 self.store_settings();
             }
+            Upkeep::CombineRows => self.counters.format = RowFormat::Combined,
             Upkeep::IndexStep => {
                 if !self.settings.is_settled() {
                     self.settings.step(self.overlay)?;
@@ -182,7 +183,7 @@ impl Executor<'_, '_> {
         expiry::change(self.overlay.derived(), &key, deadline, expires_unix_ms)?;
         let stored = Stored { value: value.clone(), expires_unix_ms, time };
         self.update_indexes(&key, Some(&stored))?;
-        self.overlay.set_head(&key.object, Some(head));
+        self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         self.overlay.set_value(&key, Some(stored));
         self.change(key, &head, expires_unix_ms, time, ChangeKind::Put(value));
         Ok(done(&head, expires_unix_ms, time))
@@ -241,7 +242,7 @@ impl Executor<'_, '_> {
         expiry::change(self.overlay.derived(), &key, deadline, 0)?;
         let exists = head.has_value || head.entries > 0;
         self.update_indexes(&key, None)?;
-        self.overlay.set_head(&key.object, exists.then_some(head));
+        self.overlay.set_head(&key.object, exists.then_some(head), self.counters.format)?;
         self.overlay.set_value(&key, None);
         self.change(key, &head, 0, time, ChangeKind::Delete);
         Ok(done(&head, 0, time))

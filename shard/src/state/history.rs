@@ -5,7 +5,7 @@
 //! | `History` | revision (8, big-endian) | version byte, bincode of the change without key's revision and payload, then the payload |
 //! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`] |
 //!
-//! Revisions have no gaps, so the rows to remove are known without a read. Bytes and age are counted by blocks of
+//! The changes are a [sequence](super::sequence), so the rows to remove are known without a read. Bytes and age are counted by blocks of
 //! consecutive changes; the youngest block is part of the counters. When a change is no longer retained, [`Bounds::start`]
 //! moves past it at once. Its row is removed later, a few with each command, so that no command is slow after a long pause
 //! or with a smaller limit. The result does not depend on how commands are split over calls.
@@ -19,10 +19,11 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{self, Counters};
 use super::requests::ntp64_ms;
+use super::sequence::{Sequence, SequenceWriter};
+use crate::Result;
 use crate::object::{ObjectKey, Value};
 use crate::runtime::unix_ms;
 use crate::state::{Change, ChangeKind, Retain};
-use crate::{Error, Result};
 
 /// Rows that a command removes beside twice those that it adds.
 const REMOVE_PER_COMMAND: u64 = 2;
@@ -35,6 +36,7 @@ const BLOCK_AGE_MS: u64 = 1_000;
 /// A block is no larger than this part of what is retained.
 const BLOCKS: u64 = 16;
 
+const CHANGES: Sequence = Sequence { keyspace: Keyspace::History, prefix: b"" };
 const BLOCK_PREFIX: &[u8] = b"block/";
 
 /// Consecutive changes whose bytes and age are counted together, and which are dropped together.
@@ -77,9 +79,11 @@ impl Default for Bounds {
     }
 }
 
-/// The closed blocks, as their rows say.
-#[derive(Debug, Default)]
+/// Writes the history.
+#[derive(Debug)]
 pub(crate) struct History {
+    rows: SequenceWriter,
+    /// The closed blocks, as their rows say.
     blocks: VecDeque<Block>,
     bytes: u64,
 }
@@ -87,7 +91,7 @@ pub(crate) struct History {
 impl History {
     /// Reads the blocks of a state.
     pub(crate) fn load(view: &dyn DataView) -> Result<Self> {
-        let mut loaded = History::default();
+        let mut loaded = History { rows: SequenceWriter::new(CHANGES), blocks: VecDeque::new(), bytes: 0 };
         for row in blocks(view) {
             let block = row?;
             loaded.bytes += block.bytes;
@@ -109,7 +113,7 @@ impl History {
         match retain {
             Some(retain) => {
                 for change in changes {
-                    self.append(batch, &mut counters.history, change, retain);
+                    self.append(batch, counters, change, retain);
                 }
                 self.trim(batch, counters, retain);
             }
@@ -119,15 +123,21 @@ impl History {
         let most = sweep + REMOVE_PER_COMMAND * (1 + changes.len() as u64);
         let upto = bounds.gone().min(bounds.removed.saturating_add(most));
         for revision in bounds.removed..upto {
-            batch.delete(Keyspace::History, key(revision));
+            self.rows.remove(batch, revision);
         }
         bounds.removed = upto.max(bounds.removed);
     }
 
-    fn append(&mut self, batch: &mut WriteBatch, bounds: &mut Bounds, change: &Change, retain: &Retain) {
+    /// Puts all changes so far into the batch.
+    pub(crate) fn end_row(&mut self, batch: &mut WriteBatch) {
+        self.rows.end_row(batch);
+    }
+
+    fn append(&mut self, batch: &mut WriteBatch, counters: &mut Counters, change: &Change, retain: &Retain) {
         let row = encode(change);
         let (revision, bytes, time) = (change.revision, row.len() as u64 + 8, change.time);
-        batch.put(Keyspace::History, key(revision), row);
+        self.rows.push(batch, counters.format, revision, row);
+        let bounds = &mut counters.history;
         if bounds.removed >= bounds.end {
             // Without rows before it, as after a time without history.
             bounds.removed = revision;
@@ -238,15 +248,10 @@ pub(crate) fn changes(
     to: u64,
     direction: Direction,
 ) -> impl Iterator<Item = Result<Change>> + Send + '_ {
-    let (from, to) = (Bound::Included(key(from)), Bound::Included(key(to)));
-    view.scan(Keyspace::History, from, to, direction).map(|row| {
-        let (key, row) = row?;
-        decode(&key, &row)
+    CHANGES.read(view, from..=to, direction).map(|found| {
+        let (revision, record) = found?;
+        decode(revision, &record)
     })
-}
-
-fn key(revision: u64) -> Bytes {
-    Bytes::copy_from_slice(&revision.to_be_bytes())
 }
 
 fn block_key(first: u64) -> Bytes {
@@ -287,9 +292,7 @@ fn encode(change: &Change) -> Bytes {
     layout::encode_with_payload(&header, payload)
 }
 
-fn decode(key: &Bytes, row: &Bytes) -> Result<Change> {
-    let revision = key[..].try_into().map(u64::from_be_bytes);
-    let revision = revision.map_err(|_| Error::Internal("damaged key of the history".to_owned()))?;
+fn decode(revision: u64, row: &Bytes) -> Result<Change> {
     let (header, payload): (Header<ObjectKey, String, Bytes>, Bytes) =
         layout::decode_with_payload("change", row)?;
     let kind = match header.put {

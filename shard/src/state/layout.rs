@@ -12,6 +12,9 @@
 //! | `History`, `Meta` | | see [`history`](super::history) |
 //! | `Meta` | `membership` | the log's last membership, opaque |
 //!
+//! With [`RowFormat::Combined`] some records share a row, which begins with the byte 3: a head with a small own value, and the
+//! records of a [sequence](super::sequence). Rows of both formats stand side by side.
+//!
 //! Order: an id has no control characters, so no byte of it is 0 and `00` is below every byte that can
 //! follow a shorter id: objects sort by the bytes of their ids, and the rows of one object stand
 //! together. Behind the `00` the tag sorts head, own value, entries; entries sort by their bytes. That
@@ -29,10 +32,13 @@ use crate::{Error, Result};
 
 /// The format of every record written here.
 const VERSION: u8 = 2;
+/// The first byte of a row with several records, and of the counters of a partition that may have such rows.
+pub(super) const COMBINED: u8 = 3;
+/// A larger value has a row of its own: each write reads its object's head.
+const COMBINED_VALUE_BYTES: usize = 2 << 10;
 const HEAD: u8 = 0;
 const OWN: u8 = 1;
 const ENTRY: u8 = 2;
-const QUEUE: u8 = b'q';
 
 /// `Meta`: the counters.
 pub(crate) const COUNTERS: &[u8] = b"counters";
@@ -40,6 +46,16 @@ pub(crate) const COUNTERS: &[u8] = b"counters";
 pub(crate) const SETTINGS: &[u8] = b"settings";
 /// `Meta`: the membership.
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
+
+/// How a partition writes its records. Both formats are always read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum RowFormat {
+    /// A row for each record: every version of the program reads that.
+    #[default]
+    Separate,
+    /// Records that are written together share a row.
+    Combined,
+}
 
 /// What is kept of an object beside its values. It exists while the object does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +76,14 @@ pub struct Head {
     pub expiring_entries: u64,
 }
 
+/// The row of a head.
+#[derive(Debug)]
+pub(crate) struct HeadRow {
+    pub(crate) head: Head,
+    /// The record of the object's own value, when that has no row of its own.
+    pub(crate) value: Option<Bytes>,
+}
+
 /// What is kept under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
@@ -68,13 +92,30 @@ pub(crate) struct Stored {
     pub(crate) time: u64,
 }
 
+impl Stored {
+    /// Whether it is small enough for the row of a head.
+    pub(crate) fn fits_head_row(&self) -> bool {
+        let Value { payload, encoding, attachment } = &self.value;
+        payload.len() + encoding.len() + attachment.as_ref().map_or(0, Bytes::len) <= COMBINED_VALUE_BYTES
+    }
+
+    fn header(&self) -> StoredHeader<&str, &Bytes> {
+        StoredHeader {
+            expires_unix_ms: self.expires_unix_ms,
+            time: self.time,
+            encoding: &self.value.encoding,
+            attachment: self.value.attachment.as_ref(),
+        }
+    }
+}
+
 /// A [`Stored`] without its payload, which follows raw so that it is never copied when read.
 #[derive(Serialize, Deserialize)]
-struct StoredHeader {
+struct StoredHeader<T, A> {
     expires_unix_ms: u64,
     time: u64,
-    encoding: String,
-    attachment: Option<Bytes>,
+    encoding: T,
+    attachment: Option<A>,
 }
 
 /// The answer of a command that came with a request id.
@@ -101,6 +142,9 @@ pub(crate) struct Counters {
     pub(crate) requests_end: u64,
     /// What is kept of the changes.
     pub(crate) history: Bounds,
+    /// Stored as the version byte, so that a program which can't read the rows refuses the partition.
+    #[serde(skip)]
+    pub(crate) format: RowFormat,
 }
 
 /// What a row of `Data` is.
@@ -173,8 +217,31 @@ fn parse_row_checked(key: &[u8]) -> Option<Row> {
     }
 }
 
-pub(crate) fn request_key(place: u64) -> Bytes {
-    [&[QUEUE][..], &place.to_be_bytes()].concat().into()
+pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
+    let version = match counters.format {
+        RowFormat::Separate => VERSION,
+        RowFormat::Combined => COMBINED,
+    };
+    codec::encode_versioned(version, counters).into()
+}
+
+pub(crate) fn decode_counters(row: &[u8]) -> Result<Counters> {
+    match codec::decode_versioned(COMBINED, row) {
+        Some(counters) => Ok(Counters { format: RowFormat::Combined, ..counters }),
+        None => decode_record("counters", row),
+    }
+}
+
+pub(crate) fn encode_head_row(head: &Head, value: Option<&Stored>) -> Bytes {
+    let Some(stored) = value else { return encode_record(head) };
+    codec::encode_versioned_before(COMBINED, &(head, VERSION, stored.header()), &stored.value.payload).into()
+}
+
+pub(crate) fn decode_head_row(row: &Bytes) -> Result<HeadRow> {
+    match row.strip_prefix(&[COMBINED]).and_then(codec::decode_prefix) {
+        Some((head, used)) => Ok(HeadRow { head, value: Some(row.slice(1 + used..)) }),
+        None => Ok(HeadRow { head: decode_record("object head", row)?, value: None }),
+    }
 }
 
 pub(crate) fn encode_record<T: Serialize>(record: &T) -> Bytes {
@@ -186,13 +253,7 @@ pub(crate) fn decode_record<T: serde::de::DeserializeOwned>(what: &'static str, 
 }
 
 pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
-    let header = StoredHeader {
-        expires_unix_ms: stored.expires_unix_ms,
-        time: stored.time,
-        encoding: stored.value.encoding.clone(),
-        attachment: stored.value.attachment.clone(),
-    };
-    encode_with_payload(&header, &stored.value.payload)
+    encode_with_payload(&stored.header(), &stored.value.payload)
 }
 
 /// A record with a payload behind it, raw, so that it is never copied when read.
@@ -213,15 +274,15 @@ pub(crate) fn decode_with_payload<T: serde::de::DeserializeOwned>(
 }
 
 pub(crate) fn decode_stored(bytes: &Bytes) -> Result<Stored> {
-    let (header, payload): (StoredHeader, Bytes) = decode_with_payload("value", bytes)?;
+    let (header, payload): (StoredHeader<String, Bytes>, Bytes) = decode_with_payload("value", bytes)?;
     let value = Value { payload, encoding: header.encoding, attachment: header.attachment };
     Ok(Stored { value, expires_unix_ms: header.expires_unix_ms, time: header.time })
 }
 
 fn unreadable(what: &'static str, bytes: &[u8]) -> Error {
     Error::Internal(match bytes.first() {
-        Some(&VERSION) => format!("damaged {what} record"),
-        Some(found) => format!("{what} record has format {found}, this build reads {VERSION}"),
+        Some(&VERSION | &COMBINED) => format!("damaged {what} record"),
+        Some(found) => format!("{what} record has format {found}, this build reads {VERSION} and {COMBINED}"),
         None => format!("empty {what} record"),
     })
 }

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow};
 
-use super::layout::{self, Head, Row};
+use super::layout::{self, Head, HeadRow, Row};
 use super::view::{Record, read_head};
 use crate::object::{ObjectId, ObjectKey};
 use crate::state::Selection;
@@ -29,6 +29,8 @@ pub(crate) struct Listing<'a> {
     object: Option<(ObjectId, Head)>,
     /// That object, when it has no value and is to be shown unless an entry of it is.
     valueless: Option<(ObjectKey, Record)>,
+    /// The own value from the row of that head, which is looked at next.
+    own: Option<(ObjectKey, Bytes)>,
     after: Option<ObjectKey>,
     done: bool,
 }
@@ -43,6 +45,7 @@ impl<'a> Listing<'a> {
             end: Bound::Unbounded,
             object: None,
             valueless: None,
+            own: None,
             after: after.cloned(),
             done: false,
         };
@@ -75,8 +78,17 @@ impl<'a> Listing<'a> {
         let empty: Rows<'a> = Box::new(std::iter::empty());
         let end = Bound::Excluded(layout::object_end(object));
         let after = after.cloned();
-        let mut listing =
-            Listing { view, selection, rows: empty, end, object: None, valueless: None, after, done: false };
+        let mut listing = Listing {
+            view,
+            selection,
+            rows: empty,
+            end,
+            object: None,
+            valueless: None,
+            own: None,
+            after,
+            done: false,
+        };
         listing.seek(layout::head_key(object));
         listing
     }
@@ -151,6 +163,11 @@ impl<'a> Listing<'a> {
 
     fn step(&mut self) -> Option<Result<(ObjectKey, Record)>> {
         loop {
+            if let Some((key, record)) = self.own.take()
+                && let Some(found) = self.look_at_value(key, &record).transpose()
+            {
+                return Some(found);
+            }
             let found = match self.rows.next() {
                 Some(Ok((key, row))) => self.look(&key, &row),
                 Some(Err(error)) => Err(error.into()),
@@ -169,26 +186,29 @@ impl<'a> Listing<'a> {
         match layout::parse_row(key)? {
             Row::Head(object) => {
                 let before = self.valueless.take();
-                let head = layout::decode_record("object head", row)?;
+                let HeadRow { head, value } = layout::decode_head_row(row)?;
+                self.own = value.map(|record| (ObjectKey { object: object.clone(), entry: None }, record));
                 self.enter(object, head);
                 Ok(before)
             }
-            Row::Key(key) => {
-                let head = self.head_of(&key.object)?;
-                let passed = self.after.as_ref().is_some_and(|after| key <= *after);
-                let found = if !passed && self.selection.contains(&key) {
-                    self.valueless = None;
-                    Some(Record::new(&head, layout::decode_stored(row)?))
-                } else {
-                    if let Some((_, record)) = &mut self.valueless {
-                        record.time = record.time.max(layout::decode_stored(row)?.time);
-                    }
-                    None
-                };
-                self.pass(&key);
-                Ok(found.map(|record| (key, record)))
-            }
+            Row::Key(key) => self.look_at_value(key, row),
         }
+    }
+
+    fn look_at_value(&mut self, key: ObjectKey, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
+        let head = self.head_of(&key.object)?;
+        let passed = self.after.as_ref().is_some_and(|after| key <= *after);
+        let found = if !passed && self.selection.contains(&key) {
+            self.valueless = None;
+            Some(Record::new(&head, layout::decode_stored(row)?))
+        } else {
+            if let Some((_, record)) = &mut self.valueless {
+                record.time = record.time.max(layout::decode_stored(row)?.time);
+            }
+            None
+        };
+        self.pass(&key);
+        Ok(found.map(|record| (key, record)))
     }
 }
 

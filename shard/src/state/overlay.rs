@@ -6,37 +6,45 @@ use std::ops::Bound;
 
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 
-use super::layout::{self, Head, Remembered, Row, Stored};
-use super::recent::RecentHeads;
-use super::view::read_head;
+use super::layout::{self, Head, Row, RowFormat, Stored};
+use super::recent::{RecentHeads, StoredHead};
+use super::view::{read_head_row, read_value};
 use crate::Result;
 use crate::object::{EntryName, ObjectId, ObjectKey};
 
 /// Entries that are read over rather than jumped, see [`super::listing`].
 const JUMP_ENTRIES: u64 = 32;
 
-/// A row as it is now: gone, or its record; and whether it is still to be written.
+/// An object's head as it is now.
+#[derive(Debug, Clone, Copy)]
+struct HeadCell {
+    record: Option<Head>,
+    /// What the view has.
+    stored: Option<StoredHead>,
+    /// The format in which the object was changed last; `None` when it is not to be written.
+    changed: Option<RowFormat>,
+}
+
+/// A key's value as it is now, and whether it is still to be written.
 #[derive(Debug, Clone)]
-struct Cell<T> {
-    record: Option<T>,
+struct ValueCell {
+    record: Option<Stored>,
     dirty: bool,
 }
 
-/// What a row was before a transaction changed it.
+/// What a record was before a transaction changed it.
 enum Undo {
-    Head(ObjectId, Option<Cell<Head>>),
-    Value(ObjectKey, Option<Cell<Stored>>),
+    Head(ObjectId, HeadCell),
+    Value(ObjectKey, Option<ValueCell>),
 }
 
 /// Uncommitted changes over a view.
 pub(crate) struct Overlay<'a> {
     view: &'a dyn DataView,
     recent: RecentHeads,
-    heads: HashMap<ObjectId, Cell<Head>>,
+    heads: HashMap<ObjectId, HeadCell>,
     /// Ordered as the rows are, so that an object's entries are found.
-    values: BTreeMap<ObjectKey, Cell<Stored>>,
-    /// By place.
-    requests: HashMap<u64, Option<Remembered>>,
+    values: BTreeMap<ObjectKey, ValueCell>,
     /// Rows that follow from the others, in the order in which they were changed.
     derived: WriteBatch,
     undo: Option<Undos>,
@@ -58,42 +66,57 @@ impl<'a> Overlay<'a> {
             recent,
             heads: HashMap::new(),
             values: BTreeMap::new(),
-            requests: HashMap::new(),
             derived: WriteBatch::default(),
             undo: None,
         }
     }
 
-    pub(crate) fn head(&mut self, object: &ObjectId) -> Result<Option<Head>> {
-        if let Some(cell) = self.heads.get(object) {
-            return Ok(cell.record);
-        }
-        let record = match self.recent.get(object) {
-            Some(record) => record,
-            None => read_head(self.view, object)?,
-        };
-        self.heads.insert(object.clone(), Cell { record, dirty: false });
-        Ok(record)
+    /// The state before the changes.
+    pub(crate) fn view(&self) -> &'a dyn DataView {
+        self.view
     }
 
-    pub(crate) fn set_head(&mut self, object: &ObjectId, record: Option<Head>) {
-        let before = self.heads.insert(object.clone(), Cell { record, dirty: true });
+    pub(crate) fn head(&mut self, object: &ObjectId) -> Result<Option<Head>> {
+        Ok(self.head_cell(object)?.record)
+    }
+
+    fn head_cell(&mut self, object: &ObjectId) -> Result<HeadCell> {
+        if let Some(cell) = self.heads.get(object) {
+            return Ok(*cell);
+        }
+        let stored = match self.recent.get(object) {
+            Some(stored) => stored,
+            None => read_head_row(self.view, object)?.map(StoredHead::from),
+        };
+        let cell = HeadCell { record: stored.map(|stored| stored.head), stored, changed: None };
+        self.heads.insert(object.clone(), cell);
+        Ok(cell)
+    }
+
+    pub(crate) fn set_head(
+        &mut self,
+        object: &ObjectId,
+        record: Option<Head>,
+        format: RowFormat,
+    ) -> Result<()> {
+        let before = self.head_cell(object)?;
+        self.heads.insert(object.clone(), HeadCell { record, changed: Some(format), ..before });
         if let Some(undo) = &mut self.undo {
             undo.rows.push(Undo::Head(object.clone(), before));
         }
+        Ok(())
     }
 
     pub(crate) fn value(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
         if !self.values.contains_key(key) {
-            let row = self.view.get(Keyspace::Data, &layout::value_key(key))?;
-            let record = row.map(|row| layout::decode_stored(&row)).transpose()?;
-            self.values.insert(key.clone(), Cell { record, dirty: false });
+            self.values.insert(key.clone(), ValueCell { record: read_value(self.view, key)?, dirty: false });
         }
         Ok(self.values.get(key).and_then(|cell| cell.record.as_ref()))
     }
 
+    /// Only together with [`Overlay::set_head`] for its object.
     pub(crate) fn set_value(&mut self, key: &ObjectKey, record: Option<Stored>) {
-        let before = self.values.insert(key.clone(), Cell { record, dirty: true });
+        let before = self.values.insert(key.clone(), ValueCell { record, dirty: true });
         if let Some(undo) = &mut self.undo {
             undo.rows.push(Undo::Value(key.clone(), before));
         }
@@ -127,7 +150,7 @@ impl<'a> Overlay<'a> {
             for row in self.view.scan(Keyspace::Data, from, Bound::Unbounded, Direction::Forward) {
                 let (key, row) = row?;
                 let Row::Head(object) = layout::parse_row(&key)? else { continue };
-                let head: Head = layout::decode_record("object head", &row)?;
+                let head = layout::decode_head_row(&row)?.head;
                 let behind = layout::object_end(&object);
                 if self.heads.get(&object).is_none_or(|cell| cell.record.is_some()) {
                     present.insert(object);
@@ -145,19 +168,6 @@ impl<'a> Overlay<'a> {
         let fresh = self.heads.iter().filter(|(_, cell)| cell.record.is_some()).map(|(object, _)| object);
         present.extend(fresh.filter(|object| after.is_none_or(|after| *object > after)).cloned());
         Ok(present.into_iter().take(limit).collect())
-    }
-
-    /// The answer remembered at a place.
-    pub(crate) fn remembered(&self, place: u64) -> Result<Option<Remembered>> {
-        if let Some(remembered) = self.requests.get(&place) {
-            return Ok(remembered.clone());
-        }
-        let row = self.view.get(Keyspace::Index, &layout::request_key(place))?;
-        row.map(|row| layout::decode_record("remembered request", &row)).transpose()
-    }
-
-    pub(crate) fn remember(&mut self, place: u64, remembered: Option<Remembered>) {
-        self.requests.insert(place, remembered);
     }
 
     /// Rows that follow from the objects'.
@@ -182,10 +192,7 @@ impl<'a> Overlay<'a> {
         for undo in undos.rows.into_iter().rev() {
             match undo {
                 Undo::Head(object, before) => {
-                    match before {
-                        Some(cell) => self.heads.insert(object, cell),
-                        None => self.heads.remove(&object),
-                    };
+                    self.heads.insert(object, before);
                 }
                 Undo::Value(key, before) => {
                     match before {
@@ -198,22 +205,51 @@ impl<'a> Overlay<'a> {
     }
 
     /// Everything that is to be written, and the heads as they are then.
-    pub(crate) fn into_batch(self) -> (WriteBatch, RecentHeads) {
-        let mut batch = self.derived;
-        let mut recent = self.recent;
-        for (object, cell) in self.heads.into_iter().filter(|(_, cell)| cell.dirty) {
-            let row = cell.record.map(|head| layout::encode_record(&head));
-            batch.operations.push((Keyspace::Data, layout::head_key(&object), row));
-            recent.set(object, cell.record);
+    pub(crate) fn into_batch(mut self) -> Result<(WriteBatch, RecentHeads)> {
+        for (object, cell) in std::mem::take(&mut self.heads) {
+            if let Some(format) = cell.changed {
+                self.write_object(object, cell, format)?;
+            }
         }
-        for (key, cell) in self.values.into_iter().filter(|(_, cell)| cell.dirty) {
-            let row = cell.record.map(|stored| layout::encode_stored(&stored));
-            batch.operations.push((Keyspace::Data, layout::value_key(&key), row));
+        for (key, cell) in std::mem::take(&mut self.values).into_iter().filter(|(_, cell)| cell.dirty) {
+            assert!(key.entry.is_some(), "the value of {} was set without its head", key.object);
+            self.write_value(&key, cell.record.as_ref());
         }
-        for (place, remembered) in self.requests {
-            let row = remembered.map(|remembered| layout::encode_record(&remembered));
-            batch.operations.push((Keyspace::Index, layout::request_key(place), row));
+        Ok((self.derived, self.recent))
+    }
+
+    /// Writes a head and the own value. They share a row only while the object has no entries: each change of an entry
+    /// writes the head.
+    fn write_object(&mut self, object: ObjectId, cell: HeadCell, format: RowFormat) -> Result<()> {
+        let own = ObjectKey { object, entry: None };
+        let may_share = format == RowFormat::Combined && cell.record.is_some_and(|head| head.entries == 0);
+        let has_shared = cell.stored.is_some_and(|stored| stored.holds_value);
+        let had_row = !has_shared && cell.stored.is_some_and(|stored| stored.head.has_value);
+        let ValueCell { record: value, dirty } = match self.values.remove(&own) {
+            Some(value) => value,
+            // It may move from one row to the other.
+            None if may_share || has_shared => {
+                ValueCell { record: read_value(self.view, &own)?, dirty: false }
+            }
+            None => ValueCell { record: None, dirty: false },
+        };
+        let shared = value.as_ref().filter(|value| may_share && value.fits_head_row());
+        let holds_value = shared.is_some();
+        let separate = value.as_ref().filter(|_| !holds_value);
+        if (dirty || holds_value != has_shared) && (had_row || separate.is_some()) {
+            self.write_value(&own, separate);
         }
-        (batch, recent)
+        let row = cell.record.map(|head| layout::encode_head_row(&head, shared));
+        self.derived.operations.push((Keyspace::Data, layout::head_key(&own.object), row));
+        self.recent.set(own.object, cell.record.map(|head| StoredHead { head, holds_value }));
+        Ok(())
+    }
+
+    fn write_value(&mut self, key: &ObjectKey, record: Option<&Stored>) {
+        self.derived.operations.push((
+            Keyspace::Data,
+            layout::value_key(key),
+            record.map(layout::encode_stored),
+        ));
     }
 }

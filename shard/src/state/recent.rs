@@ -3,15 +3,29 @@
 
 use quick_cache::unsync::Cache;
 
-use super::layout::Head;
+use super::layout::{Head, HeadRow};
 use crate::object::ObjectId;
 
 /// How many heads a replica keeps: about 1 MiB of them.
 const HEADS: usize = 8192;
 
-/// Heads as the data layer holds them; `None` for an object that is not there. Given up when a batch is not written.
+/// A head as the data layer holds it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredHead {
+    pub(crate) head: Head,
+    /// Its row holds the object's own value, too.
+    pub(crate) holds_value: bool,
+}
+
+impl From<HeadRow> for StoredHead {
+    fn from(row: HeadRow) -> Self {
+        StoredHead { head: row.head, holds_value: row.value.is_some() }
+    }
+}
+
+/// `None` for an object that is not there. Given up when a batch is not written.
 #[derive(Debug)]
-pub(crate) struct RecentHeads(Cache<ObjectId, Option<Head>>);
+pub(crate) struct RecentHeads(Cache<ObjectId, Option<StoredHead>>);
 
 impl Default for RecentHeads {
     fn default() -> Self {
@@ -20,11 +34,11 @@ impl Default for RecentHeads {
 }
 
 impl RecentHeads {
-    pub(crate) fn get(&self, object: &ObjectId) -> Option<Option<Head>> {
+    pub(crate) fn get(&self, object: &ObjectId) -> Option<Option<StoredHead>> {
         self.0.get(object).copied()
     }
 
-    pub(crate) fn set(&mut self, object: ObjectId, head: Option<Head>) {
+    pub(crate) fn set(&mut self, object: ObjectId, head: Option<StoredHead>) {
         self.0.insert(object, head);
     }
 }

@@ -145,8 +145,9 @@ impl ObjectTable {
         let mut overlay = Overlay::new(view.as_ref(), recent);
         let (membership, applied) =
             run(&mut overlay, &mut counters, &mut settings, &mut requests, &mut history, inputs)?;
-        let (mut batch, recent) = overlay.into_batch();
-        batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_record(&counters));
+        let (mut batch, recent) = overlay.into_batch()?;
+        requests.end_call();
+        batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(&counters));
         if let Some(membership) = &membership {
             batch.put(Keyspace::Meta, layout::MEMBERSHIP, membership.clone());
         }
@@ -199,6 +200,9 @@ fn run(
                     let (batch, retain) = (overlay.derived(), settings.history.as_ref());
                     history.update(batch, counters, &applied.changes[before..], retain, sweep);
                 }
+                // Entry by entry, so that all replicas have the same rows.
+                requests.end_row(overlay.derived());
+                history.end_row(overlay.derived());
                 outcomes
             }
         };

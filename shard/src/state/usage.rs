@@ -58,11 +58,13 @@ impl Sum {
     }
 
     fn add(&mut self, key: &[u8], row: Option<&Bytes>, sign: i64) {
-        match row {
-            None => {}
-            Some(_) if layout::is_head(key) => self.objects += sign,
-            Some(row) => self.bytes += sign * (key.len() + row.len()) as i64,
+        let Some(row) = row else { return };
+        let mut value_bytes = Some(row.len());
+        if layout::is_head(key) {
+            self.objects += sign;
+            value_bytes = layout::decode_head_row(row).ok().and_then(|row| Some(row.value?.len()));
         }
+        self.bytes += value_bytes.map_or(0, |bytes| sign * (key.len() + bytes) as i64);
     }
 }
 

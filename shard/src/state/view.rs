@@ -9,7 +9,7 @@ use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Keyspace};
 use super::expiry;
 use super::history::{self, HistoryBounds};
 use super::index::{self, Found, IndexQuery, Progress, StoredSettings};
-use super::layout::{self, Counters};
+use super::layout::{self, Counters, HeadRow, RowFormat, Stored};
 use super::listing::Listing;
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::state::{Change, Due, Held, Selection, Settings, Usage};
@@ -35,7 +35,7 @@ pub struct Record {
 }
 
 impl Record {
-    pub(crate) fn new(head: &Head, stored: layout::Stored) -> Self {
+    pub(crate) fn new(head: &Head, stored: Stored) -> Self {
         Record {
             value: stored.value,
             revision: head.revision,
@@ -48,7 +48,7 @@ impl Record {
 
     /// What a list shows of an object that has entries and no value. Its time is that of the entries met.
     pub(crate) fn of_none(head: &Head) -> Self {
-        let stored = layout::Stored { value: Value::none(), expires_unix_ms: 0, time: 0 };
+        let stored = Stored { value: Value::none(), expires_unix_ms: 0, time: 0 };
         Record::new(head, stored)
     }
 }
@@ -109,10 +109,8 @@ impl ObjectView {
     /// When the data layer fails, or holds a record that this build cannot read.
     pub fn get(&self, key: &ObjectKey) -> Result<Option<Record>> {
         let view = self.healthy()?;
-        let Some(row) = view.get(Keyspace::Data, &layout::value_key(key))? else { return Ok(None) };
-        let head = read_head(view, &key.object)?
-            .ok_or_else(|| Error::Internal(format!("object {} has a value but no head", key.object)))?;
-        Ok(Some(Record::new(&head, layout::decode_stored(&row)?)))
+        let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
+        Ok(read_value_beside(view, &row, key)?.map(|stored| Record::new(&row.head, stored)))
     }
 
     /// What is known of an object beside its values; `None` when it does not exist.
@@ -137,6 +135,14 @@ impl ObjectView {
     /// As [`ObjectView::get`].
     pub fn settings(&self) -> Result<Settings> {
         Ok(read_settings(self.healthy()?)?.applied())
+    }
+
+    /// Whether [`Upkeep::CombineRows`](crate::state::Upkeep::CombineRows) was applied.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`].
+    pub fn combines_rows(&self) -> Result<bool> {
+        Ok(read_counters(self.healthy()?)?.format == RowFormat::Combined)
     }
 
     /// Whether an index is ready; `None` when there is none of the name.
@@ -248,13 +254,37 @@ impl fmt::Debug for ObjectView {
 }
 
 pub(crate) fn read_head(view: &dyn DataView, object: &ObjectId) -> Result<Option<Head>> {
+    Ok(read_head_row(view, object)?.map(|row| row.head))
+}
+
+pub(crate) fn read_head_row(view: &dyn DataView, object: &ObjectId) -> Result<Option<HeadRow>> {
     let row = view.get(Keyspace::Data, &layout::head_key(object))?;
-    row.map(|row| layout::decode_record("object head", &row)).transpose()
+    row.map(|row| layout::decode_head_row(&row)).transpose()
+}
+
+/// The value of a key, whichever row holds it.
+pub(crate) fn read_value(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
+    if key.entry.is_some() {
+        return read_value_row(view, key);
+    }
+    read_head_row(view, &key.object)?.map_or(Ok(None), |row| read_value_beside(view, &row, key))
+}
+
+fn read_value_beside(view: &dyn DataView, row: &HeadRow, key: &ObjectKey) -> Result<Option<Stored>> {
+    match (&key.entry, &row.value) {
+        (None, Some(record)) => layout::decode_stored(record).map(Some),
+        _ => read_value_row(view, key),
+    }
+}
+
+fn read_value_row(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
+    let row = view.get(Keyspace::Data, &layout::value_key(key))?;
+    row.map(|row| layout::decode_stored(&row)).transpose()
 }
 
 pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
     let row = view.get(Keyspace::Meta, layout::COUNTERS)?;
-    row.map_or_else(|| Ok(Counters::default()), |row| layout::decode_record("counters", &row))
+    row.map_or_else(|| Ok(Counters::default()), |row| layout::decode_counters(&row))
 }
 
 pub(crate) fn read_settings(view: &dyn DataView) -> Result<StoredSettings> {

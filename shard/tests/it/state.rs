@@ -8,6 +8,7 @@ mod index;
 mod listing;
 mod model;
 mod requests;
+mod rows;
 mod table;
 mod usage;
 

@@ -21,10 +21,11 @@ use crate::state::Change;
 use crate::state::executor::Executor;
 use crate::state::history::History;
 use crate::state::index::StoredSettings;
-use crate::state::layout::{self, Counters, Stored};
+use crate::state::layout::{self, Counters, Row, Stored};
 use crate::state::overlay::Overlay;
 use crate::state::requests::Requests;
 use crate::state::table::Derived;
+use crate::state::view::read_value;
 
 /// An item before and after.
 #[derive(Debug, Clone, Copy)]
@@ -163,15 +164,18 @@ impl<'a> Edit<'a> {
                 && head.version != 0
             {
                 let head = layout::Head { created_revision: 0, version: 0, ..head };
-                self.overlay.set_head(&object, Some(head));
+                self.overlay.set_head(&object, Some(head), self.counters.format)?;
             }
         }
         Ok(())
     }
 
     /// What is to be written, and how the items changed.
-    pub(super) fn finish(self) -> EditResult {
-        let (mut batch, recent) = self.overlay.into_batch();
+    pub(super) fn finish(mut self) -> Result<EditResult> {
+        let (mut batch, recent) = self.overlay.into_batch()?;
+        self.history.end_row(&mut batch);
+        self.requests.end_row(&mut batch);
+        self.requests.end_call();
         let (mut deltas, mut tombstones) = (Vec::new(), Tombstones::default());
         for (slot, Cell { before, after }) in self.items {
             if before == after {
@@ -203,7 +207,7 @@ impl<'a> Edit<'a> {
         }
         let derived = Derived { requests: self.requests, history: self.history, recent };
         let newest = self.times.newest;
-        EditResult { batch, deltas, tombstones, newest, settings: self.settings, derived }
+        Ok(EditResult { batch, deltas, tombstones, newest, settings: self.settings, derived })
     }
 }
 
@@ -235,9 +239,12 @@ pub(super) fn read_entry(view: &dyn DataView, slot: Bytes, item: Item) -> Result
         Kind::Deleted => Body::Deleted,
         Kind::Expired(at) => Body::Expired(at),
         Kind::Put(_) => {
-            let row = view.get(Keyspace::Data, &slot)?;
-            let row = row.ok_or_else(|| crate::Error::Internal("an item has no value".to_owned()))?;
-            let Stored { value, expires_unix_ms, .. } = layout::decode_stored(&row)?;
+            let stored = match layout::parse_row(&slot)? {
+                Row::Key(key) => read_value(view, &key)?,
+                Row::Head(_) => None,
+            };
+            let Stored { value, expires_unix_ms, .. } =
+                stored.ok_or_else(|| crate::Error::Internal("an item has no value".to_owned()))?;
             Body::Put { value, expires_unix_ms }
         }
     };

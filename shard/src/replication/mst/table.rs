@@ -319,9 +319,9 @@ impl MstTable {
         let mut counters = edit.counters;
         let index = counters.applied.map_or(1, |position| position.index + 1);
         counters.applied = Some(Position { term: 0, index });
-        let EditResult { mut batch, deltas, tombstones, newest, settings, derived } = edit.finish();
+        let EditResult { mut batch, deltas, tombstones, newest, settings, derived } = edit.finish()?;
         let Tombstones { added, removed } = tombstones;
-        batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_record(&counters));
+        batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(&counters));
         self.usage.write(self.storage.as_ref(), batch, durability)?;
         self.counters = counters;
         self.newest = newest;

@@ -297,11 +297,8 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
 fn forget_requests(data: &dyn ApplicationDataStorage) -> crate::Result<()> {
     let mut counters = read_counters(&*data.view())?;
     let mut batch = WriteBatch::default();
-    for place in counters.requests_start..counters.requests_end {
-        batch.delete(Keyspace::Index, layout::request_key(place));
-    }
     counters.requests_start = counters.requests_end;
-    batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_record(&counters));
+    batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(&counters));
     Ok(data.write(batch, Durability::Now)?)
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::Unbounded;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use odgm_shard::object::{ObjectId, ObjectKey};
@@ -249,8 +249,11 @@ fn any_key() -> impl Strategy<Value = ObjectKey> {
     prop::sample::select(vec!["a", "a/e", "a/f", "ab", "ab/e", "c", "c/z"]).prop_map(key)
 }
 
+/// Too large for the row of a head; three of them are too large for one row of the history.
+static LARGE: LazyLock<String> = LazyLock::new(|| "x".repeat(6_000));
+
 fn any_text() -> impl Strategy<Value = &'static str> {
-    prop::sample::select(vec!["1", "x", "9223372036854775807", ""])
+    prop::sample::select(vec!["1", "x", "9223372036854775807", "", LARGE.as_str()])
 }
 
 fn any_ttl() -> impl Strategy<Value = Option<u64>> {
@@ -301,6 +304,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
         1 => (any_key(), any_ttl()).prop_map(|(key, ttl_ms)| Operation::Touch { key, ttl_ms }),
         2 => any_due().prop_map(|due| Operation::Upkeep(Upkeep::Expire(due))),
         1 => Just(Operation::Upkeep(Upkeep::Sweep)),
+        1 => Just(Operation::Upkeep(Upkeep::CombineRows)),
         1 => (0..12_u64).prop_map(|revision| Operation::Upkeep(Upkeep::Published(revision))),
         1 => prop::option::weighted(0.8, (1..9_u64, 200..2000_u64, 1..20_u64)).prop_map(|retain| {
             let history = retain.map(|(count, bytes, seconds)| Retain { count, bytes, age_ms: seconds * 1000 });

@@ -4,6 +4,7 @@ use odgm_shard::state::{Held, ObjectTable};
 use proptest::prelude::*;
 
 use super::model::{any_commands, inputs, rows};
+use super::rows::with_separate_rows;
 use super::{NOW, put, storage};
 
 /// Counts rows of the first keyspace: an object has one that ends with two zero bytes, the rest are values.
@@ -19,7 +20,7 @@ proptest! {
     fn whenever_somebody_asks_the_answer_is_right_from_then_on(commands in any_commands(), asked in 0..30_usize) {
         let store = storage();
         let mut table = ObjectTable::open(store.clone()).unwrap();
-        for (n, input) in inputs(&commands).into_iter().enumerate() {
+        for (n, input) in inputs(&with_separate_rows(&commands)).into_iter().enumerate() {
             if n >= asked {
                 prop_assert_eq!(table.view().held(), Some(held(&store)));
             }

@@ -1,0 +1,165 @@
+//! Numbered records that are added at one end and removed at the other: the changes of the history, and the remembered
+//! answers.
+//!
+//! A row costs the data layer about the same whatever it holds. So with [`RowFormat::Combined`] the records of one log entry
+//! share a row, under the number of the last one. The row is removed with that record.
+
+use std::collections::VecDeque;
+use std::ops::{Bound, Range, RangeInclusive};
+
+use bytes::{Buf, BufMut, Bytes};
+use odgm_storage::data::{DataView, Direction, Keyspace, Row, WriteBatch};
+
+use super::layout::{COMBINED, RowFormat};
+use crate::{Error, Result};
+
+/// The records of one row have no more bytes together: to read one of them, all are read.
+const ROW_BYTES: usize = 16 << 10;
+/// Of how many rows a writer knows which records they hold: 1 MiB of memory.
+const KNOWN_ROWS: usize = 1 << 16;
+
+/// Where a sequence lies: its keys are the prefix and a number (8 bytes, big-endian).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sequence {
+    pub(super) keyspace: Keyspace,
+    pub(super) prefix: &'static [u8],
+}
+
+impl Sequence {
+    /// The records with these numbers, lazily. Removed ones are there for as long as their row is.
+    pub(super) fn read(
+        self,
+        view: &dyn DataView,
+        numbers: RangeInclusive<u64>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Result<(u64, Bytes)>> + Send + '_ {
+        let scan = move |from: u64, to: Bound<Bytes>, direction| {
+            view.scan(self.keyspace, Bound::Included(self.key(from)), to, direction)
+        };
+        let (first, last) = (*numbers.start(), *numbers.end());
+        // The key of the row that holds the last record may be a higher number.
+        let last_row = std::iter::once_with(move || {
+            scan(last, Bound::Included(self.key(u64::MAX)), Direction::Forward).next()
+        })
+        .flatten();
+        let others = (first < last).then(|| scan(first, Bound::Excluded(self.key(last)), direction));
+        let others = others.into_iter().flatten();
+        let rows: Box<dyn Iterator<Item = _> + Send> = match direction {
+            Direction::Forward => Box::new(others.chain(last_row)),
+            Direction::Backward => Box::new(last_row.chain(others)),
+        };
+        rows.flat_map(move |row| {
+            let mut records = match row.map_err(Error::from).and_then(|row| self.records(row)) {
+                Ok(records) => records.filter(|(number, _)| numbers.contains(number)).map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            };
+            if direction == Direction::Backward {
+                records.reverse();
+            }
+            records
+        })
+    }
+
+    fn key(self, number: u64) -> Bytes {
+        [self.prefix, &number.to_be_bytes()].concat().into()
+    }
+
+    fn records(self, (key, row): Row) -> Result<impl Iterator<Item = (u64, Bytes)>> {
+        let numbered = || {
+            let last = u64::from_be_bytes(key.strip_prefix(self.prefix)?.try_into().ok()?);
+            let records = split(row)?;
+            let first = last.checked_sub(records.len().checked_sub(1)? as u64)?;
+            Some((first..=last).zip(records))
+        };
+        let damaged =
+            || Error::Internal(format!("damaged row {} of {:?}", key.escape_ascii(), self.keyspace));
+        numbered().ok_or_else(damaged)
+    }
+}
+
+/// Adds to a sequence and removes from it, without a read.
+#[derive(Debug)]
+pub(super) struct SequenceWriter {
+    sequence: Sequence,
+    /// The records of the row that still grows.
+    open: Vec<Bytes>,
+    open_bytes: usize,
+    /// The number of the last record.
+    last: u64,
+    /// Numbers that are the key of no row, oldest first. Any other is deleted: that does no harm where there is no row.
+    without_row: VecDeque<Range<u64>>,
+}
+
+impl SequenceWriter {
+    pub(super) fn new(sequence: Sequence) -> Self {
+        SequenceWriter { sequence, open: Vec::new(), open_bytes: 0, last: 0, without_row: VecDeque::new() }
+    }
+
+    /// Adds a record above all others. It is in the batch after [`SequenceWriter::end_row`] at the latest.
+    pub(super) fn push(&mut self, batch: &mut WriteBatch, format: RowFormat, number: u64, record: Bytes) {
+        let fits = number == self.last + 1 && self.open_bytes + record.len() <= ROW_BYTES;
+        if format == RowFormat::Separate || !fits {
+            self.end_row(batch);
+        }
+        self.last = number;
+        self.open_bytes += record.len();
+        self.open.push(record);
+    }
+
+    /// Writes the row that still grows.
+    pub(super) fn end_row(&mut self, batch: &mut WriteBatch) {
+        let row = match self.open.as_slice() {
+            [] => return,
+            [record] => record.clone(),
+            records => {
+                if self.without_row.len() < KNOWN_ROWS {
+                    self.without_row.push_back(self.first_open()..self.last);
+                }
+                combine(records)
+            }
+        };
+        batch.put(self.sequence.keyspace, self.sequence.key(self.last), row);
+        self.open.clear();
+        self.open_bytes = 0;
+    }
+
+    /// Removes the oldest record.
+    pub(super) fn remove(&mut self, batch: &mut WriteBatch, number: u64) {
+        if number >= self.first_open() {
+            self.end_row(batch);
+        }
+        while self.without_row.front().is_some_and(|numbers| numbers.end <= number) {
+            self.without_row.pop_front();
+        }
+        if !self.without_row.front().is_some_and(|numbers| numbers.contains(&number)) {
+            batch.delete(self.sequence.keyspace, self.sequence.key(number));
+        }
+    }
+
+    fn first_open(&self) -> u64 {
+        self.last + 1 - self.open.len() as u64
+    }
+}
+
+fn combine(records: &[Bytes]) -> Bytes {
+    let mut row = Vec::with_capacity(1 + records.iter().map(|record| 2 + record.len()).sum::<usize>());
+    row.put_u8(COMBINED);
+    for record in records {
+        row.put_u16_le(u16::try_from(record.len()).expect("records that share a row are within ROW_BYTES"));
+        row.put_slice(record);
+    }
+    row.into()
+}
+
+fn split(mut row: Bytes) -> Option<Vec<Bytes>> {
+    if row.first() != Some(&COMBINED) {
+        return Some(vec![row]);
+    }
+    row.advance(1);
+    let mut records = Vec::new();
+    while !row.is_empty() {
+        let length = usize::from(row.try_get_u16_le().ok()?);
+        records.push((length <= row.len()).then(|| row.split_to(length))?);
+    }
+    Some(records)
+}
