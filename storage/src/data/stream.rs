@@ -99,7 +99,7 @@ impl<'w> StreamWriter<'w> {
 
 /// Where a reader stands in the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Section {
     Header,
     Between(usize),
     Rows(usize),
@@ -117,12 +117,12 @@ pub struct StreamReader<'r> {
     offset: u64,
     rows: u64,
     last_key: Vec<u8>,
-    place: Place,
+    section: Section,
 }
 
 impl std::fmt::Debug for StreamReader<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StreamReader").field("offset", &self.offset).field("place", &self.place).finish()
+        f.debug_struct("StreamReader").field("offset", &self.offset).field("section", &self.section).finish()
     }
 }
 
@@ -138,7 +138,7 @@ impl<'r> StreamReader<'r> {
             offset: 0,
             rows: 0,
             last_key: Vec::new(),
-            place: Place::Header,
+            section: Section::Header,
         }
     }
 
@@ -152,20 +152,24 @@ impl<'r> StreamReader<'r> {
     pub fn row(&mut self, keyspace: Keyspace) -> Result<Option<(&[u8], &[u8])>> {
         let lent = std::mem::take(&mut self.lent);
         self.consume(lent);
-        if self.place == Place::Header {
+        if self.section == Section::Header {
             self.header()?;
         }
-        if self.place == Place::Between(keyspace.slot()) {
+        if self.section == Section::Between(keyspace.slot()) {
             if self.byte()? != keyspace as u8 {
                 return Err(self.corrupt("tag of a keyspace"));
             }
             self.last_key.clear();
-            self.place = Place::Rows(keyspace.slot());
+            self.section = Section::Rows(keyspace.slot());
         }
-        assert_eq!(self.place, Place::Rows(keyspace.slot()), "keyspaces are read in order, each to its end");
+        assert_eq!(
+            self.section,
+            Section::Rows(keyspace.slot()),
+            "keyspaces are read in order, each to its end"
+        );
         match self.row_bounds()? {
             None => {
-                self.place = Place::Between(keyspace.slot() + 1);
+                self.section = Section::Between(keyspace.slot() + 1);
                 Ok(None)
             }
             Some((key, value)) => {
@@ -187,7 +191,7 @@ impl<'r> StreamReader<'r> {
             return Err(Error::Format { path: NAME.into(), found, supported });
         }
         self.consume(MAGIC.len() + 4);
-        self.place = Place::Between(0);
+        self.section = Section::Between(0);
         Ok(())
     }
 
@@ -222,7 +226,11 @@ impl<'r> StreamReader<'r> {
     /// # Errors
     /// As [`StreamReader::row`].
     pub fn finish(mut self) -> Result<()> {
-        assert_eq!(self.place, Place::Between(Keyspace::ALL.len()), "all keyspaces were read to their end");
+        assert_eq!(
+            self.section,
+            Section::Between(Keyspace::ALL.len()),
+            "all keyspaces were read to their end"
+        );
         if self.byte()? != END {
             return Err(self.corrupt("end mark"));
         }

@@ -22,15 +22,15 @@ use crate::Error;
 /// Makes an empty store in a directory that does not exist yet.
 pub type Make<'a> = &'a dyn Fn(&Path) -> Arc<dyn SnapshotCapableStorage>;
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
     store: Arc<dyn SnapshotCapableStorage>,
 }
 
-fn place(make: Make<'_>) -> Place {
+fn fixture(make: Make<'_>) -> Fixture {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
     let store = make(&dir.path().join("store"));
-    Place { dir, store }
+    Fixture { dir, store }
 }
 
 fn put(store: &dyn SnapshotCapableStorage, rows: &[(Keyspace, &str, &str)]) {
@@ -80,8 +80,8 @@ fn export(view: &dyn DataView) -> Vec<u8> {
 
 /// The last operation on a key decides, across keyspaces all take effect together.
 pub fn the_last_operation_on_a_key_in_a_batch_wins(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "gone", "old")]);
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "gone", "old")]);
     let mut batch = WriteBatch::default();
     batch.put(Keyspace::Data, "a", "first");
     batch.put(Keyspace::Data, "gone", "new");
@@ -89,8 +89,8 @@ pub fn the_last_operation_on_a_key_in_a_batch_wins(make: Make<'_>) {
     batch.put(Keyspace::Data, "a", "last");
     batch.delete(Keyspace::Data, "gone");
     batch.delete(Keyspace::Meta, "never there");
-    place.store.write(batch, Durability::Now).expect("write");
-    let view = place.store.view();
+    fixture.store.write(batch, Durability::Now).expect("write");
+    let view = fixture.store.view();
     assert_eq!(view.get(Keyspace::Data, b"a").expect("get").expect("present"), "last");
     assert_eq!(view.get(Keyspace::Data, b"gone").expect("get"), None);
     assert_eq!(rows(&*view, Keyspace::Data).len(), 1);
@@ -98,9 +98,9 @@ pub fn the_last_operation_on_a_key_in_a_batch_wins(make: Make<'_>) {
 
 /// One key in two keyspaces is two rows.
 pub fn keyspaces_do_not_mix(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "k", "data"), (Keyspace::Meta, "k", "meta")]);
-    let view = place.store.view();
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "k", "data"), (Keyspace::Meta, "k", "meta")]);
+    let view = fixture.store.view();
     assert_eq!(view.get(Keyspace::Data, b"k").expect("get").expect("present"), "data");
     assert_eq!(view.get(Keyspace::Meta, b"k").expect("get").expect("present"), "meta");
     assert_eq!(view.get(Keyspace::Index, b"k").expect("get"), None);
@@ -109,25 +109,25 @@ pub fn keyspaces_do_not_mix(make: Make<'_>) {
 
 /// What is written after a view was taken is not in it.
 pub fn a_view_stands_still(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "a", "1"), (Keyspace::Data, "b", "1")]);
-    let view = place.store.view();
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "a", "1"), (Keyspace::Data, "b", "1")]);
+    let view = fixture.store.view();
     let before = everything(&*view);
     let scan = view.scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
     let mut batch = WriteBatch::default();
     batch.delete(Keyspace::Data, "a");
     batch.put(Keyspace::Data, "b", "2");
     batch.put(Keyspace::Data, "c", "2");
-    place.store.write(batch, Durability::Later).expect("write");
+    fixture.store.write(batch, Durability::Later).expect("write");
     assert_eq!(scan.count(), 2);
     assert_eq!(everything(&*view), before);
     assert_eq!(view.get(Keyspace::Data, b"b").expect("get").expect("present"), "1");
-    assert_eq!(rows(&*place.store.view(), Keyspace::Data).len(), 2);
+    assert_eq!(rows(&*fixture.store.view(), Keyspace::Data).len(), 2);
 }
 
 /// A reader beside the writer sees whole batches only.
 pub fn readers_see_whole_batches(make: Make<'_>) {
-    let place = place(make);
+    let fixture = fixture(make);
     let done = AtomicBool::new(false);
     std::thread::scope(|threads| {
         threads.spawn(|| {
@@ -136,28 +136,28 @@ pub fn readers_see_whole_batches(make: Make<'_>) {
                 for keyspace in Keyspace::ALL {
                     batch.put(keyspace, "n", n.to_be_bytes().to_vec());
                 }
-                place.store.write(batch, Durability::Later).expect("write");
+                fixture.store.write(batch, Durability::Later).expect("write");
             }
             done.store(true, Ordering::Release);
         });
         let mut last = 0;
         while !done.load(Ordering::Acquire) {
-            let view = place.store.view();
+            let view = fixture.store.view();
             let seen = Keyspace::ALL.map(|keyspace| number(&*view, keyspace, "n"));
             assert!(seen.iter().all(|&n| n == seen[0]), "half a batch: {seen:?}");
             assert!(seen[0] >= last, "a view went back from {last} to {}", seen[0]);
             last = seen[0];
         }
     });
-    assert_eq!(number(&*place.store.view(), Keyspace::Meta, "n"), 2000);
+    assert_eq!(number(&*fixture.store.view(), Keyspace::Meta, "n"), 2000);
 }
 
 /// Every bound in both directions, also where nothing can lie between.
 pub fn scans_keep_to_their_bounds(make: Make<'_>) {
-    let place = place(make);
+    let fixture = fixture(make);
     let keys = ["b", "d", "dd", "f"];
-    put(&*place.store, &keys.map(|key| (Keyspace::Index, key, key)));
-    let view = place.store.view();
+    put(&*fixture.store, &keys.map(|key| (Keyspace::Index, key, key)));
+    let view = fixture.store.view();
     let bounds = ["a", "b", "c", "d", "dd", "de", "f", "g"];
     let bound = |key: &str, kind| match kind {
         0 => Bound::Included(Bytes::from(key.to_owned())),
@@ -181,12 +181,12 @@ pub fn scans_keep_to_their_bounds(make: Make<'_>) {
 
 /// Bounds and keys that are longer than any key are fine to ask for.
 pub fn reads_take_keys_of_any_length(make: Make<'_>) {
-    let place = place(make);
+    let fixture = fixture(make);
     let longest = vec![7; MAX_KEY_BYTES];
     let mut batch = WriteBatch::default();
     batch.put(Keyspace::Data, longest.clone(), "value");
-    place.store.write(batch, Durability::Later).expect("write");
-    let view = place.store.view();
+    fixture.store.write(batch, Durability::Later).expect("write");
+    let view = fixture.store.view();
     let longer = Bytes::from([&longest[..], &[0]].concat());
     assert_eq!(view.get(Keyspace::Data, &longer).expect("get"), None);
     assert!(!view.exists(Keyspace::Data, &longer).expect("exists"));
@@ -201,22 +201,22 @@ pub fn reads_take_keys_of_any_length(make: Make<'_>) {
 
 /// A batch with a key that no store takes changes nothing.
 pub fn a_key_out_of_bounds_refuses_the_whole_batch(make: Make<'_>) {
-    let place = place(make);
+    let fixture = fixture(make);
     for key in [vec![], vec![7; MAX_KEY_BYTES + 1]] {
         let mut batch = WriteBatch::default();
         batch.put(Keyspace::Data, "good", "value");
         batch.put(Keyspace::Data, key, "value");
-        let refused = place.store.write(batch, Durability::Later);
+        let refused = fixture.store.write(batch, Durability::Later);
         assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
-        assert!(rows(&*place.store.view(), Keyspace::Data).is_empty());
+        assert!(rows(&*fixture.store.view(), Keyspace::Data).is_empty());
     }
-    put(&*place.store, &[(Keyspace::Data, "good", "value")]);
+    put(&*fixture.store, &[(Keyspace::Data, "good", "value")]);
 }
 
 /// An import replaces everything by what was exported, old views keep what they had, and the next
 /// export is the same bytes.
 pub fn an_import_replaces_everything(make: Make<'_>) {
-    let (source, target) = (place(make), place(make));
+    let (source, target) = (fixture(make), fixture(make));
     fill(&*source.store, 300);
     let stream = export(&*source.store.view());
     put(&*target.store, &[(Keyspace::Data, "old", "row"), (Keyspace::Meta, "old", "row")]);
@@ -235,29 +235,32 @@ pub fn an_import_replaces_everything(make: Make<'_>) {
 
 /// An import that is dropped, or never read a stream, changes nothing.
 pub fn an_unfinished_import_changes_nothing(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "k", "v")]);
-    let before = everything(&*place.store.view());
-    let stream = export(&*place.store.view());
-    assert!(place.store.import().expect("import").finish().is_err(), "nothing was read");
-    let mut import = place.store.import().expect("import");
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "k", "v")]);
+    let before = everything(&*fixture.store.view());
+    let stream = export(&*fixture.store.view());
+    assert!(fixture.store.import().expect("import").finish().is_err(), "nothing was read");
+    let mut import = fixture.store.import().expect("import");
     import.read(&mut &stream[..]).expect("read");
     drop(import);
-    let mut import = place.store.import().expect("import");
+    let mut import = fixture.store.import().expect("import");
     assert!(import.read(&mut &stream[..stream.len() - 1]).is_err());
     assert!(import.finish().is_err(), "what was read is not sound");
-    assert_eq!(everything(&*place.store.view()), before);
-    put(&*place.store, &[(Keyspace::Data, "k", "still writable")]);
+    assert_eq!(everything(&*fixture.store.view()), before);
+    put(&*fixture.store, &[(Keyspace::Data, "k", "still writable")]);
 }
 
 /// A stream with any byte changed, missing or added is refused.
 pub fn a_damaged_stream_is_refused(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "a", "1"), (Keyspace::Data, "b", "22"), (Keyspace::Meta, "m", "")]);
-    let before = everything(&*place.store.view());
-    let stream = export(&*place.store.view());
+    let fixture = fixture(make);
+    put(
+        &*fixture.store,
+        &[(Keyspace::Data, "a", "1"), (Keyspace::Data, "b", "22"), (Keyspace::Meta, "m", "")],
+    );
+    let before = everything(&*fixture.store.view());
+    let stream = export(&*fixture.store.view());
     let refused = |stream: &[u8]| {
-        let mut import = place.store.import().expect("import");
+        let mut import = fixture.store.import().expect("import");
         import.read(&mut &stream[..]).is_err()
     };
     assert!(!refused(&stream));
@@ -269,41 +272,41 @@ pub fn a_damaged_stream_is_refused(make: Make<'_>) {
         assert!(refused(&stream[..at]), "cut at {at}");
     }
     assert!(refused(&[&stream[..], b"x"].concat()));
-    assert_eq!(everything(&*place.store.view()), before);
+    assert_eq!(everything(&*fixture.store.view()), before);
 }
 
 /// A checkpoint holds what was there when it was taken, whatever is written later.
 pub fn a_checkpoint_is_the_state_of_its_moment(make: Make<'_>) {
-    let place = place(make);
-    fill(&*place.store, 200);
-    let target = place.dir.path().join("checkpoints").join("one");
+    let fixture = fixture(make);
+    fill(&*fixture.store, 200);
+    let target = fixture.dir.path().join("checkpoints").join("one");
     std::fs::create_dir_all(target.parent().expect("it has one")).expect("create");
-    let before = everything(&*place.store.view());
-    place.store.checkpoint(&target).expect("checkpoint");
-    assert_eq!(everything(&*place.store.view()), before, "a checkpoint leaves no trace in the store");
+    let before = everything(&*fixture.store.view());
+    fixture.store.checkpoint(&target).expect("checkpoint");
+    assert_eq!(everything(&*fixture.store.view()), before, "a checkpoint leaves no trace in the store");
     let mut batch = WriteBatch::default();
     for (key, _) in &before[0] {
         batch.delete(Keyspace::Data, key.clone());
     }
-    place.store.write(batch, Durability::Later).expect("write");
+    fixture.store.write(batch, Durability::Later).expect("write");
     for _ in 0..2 {
-        let first = place.store.open_checkpoint(&target).expect("open");
-        let second = place.store.open_checkpoint(&target).expect("open beside the first");
+        let first = fixture.store.open_checkpoint(&target).expect("open");
+        let second = fixture.store.open_checkpoint(&target).expect("open beside the first");
         assert_eq!(everything(&*first), before);
         assert_eq!(export(&*second), export(&*first));
     }
-    assert!(place.store.checkpoint(&target).is_err(), "the target exists");
-    let next = place.dir.path().join("checkpoints").join("two");
-    place.store.checkpoint(&next).expect("checkpoint");
-    let next = place.store.open_checkpoint(&next).expect("open");
-    assert_eq!(everything(&*next), everything(&*place.store.view()));
+    assert!(fixture.store.checkpoint(&target).is_err(), "the target exists");
+    let next = fixture.dir.path().join("checkpoints").join("two");
+    fixture.store.checkpoint(&next).expect("checkpoint");
+    let next = fixture.store.open_checkpoint(&next).expect("open");
+    assert_eq!(everything(&*next), everything(&*fixture.store.view()));
     assert!(rows(&*next, Keyspace::Data).is_empty());
-    assert!(place.store.open_checkpoint(&place.dir.path().join("none")).is_err());
+    assert!(fixture.store.open_checkpoint(&fixture.dir.path().join("none")).is_err());
 }
 
 /// A checkpoint can be streamed into another store.
 pub fn a_checkpoint_can_be_installed_elsewhere(make: Make<'_>) {
-    let (source, target) = (place(make), place(make));
+    let (source, target) = (fixture(make), fixture(make));
     fill(&*source.store, 100);
     let checkpoint = source.dir.path().join("checkpoint");
     source.store.checkpoint(&checkpoint).expect("checkpoint");
@@ -316,9 +319,9 @@ pub fn a_checkpoint_can_be_installed_elsewhere(make: Make<'_>) {
 
 /// More data is more bytes.
 pub fn size_follows_the_data(make: Make<'_>) {
-    let place = place(make);
-    let empty = place.store.size_bytes();
-    let mut import = place.store.import().expect("import");
+    let fixture = fixture(make);
+    let empty = fixture.store.size_bytes();
+    let mut import = fixture.store.import().expect("import");
     let source = super::memory::MemoryData::new(64 << 20);
     let mut batch = WriteBatch::default();
     for i in 0..4000_u32 {
@@ -329,22 +332,22 @@ pub fn size_follows_the_data(make: Make<'_>) {
     source.write(batch, Durability::Later).expect("write");
     import.read(&mut &export(&*source.view())[..]).expect("read");
     import.finish().expect("finish");
-    assert!(place.store.size_bytes() > empty + (256 << 10), "{empty} to {}", place.store.size_bytes());
+    assert!(fixture.store.size_bytes() > empty + (256 << 10), "{empty} to {}", fixture.store.size_bytes());
 }
 
 /// After `close` nothing is taken and nothing is served.
 pub fn a_closed_store_refuses(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "k", "v")]);
-    place.store.close().expect("close");
-    place.store.close().expect("closing twice is fine");
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "k", "v")]);
+    fixture.store.close().expect("close");
+    fixture.store.close().expect("closing twice is fine");
     let mut batch = WriteBatch::default();
     batch.put(Keyspace::Data, "k", "v");
-    assert!(matches!(place.store.write(batch, Durability::Later), Err(Error::Closed)));
-    assert!(matches!(place.store.sync(), Err(Error::Closed)));
-    assert!(place.store.import().is_err());
-    assert!(place.store.checkpoint(&place.dir.path().join("late")).is_err());
-    let view = place.store.view();
+    assert!(matches!(fixture.store.write(batch, Durability::Later), Err(Error::Closed)));
+    assert!(matches!(fixture.store.sync(), Err(Error::Closed)));
+    assert!(fixture.store.import().is_err());
+    assert!(fixture.store.checkpoint(&fixture.dir.path().join("late")).is_err());
+    let view = fixture.store.view();
     assert!(matches!(view.get(Keyspace::Data, b"k"), Err(Error::Closed)));
     let mut scan = view.scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
     assert!(matches!(scan.next(), Some(Err(Error::Closed))));

@@ -26,7 +26,7 @@ use std::thread::JoinHandle;
 pub(crate) use self::examine::{Examined, examine, files};
 
 use self::committer::Committer;
-use self::frame::Place;
+use self::frame::LogOffset;
 use self::group::{Group, GroupState};
 use self::handle::GroupLog;
 use self::queue::{Change, Queued};
@@ -169,7 +169,7 @@ impl AppendLog {
                 (fresh, frame::BLOCK as u64)
             }
         };
-        let synced = if new { Place::default() } else { end };
+        let synced = if new { LogOffset::default() } else { end };
         let mut writer = Writer::new(segment, offset, previous, synced, oldest.max(1));
         if !damaged.is_empty() {
             // What tells damage from a torn tail may have stood behind the end, where nothing is kept: the next open

@@ -24,7 +24,7 @@ pub(super) enum Joined {
 /// The messages that are on their way to this node in parts.
 #[derive(Debug)]
 pub(super) struct Joiner {
-    open: Mutex<BTreeMap<Place, Joining>>,
+    open: Mutex<BTreeMap<MessageId, Joining>>,
     /// How large one may be.
     message_bytes: usize,
     /// How large those of one sender may be together.
@@ -32,7 +32,7 @@ pub(super) struct Joiner {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct MessageId {
     from: PeerId,
     epoch: u64,
     class: Class,
@@ -47,9 +47,9 @@ struct Joining {
     bytes: BytesMut,
 }
 
-impl Place {
+impl MessageId {
     fn new(header: &Header, number: u32) -> Self {
-        Place { from: header.from, epoch: header.epoch, class: header.class, number }
+        MessageId { from: header.from, epoch: header.epoch, class: header.class, number }
     }
 }
 
@@ -58,7 +58,7 @@ impl Joiner {
         Joiner { open: Mutex::default(), message_bytes, sender_bytes }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Place, Joining>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<MessageId, Joining>> {
         self.open.lock().unpoisoned()
     }
 
@@ -76,9 +76,9 @@ impl Joiner {
         }
         let mut open = self.lock();
         loop {
-            let own = open.iter().filter(|(place, _)| place.from == header.from);
-            let (sum, first) = own.fold((length, None), |(sum, first), (place, joining)| {
-                (sum + joining.length, first.or(Some(*place)))
+            let own = open.iter().filter(|(id, _)| id.from == header.from);
+            let (sum, first) = own.fold((length, None), |(sum, first), (id, joining)| {
+                (sum + joining.length, first.or(Some(*id)))
             });
             match first {
                 Some(first) if sum > self.sender_bytes => drop(open.remove(&first)),
@@ -87,15 +87,15 @@ impl Joiner {
         }
         // Memory is taken by the kernel as the bytes come.
         let bytes = BytesMut::with_capacity(length);
-        open.insert(Place::new(header, number), Joining { kind, correlation, length, bytes });
+        open.insert(MessageId::new(header, number), Joining { kind, correlation, length, bytes });
     }
 
     /// A part came: `place` is the number of its message and its offset.
     pub(super) fn part(&self, header: &Header, place: u64, bytes: &Bytes) -> Joined {
         let number = u32::try_from(place >> 32).expect("half of it is left");
-        let (place, offset) = (Place::new(header, number), (place & u64::from(u32::MAX)) as usize);
+        let (id, offset) = (MessageId::new(header, number), (place & u64::from(u32::MAX)) as usize);
         let mut open = self.lock();
-        let Some(joining) = open.get_mut(&place) else { return Joined::Nothing };
+        let Some(joining) = open.get_mut(&id) else { return Joined::Nothing };
         let fits =
             joining.bytes.len() == offset && bytes.len() <= joining.length - offset && !bytes.is_empty();
         if fits {
@@ -104,7 +104,7 @@ impl Joiner {
                 return Joined::Nothing;
             }
         }
-        let Some(Joining { kind, correlation, bytes, .. }) = open.remove(&place) else {
+        let Some(Joining { kind, correlation, bytes, .. }) = open.remove(&id) else {
             return Joined::Nothing;
         };
         match fits {
@@ -116,15 +116,15 @@ impl Joiner {
     /// How much of an answer has come.
     pub(super) fn progress(&self, from: PeerId, correlation: u64) -> Option<usize> {
         let open = self.lock();
-        let answer = open.iter().find(|(place, joining)| {
-            place.from == from && joining.correlation == correlation && joining.kind == Kind::Response
+        let answer = open.iter().find(|(id, joining)| {
+            id.from == from && joining.correlation == correlation && joining.kind == Kind::Response
         });
         answer.map(|(_, joining)| joining.bytes.len())
     }
 
     /// Nothing more comes from this start of a peer.
     pub(super) fn forget(&self, from: PeerId, epoch: u64) {
-        self.lock().retain(|place, _| (place.from, place.epoch) != (from, epoch));
+        self.lock().retain(|id, _| (id.from, id.epoch) != (from, epoch));
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
         joiner.begin(&header(1), 200, head(10_001));
         joiner.begin(&header(1), 201, Bytes::from_static(b"short"));
         let open = joiner.lock();
-        let mut lengths: Vec<(u64, u32)> = open.keys().map(|place| (place.from.0, place.number)).collect();
+        let mut lengths: Vec<(u64, u32)> = open.keys().map(|id| (id.from.0, id.number)).collect();
         lengths.sort_unstable();
         assert_eq!(lengths, [(1, 98), (1, 99), (2, 1)]);
     }

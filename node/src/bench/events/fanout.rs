@@ -14,7 +14,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::zenoh::ZenohSession;
 use tokio::task::JoinSet;
 
-use super::follower::{Digest, Follower, Place};
+use super::follower::{Digest, Follower, Received};
 use super::setup::{self, Bench, OBJECTS};
 use crate::bench::echo;
 use crate::bench::load::Measured;
@@ -60,7 +60,7 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     let last = written.changes.len() as u64;
     audience.await_revision(last).await;
     let took = start.elapsed();
-    let places: Vec<Place> = audience.followers.iter().map(|follower| follower.place()).collect();
+    let places: Vec<Received> = audience.followers.iter().map(|follower| follower.place()).collect();
     let whole = judge(&written, &places);
 
     let puts = &written.puts;
@@ -73,7 +73,7 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     }
     let row = Row::new("from commit time to a live delivery, p99", delays.quantile_ms(0.99), "ms");
     report.push(row.latencies(&delays));
-    let sum = |of: fn(&Place) -> u64| places.iter().map(of).sum::<u64>() as f64;
+    let sum = |of: fn(&Received) -> u64| places.iter().map(of).sum::<u64>() as f64;
     report.push(Row::new("repeats dropped", sum(|place| place.repeats), "events"));
     report.push(Row::new("holes", sum(|place| place.holes), "holes"));
     report.push(Row::new("filled by from=", sum(|place| place.replayed), "events"));
@@ -93,7 +93,7 @@ struct Whole {
 }
 
 /// Compares what each has with what was acknowledged.
-fn judge(written: &Written, places: &[Place]) -> Whole {
+fn judge(written: &Written, places: &[Received]) -> Whole {
     let mut digest = Digest::default();
     for (expected, (revision, number)) in (1..).zip(&written.changes) {
         if *revision != expected {
@@ -103,7 +103,7 @@ fn judge(written: &Written, places: &[Place]) -> Whole {
         digest.add(*revision, &number.to_le_bytes());
     }
     let next = written.changes.len() as u64 + 1;
-    let fault_of = |(n, place): (usize, &Place)| {
+    let fault_of = |(n, place): (usize, &Received)| {
         let fault = match &place.fault {
             Some(fault) => fault.clone(),
             None if place.next != next => format!("has all below revision {} of {}", place.next, next - 1),
@@ -173,7 +173,7 @@ impl Audience {
     async fn await_revision(&self, last: u64) {
         let (mut sum, mut moved) = (0, Instant::now());
         loop {
-            let places: Vec<Place> = self.followers.iter().map(|follower| follower.place()).collect();
+            let places: Vec<Received> = self.followers.iter().map(|follower| follower.place()).collect();
             if places.iter().all(|place| place.next > last || place.fault.is_some()) {
                 return;
             }

@@ -32,7 +32,7 @@ pub(super) enum Source {
 
 /// What a subscriber has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Received {
     /// The revision that it takes next.
     pub(super) next: u64,
     /// Of all changes that it took, in their order.
@@ -63,9 +63,9 @@ impl Digest {
     }
 }
 
-impl Place {
+impl Received {
     fn new() -> Self {
-        Place {
+        Received {
             next: 1,
             digest: Digest::default(),
             repeats: 0,
@@ -115,13 +115,13 @@ impl Place {
 /// A subscriber of one partition.
 #[derive(Debug)]
 pub(super) struct Follower {
-    place: Mutex<Place>,
+    place: Mutex<Received>,
     behind: Notify,
 }
 
 impl Follower {
     pub(super) fn new() -> Self {
-        Follower { place: Mutex::new(Place::new()), behind: Notify::new() }
+        Follower { place: Mutex::new(Received::new()), behind: Notify::new() }
     }
 
     /// Takes what was published; whether it was what comes next.
@@ -139,7 +139,7 @@ impl Follower {
     }
 
     /// Where it stands.
-    pub(super) fn place(&self) -> Place {
+    pub(super) fn place(&self) -> Received {
         self.lock().clone()
     }
 
@@ -199,7 +199,7 @@ impl Follower {
         end
     }
 
-    fn lock(&self) -> MutexGuard<'_, Place> {
+    fn lock(&self) -> MutexGuard<'_, Received> {
         // Numbers that are whole between any two calls.
         self.place.lock().unpoisoned()
     }
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn repeats_are_dropped_and_holes_are_filled_from_a_replay() {
-        let mut place = Place::new();
+        let mut place = Received::new();
         assert!(place.see(Source::Live, &change(1), b"number a"));
         assert!(!place.see(Source::Live, &change(1), b"number a"));
         assert!(!place.see(Source::Live, &change(4), b"number d"));
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_replay_that_leaps_and_another_incarnation_are_faults() {
-        let mut place = Place::new();
+        let mut place = Received::new();
         place.see(Source::Live, &change(1), b"number a");
         let mut leap = place.clone();
         leap.see(Source::Replay, &change(3), b"number c");

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use uuid::Uuid;
 
-use super::{Make, everything, export, fill, place, put, rows};
+use super::{Make, everything, export, fill, fixture, put, rows};
 use crate::Error;
 use crate::data::{CheckpointRequest, Keyspace};
 use crate::log::LogPosition;
@@ -27,69 +27,69 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 /// The manifest repeats the request and names every file with its size and checksum.
 pub fn a_manifest_says_what_is_in_a_checkpoint(make: Make<'_>) {
-    let place = place(make);
-    fill(&*place.store, 100);
-    let target = place.dir.path().join("checkpoint");
-    let made = place.store.checkpoint_as(&target, &request()).expect("checkpoint");
+    let fixture = fixture(make);
+    fill(&*fixture.store, 100);
+    let target = fixture.dir.path().join("checkpoint");
+    let made = fixture.store.checkpoint_as(&target, &request()).expect("checkpoint");
     assert_eq!((made.id, made.last_included), (request().id, request().last_included));
     assert_eq!(made.created_unix_ms, request().created_unix_ms);
-    place.store.open_checkpoint(&target).expect("open");
-    let found = place.store.verify_checkpoint(&target).expect("an open changes nothing");
+    fixture.store.open_checkpoint(&target).expect("open");
+    let found = fixture.store.verify_checkpoint(&target).expect("an open changes nothing");
     assert_eq!(found, made);
     let on_disk = files(&target).into_iter().filter(|path| !path.ends_with("MANIFEST.odgm"));
     let on_disk: Vec<_> =
         on_disk.map(|path| path.strip_prefix(&target).expect("inside").to_owned()).collect();
     assert_eq!(made.files.iter().map(|file| PathBuf::from(&file.path)).collect::<Vec<_>>(), on_disk);
     assert_eq!(made.total_bytes, made.files.iter().map(|file| file.bytes).sum::<u64>());
-    put(&*place.store, &[(Keyspace::Data, "more", "rows")]);
-    let next = place.store.checkpoint(&place.dir.path().join("next")).expect("checkpoint");
+    put(&*fixture.store, &[(Keyspace::Data, "more", "rows")]);
+    let next = fixture.store.checkpoint(&fixture.dir.path().join("next")).expect("checkpoint");
     assert!(next.sequence > made.sequence || made.engine == "memory");
-    assert_eq!(place.store.statistics().operations.checkpoints, 2);
+    assert_eq!(fixture.store.statistics().operations.checkpoints, 2);
 }
 
 /// A restore brings back the moment of the checkpoint, as often as wanted; views keep what they saw.
 pub fn a_restore_goes_back(make: Make<'_>) {
-    let place = place(make);
-    fill(&*place.store, 100);
-    let target = place.dir.path().join("checkpoint");
-    place.store.checkpoint_as(&target, &request()).expect("checkpoint");
-    let then = export(&*place.store.view());
+    let fixture = fixture(make);
+    fill(&*fixture.store, 100);
+    let target = fixture.dir.path().join("checkpoint");
+    fixture.store.checkpoint_as(&target, &request()).expect("checkpoint");
+    let then = export(&*fixture.store.view());
     for round in ["first", "second"] {
-        put(&*place.store, &[(Keyspace::Data, "000001/Data", round), (Keyspace::Meta, "new", round)]);
-        let later = everything(&*place.store.view());
-        let view = place.store.view();
-        let restored = place.store.restore(&target).expect("restore");
+        put(&*fixture.store, &[(Keyspace::Data, "000001/Data", round), (Keyspace::Meta, "new", round)]);
+        let later = everything(&*fixture.store.view());
+        let view = fixture.store.view();
+        let restored = fixture.store.restore(&target).expect("restore");
         assert_eq!(restored.last_included, request().last_included);
-        assert!(export(&*place.store.view()) == then, "{round}");
+        assert!(export(&*fixture.store.view()) == then, "{round}");
         assert_eq!(everything(&*view), later);
     }
-    assert_eq!(place.store.statistics().operations.installs, 2);
-    put(&*place.store, &[(Keyspace::Data, "000001/Data", "after")]);
-    place.store.flush().expect("flush");
-    place.store.compact().expect("compact");
-    place.store.verify_checkpoint(&target).expect("what the store does now leaves the checkpoint alone");
-    let other = super::place(make);
+    assert_eq!(fixture.store.statistics().operations.installs, 2);
+    put(&*fixture.store, &[(Keyspace::Data, "000001/Data", "after")]);
+    fixture.store.flush().expect("flush");
+    fixture.store.compact().expect("compact");
+    fixture.store.verify_checkpoint(&target).expect("what the store does now leaves the checkpoint alone");
+    let other = super::fixture(make);
     other.store.restore(&target).expect("restore into another store");
     assert!(export(&*other.store.view()) == then);
 }
 
 /// Every file of a checkpoint with a bit changed, a byte too few, or gone is named; nothing is restored.
 pub fn a_damaged_checkpoint_is_named_and_not_restored(make: Make<'_>) {
-    let place = place(make);
-    put(&*place.store, &[(Keyspace::Data, "k", "v"), (Keyspace::Meta, "m", "")]);
-    let target = place.dir.path().join("checkpoint");
-    place.store.checkpoint_as(&target, &request()).expect("checkpoint");
-    put(&*place.store, &[(Keyspace::Data, "k", "later")]);
-    let before = everything(&*place.store.view());
+    let fixture = fixture(make);
+    put(&*fixture.store, &[(Keyspace::Data, "k", "v"), (Keyspace::Meta, "m", "")]);
+    let target = fixture.dir.path().join("checkpoint");
+    fixture.store.checkpoint_as(&target, &request()).expect("checkpoint");
+    put(&*fixture.store, &[(Keyspace::Data, "k", "later")]);
+    let before = everything(&*fixture.store.view());
     let refused = |path: &Path, what: &str| {
-        let outcome = place.store.restore(&target);
+        let outcome = fixture.store.restore(&target);
         let named = match &outcome {
             Err(Error::Corrupt { path: found, .. } | Error::Format { path: found, .. }) => found == path,
             Err(Error::NotFound { .. }) => path.ends_with("MANIFEST.odgm"),
             _ => false,
         };
         assert!(named, "{what} of {}: {outcome:?}", path.display());
-        assert!(place.store.verify_checkpoint(&target).is_err());
+        assert!(fixture.store.verify_checkpoint(&target).is_err());
     };
     for path in files(&target) {
         let good = std::fs::read(&path).expect("read");
@@ -105,9 +105,9 @@ pub fn a_damaged_checkpoint_is_named_and_not_restored(make: Make<'_>) {
             refused(&path, "a flipped bit");
         }
         std::fs::write(&path, &good).expect("write");
-        place.store.verify_checkpoint(&target).expect("it is whole again");
+        fixture.store.verify_checkpoint(&target).expect("it is whole again");
     }
-    assert_eq!(everything(&*place.store.view()), before, "a refused restore changes nothing");
-    place.store.restore(&target).expect("restore");
-    assert_eq!(rows(&*place.store.view(), Keyspace::Data)[0].1, "v");
+    assert_eq!(everything(&*fixture.store.view()), before, "a refused restore changes nothing");
+    fixture.store.restore(&target).expect("restore");
+    assert_eq!(rows(&*fixture.store.view(), Keyspace::Data)[0].1, "v");
 }

@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::{Make, Place, everything, export, place, rows};
+use super::{Fixture, Make, everything, export, fixture, rows};
 use crate::Error;
 use crate::data::index::{self, IndexSelect, IndexValue, build};
 use crate::data::{
@@ -33,15 +33,15 @@ fn paged(view: &dyn DataView, select: &Select) -> Vec<Bytes> {
 
 /// Pages cover a range or prefix once, in order, both ways, whatever their size.
 pub fn pages_cover_a_selection_once(make: Make<'_>) {
-    let place = place(make);
+    let fixture = fixture(make);
     let mut all: Vec<Bytes> = (0..60_u8).map(|n| vec![n / 20, 0xff, n].into()).collect();
     all.push(vec![0xff, 0xff].into());
-    write(&*place.store, |writes| {
+    write(&*fixture.store, |writes| {
         for key in &all {
             writes.put(DATA, key.clone(), vec![7; 100]).expect("put");
         }
     });
-    let view = place.store.view();
+    let view = fixture.store.view();
     for limit in [1, 7, 60, 1000] {
         for bytes in [0, 350, 1 << 20] {
             let sized = |select: Select| select.limit(limit).bytes(bytes);
@@ -68,15 +68,15 @@ pub fn pages_cover_a_selection_once(make: Make<'_>) {
     assert!(view.page(DATA, &Select::all().limit(61)).expect("page").next.is_none());
 }
 
-fn expiring(place: &Place, now: u64) -> Vec<(u64, Bytes)> {
-    let expired = expiry::expired(&*place.store.view(), now, 100).expect("expired");
+fn expiring(fixture: &Fixture, now: u64) -> Vec<(u64, Bytes)> {
+    let expired = expiry::expired(&*fixture.store.view(), now, 100).expect("expired");
     expired.into_iter().map(|row| (row.deadline_unix_ms, row.key)).collect()
 }
 
 /// Rows expire in the order of their deadlines, keep being read until swept, and leave nothing behind.
 pub fn rows_expire_in_order_and_are_swept_whole(make: Make<'_>) {
-    let place = place(make);
-    let store = &*place.store;
+    let fixture = fixture(make);
+    let store = &*fixture.store;
     build::create(store, "kind", DATA, "/kind").expect("create");
     write(store, |writes| {
         for (key, deadline) in [("c", 30), ("a", 10), ("b", 20), ("put", 5), ("gone", 5), ("later", 15)] {
@@ -94,9 +94,13 @@ pub fn rows_expire_in_order_and_are_swept_whole(make: Make<'_>) {
         assert!(!writes.touch(DATA, "absent", Some(25)).expect("touch"));
         assert_eq!(writes.expired(12, 9).expect("expired").len(), 2);
     });
-    assert_eq!(expiring(&place, 9), []);
-    assert_eq!(expiring(&place, 12), [(10, "a".into()), (12, "n".into())], "an increment keeps the deadline");
-    let all = expiring(&place, u64::MAX);
+    assert_eq!(expiring(&fixture, 9), []);
+    assert_eq!(
+        expiring(&fixture, 12),
+        [(10, "a".into()), (12, "n".into())],
+        "an increment keeps the deadline"
+    );
+    let all = expiring(&fixture, u64::MAX);
     let keys: Vec<_> = all.iter().map(|(_, key)| key.as_ref()).collect();
     assert_eq!(keys, [&b"a"[..], b"n", b"b", b"later", b"c", b"a"]);
     assert_eq!(expiry::first_deadline(&*store.view()).expect("first"), Some(10));
@@ -107,7 +111,7 @@ pub fn rows_expire_in_order_and_are_swept_whole(make: Make<'_>) {
         assert_eq!(writes.sweep(25, 100).expect("sweep").len(), 2);
         assert!(writes.sweep(25, 100).expect("sweep").is_empty());
     });
-    assert_eq!(expiring(&place, 1000), [(30, "c".into())]);
+    assert_eq!(expiring(&fixture, 1000), [(30, "c".into())]);
     let page = index::query(&*store.view(), "kind", &IndexSelect::equal(1_i64)).expect("query");
     assert_eq!(page.hits.iter().map(|hit| &hit.key[..]).collect::<Vec<_>>(), [b"c"]);
     write(store, |writes| {
@@ -158,9 +162,9 @@ const ORDER: [&str; 19] = [
 
 /// Values of all types have one order, with exact numbers; equality and every range keep to it.
 pub fn an_index_keeps_the_order_of_values(make: Make<'_>) {
-    let place = place(make);
-    build::create(&*place.store, "v", DATA, "/a/0/v").expect("create");
-    write(&*place.store, |writes| {
+    let fixture = fixture(make);
+    build::create(&*fixture.store, "v", DATA, "/a/0/v").expect("create");
+    write(&*fixture.store, |writes| {
         for (at, value) in ORDER.iter().enumerate() {
             writes.put(DATA, format!("{at:02}"), format!(r#"{{"a":[{{"v":{value}}}]}}"#)).expect("put");
         }
@@ -168,7 +172,7 @@ pub fn an_index_keeps_the_order_of_values(make: Make<'_>) {
             writes.put(DATA, key, other).expect("put");
         }
     });
-    let view = place.store.view();
+    let view = fixture.store.view();
     let name = |at: usize| format!("{at:02}");
     for (at, value) in ORDER.iter().enumerate() {
         assert_eq!(found(&*view, "v", &IndexSelect::equal(json(value))), [name(at)], "{value}");
@@ -197,8 +201,8 @@ pub fn an_index_keeps_the_order_of_values(make: Make<'_>) {
 
 /// Old rows get in when it is made, new ones with their write; it is gone with its rows when dropped.
 pub fn an_index_is_filled_kept_and_dropped(make: Make<'_>) {
-    let place = place(make);
-    let store = &*place.store;
+    let fixture = fixture(make);
+    let store = &*fixture.store;
     let value = |group: u32| format!(r#"{{"group":{group}}}"#);
     write(store, |writes| {
         for n in 0..2500_u32 {
@@ -241,8 +245,8 @@ pub fn an_index_is_filled_kept_and_dropped(make: Make<'_>) {
 
 /// An index that could not be completed is not asked, follows writes, and is completed later.
 pub fn an_unfinished_index_is_completed_later(make: Make<'_>) {
-    let place = place(make);
-    let store = &*place.store;
+    let fixture = fixture(make);
+    let store = &*fixture.store;
     let long = format!(r#"{{"v":"{}"}}"#, "x".repeat(MAX_KEY_BYTES));
     write(store, |writes| {
         writes.put(DATA, "a", r#"{"v":1}"#).expect("put");
@@ -263,7 +267,7 @@ pub fn an_unfinished_index_is_completed_later(make: Make<'_>) {
 
 /// Definitions, rows and deadlines travel in an export; the importing store keeps them from then on.
 pub fn indexes_and_deadlines_travel(make: Make<'_>) {
-    let (source, target) = (place(make), place(make));
+    let (source, target) = (fixture(make), fixture(make));
     build::create(&*source.store, "v", DATA, "/v").expect("create");
     build::create(&*target.store, "other", DATA, "/other").expect("create");
     write(&*source.store, |writes| writes.put_until(DATA, "a", r#"{"v":1}"#, 5).expect("put"));

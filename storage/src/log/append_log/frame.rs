@@ -24,7 +24,7 @@ pub(super) const CLOSED: u32 = 1;
 
 /// A place in the log. Everything below one is older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub(super) struct Place {
+pub(super) struct LogOffset {
     pub sequence: u64,
     pub offset: u64,
 }
@@ -138,11 +138,11 @@ pub(super) struct Placed<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub nonce: u64,
-    pub place: Place,
+    pub place: LogOffset,
     /// Checksum of the header of the frame before; 0 for the first of a log.
     pub previous: u64,
     /// All frames below this were durable when this one was written.
-    pub durable: Place,
+    pub durable: LogOffset,
     /// The oldest segment that was still needed.
     pub oldest: u64,
     /// Of the checksums of all records.
@@ -210,7 +210,7 @@ impl FrameHeader {
 
     /// Reads the header that begins at `place` of a segment whose whole content is `segment`.
     /// `None` when there is none, or a bad one, or one of an earlier life of the file.
-    pub(super) fn decode(segment: &[u8], nonce: u64, place: Place) -> Option<FrameHeader> {
+    pub(super) fn decode(segment: &[u8], nonce: u64, place: LogOffset) -> Option<FrameHeader> {
         let at = usize::try_from(place.offset).ok()?;
         let bytes = segment.get(at..)?;
         if bytes.len() < FRAME_HEADER || bytes[..8] != FRAME_MAGIC {
@@ -222,7 +222,7 @@ impl FrameHeader {
         if xxh3_64(&header[16..]) != checksum || u64_at(header, 16) != nonce {
             return None;
         }
-        let found = Place { sequence: u64_at(header, 24), offset: u64_at(header, 32) };
+        let found = LogOffset { sequence: u64_at(header, 24), offset: u64_at(header, 32) };
         let body_bytes = u32_at(header, 80);
         if found != place || Self::frame_bytes(slots, body_bytes as usize) > bytes.len() {
             return None;
@@ -231,7 +231,7 @@ impl FrameHeader {
             nonce,
             place,
             previous: u64_at(header, 40),
-            durable: Place { sequence: u64_at(header, 48), offset: u64_at(header, 56) },
+            durable: LogOffset { sequence: u64_at(header, 48), offset: u64_at(header, 56) },
             oldest: u64_at(header, 64),
             body_checksum: u64_at(header, 72),
             body_bytes,
@@ -291,9 +291,9 @@ mod tests {
         bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
         let mut header = FrameHeader {
             nonce: 0x0102_0304_0506_0708,
-            place: Place { sequence: 9, offset: 0 },
+            place: LogOffset { sequence: 9, offset: 0 },
             previous: 11,
-            durable: Place { sequence: 8, offset: 1024 },
+            durable: LogOffset { sequence: 8, offset: 1024 },
             oldest: 5,
             body_checksum: sums.checksum(),
             body_bytes,
@@ -318,13 +318,13 @@ mod tests {
     #[test]
     fn a_frame_of_another_life_of_the_file_is_none() {
         let bytes = frame();
-        assert_eq!(FrameHeader::decode(&bytes, 1, Place { sequence: 9, offset: 0 }), None);
+        assert_eq!(FrameHeader::decode(&bytes, 1, LogOffset { sequence: 9, offset: 0 }), None);
     }
 
     #[test]
     fn no_flipped_bit_of_a_frame_passes() {
         let bytes = frame();
-        let place = Place { sequence: 9, offset: 0 };
+        let place = LogOffset { sequence: 9, offset: 0 };
         let header = FrameHeader::decode(&bytes, 0x0102_0304_0506_0708, place).unwrap();
         for bit in 0..8 * (header.body_offset() + header.body_bytes as usize) {
             let mut spoiled = bytes.clone();

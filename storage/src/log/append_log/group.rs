@@ -1,6 +1,6 @@
 //! Where the records of a group stand in the segments.
 
-use super::frame::Place;
+use super::frame::LogOffset;
 use super::record::RECORD_HEADER;
 use crate::log::group;
 use crate::log::window::Whereabouts;
@@ -10,7 +10,7 @@ pub(super) type EntryRef = crate::log::window::EntryRef<EntryPlace>;
 pub(super) type Group = group::Group<EntryPlace, StateSegments>;
 pub(super) type GroupState = group::GroupState<EntryPlace, StateSegments>;
 
-/// A record in a segment; half as large as a [`Place`].
+/// A record in a segment; half as large as a [`LogOffset`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EntryPlace {
     pub sequence: u64,
@@ -49,7 +49,7 @@ fn stands_in(entry: &EntryRef, sequence: u64) -> bool {
 }
 
 impl EntryPlace {
-    pub(super) fn new(place: Place) -> Self {
+    pub(super) fn new(place: LogOffset) -> Self {
         let offset = u32::try_from(place.offset).expect("a segment is at most 1 GiB");
         EntryPlace { sequence: place.sequence, offset }
     }

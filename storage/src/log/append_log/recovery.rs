@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::frame::{BLOCK, CLOSED, FrameHeader, Place, Placed, VERSION};
+use super::frame::{BLOCK, CLOSED, FrameHeader, LogOffset, Placed, VERSION};
 use super::group::{EntryPlace, EntryRef, GroupState};
 use super::record::{Record, RecordKind, UnknownKind, entry_kind};
 use super::segments::{Found, Segment, open_segment};
@@ -31,9 +31,9 @@ pub(super) struct Recovered {
     /// Segments behind the tail: nothing in them counts.
     pub unused: Vec<PathBuf>,
     /// The end of the last valid frame.
-    pub end: Place,
+    pub end: LogOffset,
     /// Frames below this are known to be durable: later ones say so.
-    pub durable: Place,
+    pub durable: LogOffset,
     /// The checksum of its header.
     pub previous: u64,
     pub oldest: u64,
@@ -84,7 +84,8 @@ impl Scan<'_> {
             if segment.spoiled {
                 self.note_blemish(path, 0, "one byte of a segment's header, groups: none");
             }
-            let head = FrameHeader::decode(&bytes, segment.nonce, Place { sequence, offset: BLOCK as u64 });
+            let head =
+                FrameHeader::decode(&bytes, segment.nonce, LogOffset { sequence, offset: BLOCK as u64 });
             if !head.is_some_and(|head| self.follows(&head)) {
                 // Either never written, or the end of the segment before was not the end.
                 self.refuse_if_covered(&sequences[n..])?;
@@ -117,8 +118,8 @@ impl Scan<'_> {
     }
 
     /// Takes the frames of a segment. `Some` when a frame with a readable header is the torn tail.
-    fn scan_segment(&mut self, segment: &Segment, bytes: &[u8], later: &[u64]) -> Result<Option<Place>> {
-        let mut place = Place { sequence: segment.sequence, offset: BLOCK as u64 };
+    fn scan_segment(&mut self, segment: &Segment, bytes: &[u8], later: &[u64]) -> Result<Option<LogOffset>> {
+        let mut place = LogOffset { sequence: segment.sequence, offset: BLOCK as u64 };
         while let Some(frame) = FrameHeader::decode(bytes, segment.nonce, place) {
             if !self.follows(&frame) {
                 break;
@@ -163,7 +164,7 @@ impl Scan<'_> {
         let Some(&sequence) = later.first() else { return Ok(false) };
         let mut bytes = Vec::new();
         let segment = open_segment(self.disk, &self.found.segments[&sequence], sequence, &mut bytes)?;
-        let head = FrameHeader::decode(&bytes, segment.nonce, Place { sequence, offset: BLOCK as u64 });
+        let head = FrameHeader::decode(&bytes, segment.nonce, LogOffset { sequence, offset: BLOCK as u64 });
         Ok(head.is_some_and(|head| head.previous == previous))
     }
 
@@ -177,14 +178,14 @@ impl Scan<'_> {
                 Err(unreadable(path, self.out.end))
             }
             Some(at) => {
-                let place = Place { sequence: at.sequence, offset: BLOCK as u64 };
+                let place = LogOffset { sequence: at.sequence, offset: BLOCK as u64 };
                 Err(unreadable(self.found.segments[&at.sequence].clone(), place))
             }
             None => Ok(()),
         }
     }
 
-    fn covered_by(&self, sequences: &[u64], place: Place) -> Result<Option<Place>> {
+    fn covered_by(&self, sequences: &[u64], place: LogOffset) -> Result<Option<LogOffset>> {
         let mut bytes = Vec::new();
         for &sequence in sequences {
             let segment = open_segment(self.disk, &self.found.segments[&sequence], sequence, &mut bytes)?;
@@ -235,15 +236,15 @@ impl Scan<'_> {
     }
 }
 
-fn unreadable(path: PathBuf, place: Place) -> Error {
+fn unreadable(path: PathBuf, place: LogOffset) -> Error {
     Error::Corrupt { path, offset: place.offset, what: "frame header, groups: all".to_owned() }
 }
 
 /// Where the first frame from `from` on stands that was written when `place` was durable.
-fn covering(bytes: &[u8], segment: &Segment, from: u64, place: Place) -> Option<Place> {
+fn covering(bytes: &[u8], segment: &Segment, from: u64, place: LogOffset) -> Option<LogOffset> {
     let mut offset = from.next_multiple_of(BLOCK as u64);
     while (offset as usize) < bytes.len() {
-        let at = Place { sequence: segment.sequence, offset };
+        let at = LogOffset { sequence: segment.sequence, offset };
         match FrameHeader::decode(bytes, segment.nonce, at) {
             Some(frame) if frame.durable > place => return Some(at),
             _ => offset += BLOCK as u64,

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
-use super::frame::{Place, SegmentHeader};
+use super::frame::{LogOffset, SegmentHeader};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::mend::one_byte;
@@ -46,7 +46,7 @@ impl Segment {
     /// Writes what it holds between two places of the log as it is read, so that a sync takes it to the disk.
     /// In place and through the cache is enough: the file was zero-filled and synced before, so that its file system knows
     /// every block as written.
-    pub(super) fn write_again(&self, from: Place, to: Place) -> Result<()> {
+    pub(super) fn write_again(&self, from: LogOffset, to: LogOffset) -> Result<()> {
         let mut at = match self.sequence.cmp(&from.sequence) {
             std::cmp::Ordering::Less => return Ok(()),
             std::cmp::Ordering::Equal => from.offset,

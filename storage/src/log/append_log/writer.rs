@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::encoder::{self, Records};
-use super::frame::{BodySum, CLOSED, FrameHeader, Place, Slot};
+use super::frame::{BodySum, CLOSED, FrameHeader, LogOffset, Slot};
 use super::group::{EntryPlace, Group};
 use super::queue::{Change, Queued};
 use super::record::{SLOTS, record_bytes};
@@ -33,7 +33,7 @@ pub(super) struct Writer {
     /// Checksum of the last frame's header.
     pub previous: u64,
     /// All below is synced.
-    pub durable: Place,
+    pub durable: LogOffset,
     pub oldest: u64,
     /// A frame was written whose durability no later frame attests.
     pub unmarked: bool,
@@ -61,7 +61,7 @@ impl Writer {
         segment: Arc<Segment>,
         offset: u64,
         previous: u64,
-        durable: Place,
+        durable: LogOffset,
         oldest: u64,
     ) -> Self {
         Writer {
@@ -154,8 +154,8 @@ impl Writer {
         Ok(())
     }
 
-    fn end(&self) -> Place {
-        Place { sequence: self.segment.sequence, offset: self.offset }
+    fn end(&self) -> LogOffset {
+        LogOffset { sequence: self.segment.sequence, offset: self.offset }
     }
 
     fn sync(&mut self) -> Result<()> {
@@ -201,7 +201,7 @@ impl Writer {
         let frame = &mut self.frame[start..];
         let mut sealed = FrameHeader {
             nonce: self.segment.nonce,
-            place: Place { sequence: self.segment.sequence, offset: self.offset },
+            place: LogOffset { sequence: self.segment.sequence, offset: self.offset },
             previous: self.previous,
             durable: self.durable,
             oldest: self.oldest,
@@ -251,7 +251,7 @@ impl Writer {
     /// Notes where the records of `current` stand, and takes their callbacks.
     fn complete(&mut self, body_offset: u64) -> Vec<Durable> {
         let sequence = self.segment.sequence;
-        let mut at = Place { sequence, offset: body_offset };
+        let mut at = LogOffset { sequence, offset: body_offset };
         let mut fired = Vec::with_capacity(self.current.len());
         for item in self.current.drain(..) {
             fired.extend(item.durable);
