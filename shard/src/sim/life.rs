@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -56,10 +56,6 @@ struct Slot {
     waker: Option<Waker>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unpoisoned()
-}
-
 impl Life {
     /// A process whose clocks run at `rate` millionths of the true rate and whose wall clock is off.
     pub(crate) fn new(rate: u64, wall_offset: i64) -> Arc<Self> {
@@ -81,31 +77,31 @@ impl Life {
     }
 
     pub(crate) fn wall_offset(&self) -> i64 {
-        lock(&self.state).wall_offset
+        self.state.lock().unpoisoned().wall_offset
     }
 
     /// Sets the wall clock.
     pub(crate) fn set_wall_offset(&self, offset: i64) {
-        lock(&self.state).wall_offset = offset;
+        self.state.lock().unpoisoned().wall_offset = offset;
     }
 
     pub(crate) fn is_frozen(&self) -> bool {
-        lock(&self.state).frozen
+        self.state.lock().unpoisoned().frozen
     }
 
     /// The panics of its tasks so far.
     pub(crate) fn take_panics(&self) -> Vec<String> {
-        std::mem::take(&mut lock(&self.state).panics)
+        std::mem::take(&mut self.state.lock().unpoisoned().panics)
     }
 
     /// Nothing runs until [`Life::thaw`].
     pub(crate) fn freeze(&self) {
-        lock(&self.state).frozen = true;
+        self.state.lock().unpoisoned().frozen = true;
     }
 
     pub(crate) fn thaw(&self) {
         let held = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock().unpoisoned();
             state.frozen = false;
             std::mem::take(&mut state.held)
         };
@@ -115,14 +111,14 @@ impl Life {
     /// Drops all tasks. Not called from one of them.
     pub(crate) fn kill(self: &Arc<Self>) {
         let tasks = {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock().unpoisoned();
             state.ended = true;
             state.held.clear();
             std::mem::take(&mut state.tasks)
         };
         for slot in tasks.into_values() {
             let (future, waker) = {
-                let mut slot = lock(&slot);
+                let mut slot = slot.lock().unpoisoned();
                 (slot.future.take(), slot.waker.take())
             };
             // As of this life: what is dropped may spawn, and that must not outlive it.
@@ -147,7 +143,7 @@ pub(crate) fn spawn(life: Option<Arc<Life>>, future: BoxFuture<'static, ()>) {
     let slot = Arc::new(Mutex::new(Slot { future: Some(future), waker: None }));
     let mut id = 0;
     if let Some(life) = &life {
-        let mut state = lock(&life.state);
+        let mut state = life.state.lock().unpoisoned();
         if state.ended {
             drop(state);
             return;
@@ -171,13 +167,13 @@ impl Future for Task {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if let Some(life) = &self.life {
-            let mut state = lock(&life.state);
+            let mut state = life.state.lock().unpoisoned();
             if state.frozen && !state.ended {
                 state.held.push(context.waker().clone());
                 return Poll::Pending;
             }
         }
-        let Some(mut future) = lock(&self.slot).future.take() else { return Poll::Ready(()) };
+        let Some(mut future) = self.slot.lock().unpoisoned().future.take() else { return Poll::Ready(()) };
         world::polled(self.number);
         let polled = within(self.life.clone(), || {
             let polled = std::panic::catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
@@ -185,7 +181,7 @@ impl Future for Task {
                 drop(std::panic::catch_unwind(AssertUnwindSafe(|| drop(future))));
                 return polled;
             }
-            let mut slot = lock(&self.slot);
+            let mut slot = self.slot.lock().unpoisoned();
             slot.future = Some(future);
             slot.waker = Some(context.waker().clone());
             polled
@@ -198,13 +194,13 @@ impl Future for Task {
                 let words = words.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
                 let words = words.unwrap_or_else(|| "a panic without words".to_owned());
                 match &self.life {
-                    Some(life) => lock(&life.state).panics.push(words),
+                    Some(life) => life.state.lock().unpoisoned().panics.push(words),
                     None => std::panic::resume_unwind(panic),
                 }
             }
         }
         if let Some(life) = &self.life {
-            lock(&life.state).tasks.remove(&self.id);
+            life.state.lock().unpoisoned().tasks.remove(&self.id);
         }
         Poll::Ready(())
     }

@@ -52,13 +52,9 @@ pub(crate) struct Process {
     pub(crate) disk_delay: Arc<AtomicU64>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unpoisoned()
-}
-
 impl Process {
     pub(crate) fn shards(&self) -> BTreeMap<u64, Running> {
-        lock(&self.shards).clone()
+        self.shards.lock().unpoisoned().clone()
     }
 
     /// Why the process must end, if it must.
@@ -66,13 +62,13 @@ impl Process {
         if let Some(panic) = self.life.take_panics().pop() {
             return Some(format!("a task panicked: {panic}"));
         }
-        if let Some(failure) = lock(&self.failure).clone() {
+        if let Some(failure) = self.failure.lock().unpoisoned().clone() {
             return Some(failure);
         }
         if let Some(poison) = self.log.as_ref().and_then(|log| log.poisoned()) {
             return Some(format!("the log failed: {poison}"));
         }
-        let shards = lock(&self.shards);
+        let shards = self.shards.lock().unpoisoned();
         let stopped = shards.iter().find(|(_, running)| running.status().role == Role::Stopped);
         stopped.map(|(group, running)| format!("group {group} stopped: {:?}", running.status().failure))
     }
@@ -143,7 +139,7 @@ impl Node {
         self.tainted = self.full;
         let started = life.enter(|| self.open(&mut process, around));
         if let Err(error) = started {
-            *lock(&process.failure) = Some(format!("the process did not start: {error}"));
+            *process.failure.lock().unpoisoned() = Some(format!("the process did not start: {error}"));
         }
         self.process = Some(process);
     }
@@ -210,14 +206,16 @@ impl Node {
                 }
             });
             let data = CrashingData::open(remains, sink)?;
-            lock(&process.data).insert(group, data.clone());
+            process.data.lock().unpoisoned().insert(group, data.clone());
             let (shards, failure) = (process.shards.clone(), process.failure.clone());
             let task = async move {
                 match starting.run(data).await {
                     Ok(running) => {
-                        lock(&shards).insert(group, running);
+                        shards.lock().unpoisoned().insert(group, running);
                     }
-                    Err(error) => *lock(&failure) = Some(format!("group {group} did not start: {error}")),
+                    Err(error) => {
+                        *failure.lock().unpoisoned() = Some(format!("group {group} did not start: {error}"))
+                    }
                 }
             };
             life::spawn(Life::current(), Box::pin(task));
@@ -237,7 +235,7 @@ impl Node {
         let Some(process) = self.process.take() else { return };
         around.network.crash(&name(self.id));
         around.front.crash(&name(self.id));
-        let data = lock(&process.data).clone();
+        let data = process.data.lock().unpoisoned().clone();
         for (group, data) in data {
             let remains = match (around.plan.data_outlives, power) {
                 (false, _) => None,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -60,15 +60,11 @@ pub(super) struct MstContext {
     pub(super) digest: Mutex<Digest>,
 }
 
-pub(super) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unpoisoned()
-}
-
 impl MstContext {
     /// The wall clock. The table is told how much time has passed, and of steps of the clock.
     pub(super) fn now<R: Runtime>(&self, table: &mut MstTable) -> Result<u64> {
         let (wall, uptime) = R::clocks();
-        let stepped = lock(&self.steps).look(wall, uptime);
+        let stepped = self.steps.lock().unpoisoned().look(wall, uptime);
         if stepped != 0 {
             table.clock_stepped(stepped, wall)?;
         }
@@ -77,15 +73,21 @@ impl MstContext {
     }
 
     pub(super) fn others(&self) -> Vec<ReplicaRecord> {
-        lock(&self.placement).iter().filter(|record| record.replica != self.me).copied().collect()
+        self.placement
+            .lock()
+            .unpoisoned()
+            .iter()
+            .filter(|record| record.replica != self.me)
+            .copied()
+            .collect()
     }
 
     pub(super) fn policy(&self) -> ExchangePolicy {
-        *lock(&self.policy)
+        *self.policy.lock().unpoisoned()
     }
 
     pub(super) fn is_placed(&self) -> bool {
-        lock(&self.placement).iter().any(|record| record.replica == self.me)
+        self.placement.lock().unpoisoned().iter().any(|record| record.replica == self.me)
     }
 
     pub(super) fn route(&self, target: ReplicaId) -> Route {
@@ -95,7 +97,7 @@ impl MstContext {
     /// Updates the role: the first reachable replica of the placement serves. During a network partition there is one on
     /// each side.
     pub(super) fn update_role(&self) {
-        let placement = lock(&self.placement).clone();
+        let placement = self.placement.lock().unpoisoned().clone();
         let serving = placement.iter().find(|record| self.router.sees(record.node));
         let role = match serving {
             Some(record) if record.replica == self.me => Role::Serving,
@@ -140,19 +142,19 @@ impl MstContext {
                 .iter()
                 .any(|message| self.router.send(other.node, self.route(other.replica), message).is_err());
             if lost {
-                lock(&self.pending_exchanges).insert(other.replica);
+                self.pending_exchanges.lock().unpoisoned().insert(other.replica);
             }
         }
     }
 
     pub(super) fn count_traffic(&self, traffic: Traffic) {
-        lock(&self.digest).traffic += traffic;
+        self.digest.lock().unpoisoned().traffic += traffic;
     }
 
     /// Updates the summary of what the table holds.
     pub(super) fn update_digest(&self, table: &MstTable) {
         let root = table.root();
-        let mut digest = lock(&self.digest);
+        let mut digest = self.digest.lock().unpoisoned();
         *digest = Digest {
             root: format!("{:032x}", root.sum),
             items: root.count,

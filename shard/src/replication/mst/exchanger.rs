@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant as _;
 use tokio_util::sync::CancellationToken;
 
-use super::context::{MstContext, is_fatal, lock};
+use super::context::{MstContext, is_fatal};
 use super::exchange::Exchange;
 use super::message;
 use super::options::ExchangePolicy;
@@ -80,7 +81,11 @@ pub(super) async fn run<R: Runtime>(
                 && context.policy() != ExchangePolicy::EachInterval;
             // The sender of a message that did not fit the queue is not known: it may be any of them.
             if lost.swap(false, Ordering::SeqCst) || is_unconfirmed {
-                lock(&context.pending_exchanges).extend(context.others().iter().map(|other| other.replica));
+                context
+                    .pending_exchanges
+                    .lock()
+                    .unpoisoned()
+                    .extend(context.others().iter().map(|other| other.replica));
             }
             if let Err(error) = maintain::<R>(&context).await {
                 context.fail(&error);
@@ -95,7 +100,7 @@ pub(super) async fn run<R: Runtime>(
                     known.insert(other.replica, Peer { reachable, ..peer_state(&known, other.replica) });
                 let reconnected = reachable && !before.is_some_and(|before| before.reachable);
                 // With a replica of a lower id an exchange is requested: that one starts it.
-                let pending = is_due && lock(&context.pending_exchanges).remove(&other.replica);
+                let pending = is_due && context.pending_exchanges.lock().unpoisoned().remove(&other.replica);
                 let regularly = is_due && context.policy() == ExchangePolicy::EachInterval;
                 if reachable && other.replica > context.me && (reconnected || pending || regularly) {
                     partners.push(other);
@@ -131,7 +136,7 @@ pub(super) async fn run<R: Runtime>(
                 Err(error) if is_fatal(&error) => context.fail(&error),
                 Err(error) => {
                     tracing::debug!(group = %context.group, replica = %other, %error, "an exchange broke off");
-                    lock(&context.pending_exchanges).insert(other);
+                    context.pending_exchanges.lock().unpoisoned().insert(other);
                 }
             }
         }
@@ -158,7 +163,7 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
     let context = context.clone();
     R::blocking(move || {
         move_deadlines::<R>(&context)?;
-        let mut table = lock(&context.table);
+        let mut table = context.table.lock().unpoisoned();
         let now = context.now::<R>(&mut table)?;
         if context.placement_changed.swap(false, Ordering::SeqCst) {
             table.placement_changed();
@@ -183,7 +188,7 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
 /// clients' writes can come between.
 fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
     loop {
-        let mut table = lock(&context.table);
+        let mut table = context.table.lock().unpoisoned();
         let now = context.now::<R>(&mut table)?;
         let moved = table.move_deadlines(now, context.options.writes.durability)?;
         let Some(Written { changes, entries, .. }) = moved else { return Ok(()) };
@@ -206,7 +211,7 @@ async fn exchange_with<R: Runtime>(
     loop {
         let (table, mut stepping) = (context.clone(), exchange);
         let (stepped, request) = R::blocking(move || {
-            let mut table = lock(&table.table);
+            let mut table = table.table.lock().unpoisoned();
             let agree = agrees && (has_tombstones || table.tombstones() > 0);
             let request = stepping.next(&mut table, agree, R::wall_clock());
             (stepping, request)
@@ -222,7 +227,7 @@ async fn exchange_with<R: Runtime>(
             .await?;
         let (table, mut stepping) = (context.clone(), exchange);
         let (stepped, answered) = R::blocking(move || {
-            let mut locked = lock(&table.table);
+            let mut locked = table.table.lock().unpoisoned();
             let answered = stepping.answered(&mut locked, &response, R::wall_clock());
             let answered = answered.map(|changes| (table.sink)(changes));
             table.update_digest(&locked);
@@ -240,7 +245,8 @@ pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: Re
     loop {
         let reading = context.clone();
         let at = from.clone();
-        let (message, rest) = R::blocking(move || message::inheritance(&lock(&reading.table), at)).await?;
+        let (message, rest) =
+            R::blocking(move || message::inheritance(&reading.table.lock().unpoisoned(), at)).await?;
         context.router.request(other.node, context.route(other.replica), &message, REQUEST_TIMEOUT).await?;
         match rest {
             Some(rest) => from = rest,

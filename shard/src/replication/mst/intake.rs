@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::context::{MstContext, is_fatal, lock};
+use super::context::{MstContext, is_fatal};
 use super::router::Message;
 use super::table::Written;
 use super::{answer, message};
@@ -39,7 +40,7 @@ pub(super) async fn write<R: Runtime>(
         let writing = context.clone();
         let written = R::blocking(move || {
             let WriteOptions { durability, .. } = writing.options.writes;
-            let mut table = lock(&writing.table);
+            let mut table = writing.table.lock().unpoisoned();
             let now = writing.now::<R>(&mut table)?;
             let Written { outcomes, changes, entries } = table.write(given, now, window_ms, durability)?;
             let messages = message::push(&mut table, entries, now);
@@ -81,7 +82,7 @@ pub(super) async fn listen<R: Runtime>(
     while let Some(Some(message)) = stop.run_until_cancelled(messages.recv()).await {
         let Message { sender, body, reply } = message;
         if message::is_nudge(&body) {
-            lock(&context.pending_exchanges).insert(sender);
+            context.pending_exchanges.lock().unpoisoned().insert(sender);
             if let Some(reply) = reply {
                 reply.send(message::done());
             }
@@ -89,7 +90,7 @@ pub(super) async fn listen<R: Runtime>(
         }
         let answering = context.clone();
         let answer = R::blocking(move || {
-            let mut table = lock(&answering.table);
+            let mut table = answering.table.lock().unpoisoned();
             let now = answering.now::<R>(&mut table)?;
             let placed = answering.others().iter().any(|record| record.replica == sender);
             let (answer, changes) = if placed {

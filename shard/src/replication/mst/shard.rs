@@ -14,11 +14,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::context::{Digest, MstContext, lock};
+use super::context::{Digest, MstContext};
 use super::exchanger::{self, push_all_to};
 use super::intake::{listen, write};
 use super::options::{ExchangePolicy, MstOptions};
@@ -112,7 +113,7 @@ impl<R: Runtime> MstShard<R> {
             placement_changed: AtomicBool::new(false),
             digest: Mutex::default(),
         });
-        context.update_digest(&lock(&context.table));
+        context.update_digest(&context.table.lock().unpoisoned());
         context.update_role();
         let stop = CancellationToken::new();
         let tasks = vec![
@@ -136,7 +137,7 @@ impl<R: Runtime> MstShard<R> {
 
     /// Sets the replicas of the shard.
     pub fn place(&self, placement: Vec<ReplicaRecord>) {
-        let mut present = lock(&self.context.placement);
+        let mut present = self.context.placement.lock().unpoisoned();
         if *present != placement {
             *present = placement;
             drop(present);
@@ -148,14 +149,14 @@ impl<R: Runtime> MstShard<R> {
 
     /// Sets how long tombstones are kept; without effect on a replica that keeps them until the others have them.
     pub fn remember(&self, deletions: Duration) {
-        if let ExchangePolicy::OnReconnect { retain } = &mut *lock(&self.context.policy) {
+        if let ExchangePolicy::OnReconnect { retain } = &mut *self.context.policy.lock().unpoisoned() {
             *retain = deletions;
         }
     }
 
     /// A summary of what it holds.
     pub fn digest(&self) -> Digest {
-        lock(&self.context.digest).clone()
+        self.context.digest.lock().unpoisoned().clone()
     }
 
     /// Sends all entries of this replica, which left the placement, to one that stays.
@@ -190,8 +191,13 @@ impl<R: Runtime> ShardState for MstShard<R> {
         if let Some(reason) = unsupported(&command) {
             return Box::pin(async move { Err(Error::Unsupported(reason.to_owned())) });
         }
-        let submitted =
-            lock(&self.queue).as_ref().ok_or_else(stopped).and_then(|queue| queue.submit(command));
+        let submitted = self
+            .queue
+            .lock()
+            .unpoisoned()
+            .as_ref()
+            .ok_or_else(stopped)
+            .and_then(|queue| queue.submit(command));
         let deadline = self.context.options.writes.deadline;
         Box::pin(async move {
             match R::timeout(deadline, submitted?).await {
@@ -225,12 +231,12 @@ impl<R: Runtime> ShardState for MstShard<R> {
     }
 
     fn close(&self) -> BoxFuture<'static, ()> {
-        drop(lock(&self.queue).take());
+        drop(self.queue.lock().unpoisoned().take());
         self.stop.cancel();
         self.context.router.unregister(self.context.group);
         let (context, tasks) = (self.context.clone(), self.tasks.clone());
         Box::pin(async move {
-            let tasks = std::mem::take(&mut *lock(&tasks));
+            let tasks = std::mem::take(&mut *tasks.lock().unpoisoned());
             for task in tasks {
                 if let Err(error) = task.await {
                     tracing::error!(group = %context.group, %error, "a task of the replica failed");

@@ -55,10 +55,6 @@ pub(crate) struct Puller<R: Runtime> {
     stop: CancellationToken,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unpoisoned()
-}
-
 impl<R: Runtime> Puller<R> {
     pub(crate) fn new(
         router: Arc<RaftRouter<R>>,
@@ -84,9 +80,9 @@ impl<R: Runtime> Puller<R> {
         if matches!(RaftVote::partial_cmp(&install.vote, &own), Some(std::cmp::Ordering::Less)) {
             return InstallState::Done(own);
         }
-        let mut transfer = lock(&self.transfer);
+        let mut transfer = self.transfer.lock().unpoisoned();
         if let Some(running) = transfer.as_ref() {
-            let state = lock(&running.state).clone();
+            let state = running.state.lock().unpoisoned().clone();
             match state {
                 InstallState::Working(_) if running.id != install.id => return InstallState::Working(0),
                 InstallState::Working(_) => return state,
@@ -119,7 +115,7 @@ impl<R: Runtime> Puller<R> {
     /// Breaks off what runs and waits until it has ended; what is here already is kept.
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
-        let running = lock(&self.transfer).take();
+        let running = self.transfer.lock().unpoisoned().take();
         if let Some(running) = running
             && let Err(error) = running.task.await
         {
@@ -144,7 +140,7 @@ impl<R: Runtime> Job<R> {
         if let InstallState::Failed(reason) = &outcome {
             tracing::warn!(%id, reason, "a snapshot was not taken over");
         }
-        *lock(&self.state) = outcome;
+        *self.state.lock().unpoisoned() = outcome;
     }
 
     async fn take_over(&self, install: Install) -> InstallState {
@@ -219,7 +215,7 @@ impl<R: Runtime> Job<R> {
             if let Err(error) = written {
                 return (receiver, Err(error.to_string()));
             }
-            *lock(&self.state) = InstallState::Working(receiver.offset());
+            *self.state.lock().unpoisoned() = InstallState::Working(receiver.offset());
         }
     }
 

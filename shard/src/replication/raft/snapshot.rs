@@ -8,7 +8,7 @@
 use std::fmt;
 use std::io::Read;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,11 +62,11 @@ pub(crate) struct DurablePosition(Arc<Mutex<Option<LogPosition>>>);
 
 impl DurablePosition {
     pub(crate) fn get(&self) -> Option<LogPosition> {
-        *lock(&self.0)
+        *self.0.lock().unpoisoned()
     }
 
     pub(crate) fn set(&self, position: Option<LogPosition>) {
-        *lock(&self.0) = position;
+        *self.0.lock().unpoisoned() = position;
     }
 }
 
@@ -86,13 +86,13 @@ impl SnapshotHandle {
     /// Reads a received snapshot into an import, so that installing it only has to switch over.
     pub(crate) fn stage(&self) -> Result<()> {
         let import = self.read_into(&self.set.data.storage())?;
-        *lock(&self.staged) = Some(import);
+        *self.staged.lock().unpoisoned() = Some(import);
         Ok(())
     }
 
     /// Replaces all of `data` by this snapshot.
     pub(crate) fn install(&self, data: &Arc<dyn ApplicationDataStorage>) -> Result<()> {
-        let staged = lock(&self.staged).take();
+        let staged = self.staged.lock().unpoisoned().take();
         let import = match staged {
             Some(import) => import,
             None => self.read_into(data)?,
@@ -147,10 +147,6 @@ pub(crate) struct SnapshotSet {
     writing: Mutex<()>,
 }
 
-fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unpoisoned()
-}
-
 impl SnapshotSet {
     /// Finds the newest complete snapshot, and removes what is not complete.
     pub(crate) fn open(
@@ -190,7 +186,7 @@ impl SnapshotSet {
         let current = found.pop();
         set.restorable.set(current.as_ref().and_then(|held| held.meta.position));
         let superseded = found.into_iter().map(|held| (held, Duration::ZERO)).collect();
-        *lock(&set.state) = State { current, superseded };
+        *set.state.lock().unpoisoned() = State { current, superseded };
         Ok(set)
     }
 
@@ -209,7 +205,7 @@ impl SnapshotSet {
 
     /// What the current snapshot says about itself.
     pub(crate) fn current(&self) -> Option<SnapshotMeta> {
-        lock(&self.state).current.as_ref().map(|held| held.meta.clone())
+        self.state.lock().unpoisoned().current.as_ref().map(|held| held.meta.clone())
     }
 
     /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
@@ -230,7 +226,7 @@ impl SnapshotSet {
 
     /// The portable form of a snapshot, written from its checkpoint when it does not exist yet.
     pub(crate) fn portable(&self, id: Uuid, created_unix_ms: u64) -> Result<SnapshotInfo> {
-        let _one = lock(&self.writing);
+        let _one = self.writing.lock().unpoisoned();
         if let Some(info) = self.store.list()?.into_iter().find(|info| info.meta.id == id) {
             return Ok(info);
         }
@@ -244,7 +240,7 @@ impl SnapshotSet {
 
     /// Bytes of the portable form, for a follower that pulls.
     pub(crate) fn read_stored(&self, id: Uuid, offset: u64, len: usize, now: Duration) -> Result<Bytes> {
-        for (held, read) in &mut lock(&self.state).superseded {
+        for (held, read) in &mut self.state.lock().unpoisoned().superseded {
             if held.meta.id == id {
                 *read = now;
             }
@@ -286,7 +282,7 @@ impl SnapshotSet {
 
     fn sweep_after(&self, linger: Duration, now: Duration, now_unix_ms: u64) -> Result<()> {
         let mut expired = Vec::new();
-        lock(&self.state).superseded.retain(|(held, read)| {
+        self.state.lock().unpoisoned().superseded.retain(|(held, read)| {
             let keep = now.saturating_sub(*read) < linger;
             if !keep {
                 expired.push(held.clone());
@@ -307,7 +303,7 @@ impl SnapshotSet {
     }
 
     fn held(&self, id: Uuid) -> Option<HeldSnapshot> {
-        let state = lock(&self.state);
+        let state = self.state.lock().unpoisoned();
         let superseded = state.superseded.iter().map(|(held, _)| held);
         state.current.iter().chain(superseded).find(|held| held.meta.id == id).cloned()
     }
@@ -324,7 +320,7 @@ impl SnapshotSet {
     }
 
     fn supersede(&self, by: HeldSnapshot, now: Duration) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock().unpoisoned();
         match &state.current {
             Some(held) if held.meta.id == by.meta.id => return,
             // One that was installed while this one was written is newer.
