@@ -59,6 +59,11 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
     }
 }
 
+/// The time until the next whole second of the machine. Idle shards sleep until then: so they share one wake of a thread.
+pub(crate) fn until_next_second<R: Runtime>() -> Duration {
+    Duration::from_secs(1) - Duration::new(0, R::uptime().subsec_nanos())
+}
+
 /// On Linux the monotonic clock stands still while the machine sleeps; elsewhere there is no other.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Boottime;

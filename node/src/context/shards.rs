@@ -116,6 +116,11 @@ impl Shards {
         running.iter().map(|(group, shard)| (*group, shard.clone())).collect()
     }
 
+    /// How many replicas run.
+    pub(crate) fn count(&self) -> usize {
+        self.running.lock().unpoisoned().len()
+    }
+
     /// One running replica.
     pub(crate) fn get(&self, group: GroupId) -> Option<Arc<RunningReplica>> {
         self.running.lock().unpoisoned().get(&group).cloned()

@@ -1,7 +1,7 @@
 //! Which node serves which shard, as the nodes report it: when it changes, and every two seconds. A hint for `@meta`
 //! and for people, nothing more.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -29,8 +29,9 @@ pub(crate) struct ServingNodes {
 impl ServingNodes {
     /// Notes all shards that a node serves. A report of an older term than the known one is out of date.
     pub(crate) fn heard(&self, node: NodeId, groups: &[(GroupId, u64)], now: Duration) {
+        let served: BTreeSet<GroupId> = groups.iter().map(|(group, _)| *group).collect();
         let mut reports = self.reports.lock().unpoisoned();
-        reports.retain(|group, known| known.node != node || groups.iter().any(|(served, _)| served == group));
+        reports.retain(|group, known| known.node != node || served.contains(group));
         for (group, term) in groups {
             let fresh = Report { node, term: *term, at: now };
             let known = reports.entry(*group).or_insert(fresh);

@@ -18,6 +18,11 @@ use crate::messages::{self, NodeRequest};
 
 /// How often the node is checked at most.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// How often it looks at most whether it serves other groups.
+const SERVING_INTERVAL: Duration = Duration::from_millis(100);
+/// Both intervals grow by as much with each so many replicas, up to [`MOST_INTERVALS`] times: each look is at all of them.
+const REPLICAS_PER_INTERVAL: usize = 100;
+const MOST_INTERVALS: usize = 10;
 /// A node that is ready again within this time logs nothing.
 const LOG_AFTER: Duration = Duration::from_secs(5);
 /// How often the reasons are logged again.
@@ -34,7 +39,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         let begun = Instant::now();
         let failing: Vec<_> =
             checks::checks(&context).into_iter().filter(|check| !check.failures.is_empty()).collect();
-        pause = checks::pause(begun, CHECK_INTERVAL);
+        pause = checks::pause(begun, stretched(&context, CHECK_INTERVAL));
         context.ready.store(failing.is_empty(), Ordering::Relaxed);
         let now = context.now();
         if failing.is_empty() {
@@ -83,9 +88,13 @@ pub(crate) async fn report(context: Arc<NodeContext>) {
         }
         tokio::select! {
             () = context.stop.cancelled() => return,
-            () = tokio::time::sleep(Duration::from_millis(100)) => {}
+            () = tokio::time::sleep(stretched(&context, SERVING_INTERVAL)) => {}
         }
     }
+}
+
+fn stretched(context: &NodeContext, interval: Duration) -> Duration {
+    interval * (context.shards.count() / REPLICAS_PER_INTERVAL).clamp(1, MOST_INTERVALS) as u32
 }
 
 /// The groups that this node serves, with their terms.

@@ -70,7 +70,7 @@ async fn check_unused(context: &NodeContext, system: &SystemShard, leader: &Hell
         NodeReply::Records(map) => system.update(*map),
         other => return Err(format!("the cluster's records were not told: {other:?}")),
     }
-    let left = context.shards.all().len();
+    let left = context.shards.count();
     if left > 0 || context.shards.reconciled() < system.map().borrow().revision {
         return Err(format!("{left} replicas here have not moved yet"));
     }

@@ -45,8 +45,8 @@ pub struct EventManager {
     epoch: AtomicU64,
     /// A change did not fit the queue: the history has to be read.
     behind: AtomicBool,
-    /// A change was applied since the start.
-    has_changed: AtomicBool,
+    /// How many changes were applied since the start.
+    changes: AtomicU64,
     wake: Notify,
     /// The same as `serving`, for the upkeep to wait for.
     watched: watch::Sender<bool>,
@@ -82,7 +82,7 @@ impl EventManager {
             serving: AtomicBool::new(false),
             epoch: AtomicU64::new(0),
             behind: AtomicBool::new(false),
-            has_changed: AtomicBool::new(false),
+            changes: AtomicU64::new(0),
             wake: Notify::new(),
             watched: watch::Sender::new(false),
             published: AtomicU64::new(0),
@@ -126,9 +126,9 @@ impl EventManager {
         self.published.load(Ordering::SeqCst)
     }
 
-    /// Whether this replica has applied a change since its start.
-    pub(super) fn has_changed(&self) -> bool {
-        self.has_changed.load(Ordering::Relaxed)
+    /// How many changes this replica has applied since its start. A view that is taken later has them.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
     }
 
     fn publishes(&self) -> bool {
@@ -141,7 +141,7 @@ impl EventManager {
     }
 
     fn enqueue(&self, mut changes: Vec<Change>) {
-        self.has_changed.fetch_or(!changes.is_empty(), Ordering::Relaxed);
+        self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.earliest_deadline.note(&changes);
         if !self.publishes() || changes.is_empty() {
             return;

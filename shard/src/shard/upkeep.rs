@@ -21,14 +21,13 @@ use crate::Result;
 use crate::cluster::program::COMBINED_ROWS;
 use crate::protocol::ReplyEncoder;
 use crate::replication::{MaintainedBy, Role, ShardState, ShardStatus};
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, until_next_second};
 use crate::state::{Settings, Upkeep};
 
 /// How often the clock is looked at; a key ends at most a second late.
 const TICK: Duration = Duration::from_millis(200);
-/// After so many ticks without a change the ticks are so many times longer.
+/// After so many ticks without a change there is one a second.
 const IDLE_AFTER_TICKS: u64 = 50;
-const IDLE_FACTOR: u32 = 5;
 /// How many ticks pass until it is recorded again which events were published.
 const PUBLISHED_TICKS: u64 = 5;
 /// How many ticks pass until the history is trimmed again.
@@ -62,6 +61,16 @@ pub(super) struct UpkeepTask {
     recorded: u64,
     /// The last revision when a replica that does not serve looked last.
     last_revision: Option<u64>,
+    /// So that an unused shard does not read its history again and again.
+    trimmed: Option<Trimmed>,
+}
+
+/// The history has nothing to trim until a time, unless it gets more changes or other settings.
+#[derive(Clone, Copy)]
+struct Trimmed {
+    /// As [`EventManager::changes`] counts them.
+    changes: u64,
+    until_unix_ms: u64,
 }
 
 impl UpkeepTask {
@@ -90,6 +99,7 @@ impl UpkeepTask {
             indexes_pending: false,
             recorded: 0,
             last_revision: None,
+            trimmed: None,
         }
     }
 
@@ -117,7 +127,7 @@ impl UpkeepTask {
                     changed = (tick, published);
                 }
                 let is_idle = self.serves() && tick - changed.0 >= IDLE_AFTER_TICKS;
-                R::sleep(if is_idle { TICK * IDLE_FACTOR } else { TICK }).await;
+                R::sleep(if is_idle { until_next_second::<R>() } else { TICK }).await;
                 tick += 1;
             }
         }
@@ -185,13 +195,14 @@ impl UpkeepTask {
         }
         self.configured = Some(wanted);
         self.indexes_pending = true;
+        self.trimmed = None;
         Ok(())
     }
 
     /// Changes to combined rows once all nodes read them. Not before a write: a partition that nobody uses stays asleep.
     async fn combine_rows<R: Runtime>(&mut self) -> Result<()> {
         let is_allowed = self.formats.load(Ordering::Relaxed) >= COMBINED_ROWS;
-        if is_allowed && !self.combines_rows && self.events.has_changed() {
+        if is_allowed && !self.combines_rows && self.events.changes() > 0 {
             if !self.replica.read::<R, _>(|view| view.combines_rows()).await? {
                 self.replica.propose::<R>(Upkeep::CombineRows).await?;
             }
@@ -239,10 +250,15 @@ impl UpkeepTask {
     }
 
     /// Trims the history while there are no writes: each write trims a little.
-    async fn trim_history<R: Runtime>(&self) -> Result<()> {
+    async fn trim_history<R: Runtime>(&mut self) -> Result<()> {
+        let (changes, now) = (self.events.changes(), self.replica.log_time().unix_ms);
+        if self.trimmed.is_some_and(|trimmed| trimmed.changes == changes && trimmed.until_unix_ms > now) {
+            return Ok(());
+        }
         for _ in 0..TRIMS {
             let due = self.replica.read::<R, _>(|view| view.history()).await?.sweep_unix_ms;
             if due.is_none_or(|due| due > self.replica.log_time().unix_ms) {
+                self.trimmed = Some(Trimmed { changes, until_unix_ms: due.unwrap_or(u64::MAX) });
                 break;
             }
             self.replica.propose::<R>(Upkeep::Sweep).await?;

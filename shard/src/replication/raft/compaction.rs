@@ -7,11 +7,11 @@ use futures_util::future::{Either, select};
 use openraft_rt::{Instant, WatchReceiver};
 
 use super::state_machine::{Raft, ReplicaState};
-use crate::runtime::{Runtime, unix_ms};
+use crate::runtime::{Runtime, unix_ms, until_next_second};
 use crate::{Error, Result};
 
-/// How often superseded snapshots are checked.
-const SWEEP: Duration = Duration::from_secs(15);
+/// The least time between two checks of superseded snapshots.
+const SWEEP: Duration = Duration::from_secs(14);
 /// How long a snapshot that is due may take before it is tried again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -26,7 +26,8 @@ pub(crate) async fn run<R: Runtime>(
     started: R::Instant,
 ) {
     loop {
-        let (due, sweep) = (std::pin::pin!(state.growth.due()), std::pin::pin!(R::sleep(SWEEP)));
+        let (due, sweep) =
+            (std::pin::pin!(state.growth.due()), std::pin::pin!(R::sleep(SWEEP + until_next_second::<R>())));
         match select(due, sweep).await {
             Either::Left(_) => {
                 let previous = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
@@ -37,6 +38,7 @@ pub(crate) async fn run<R: Runtime>(
                     purge(&raft, previous, keep_entries).await;
                 }
             }
+            Either::Right(_) if state.snapshots.current().is_none() => {}
             Either::Right(_) => {
                 let (snapshots, now) = (state.snapshots.clone(), started.elapsed());
                 let unix = unix_ms(R::wall_clock());

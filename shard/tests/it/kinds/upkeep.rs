@@ -4,6 +4,7 @@
 use std::ops::Bound;
 
 use odgm_shard::cluster::Replication;
+use odgm_shard::cluster::program::COMBINED_ROWS;
 use odgm_shard::replication::Role;
 use odgm_shard::state::index::scalar;
 use odgm_shard::state::{
@@ -183,6 +184,42 @@ async fn a_replica_that_begins_to_serve_does_not_publish_all_that_it_ever_merged
     })
     .await;
     for shard in shards {
+        shard.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_are_combined_when_all_nodes_read_them_and_not_before() {
+    for kind in KINDS {
+        let grid = Grid::start(kind, 1).await;
+        let shard = grid.answer(1, watch::Sender::new(Settings::default()).subscribe());
+        shard.allow_formats(COMBINED_ROWS - 1);
+        grid.until("it serves", |grid| grid.state(1).status().borrow().role == Role::Serving).await;
+        grid.state(1).write(put("before", "1")).await.unwrap();
+        // A tick of the upkeep comes to this after it has decided on the rows.
+        grid.until("it is published", |grid| grid.state(1).view().history().unwrap().published == 1).await;
+        assert!(!grid.state(1).view().combines_rows().unwrap(), "{kind:?}");
+        shard.allow_formats(COMBINED_ROWS);
+        grid.until("rows are combined", |grid| grid.state(1).view().combines_rows().unwrap()).await;
+        grid.state(1).write(put("after", "2")).await.unwrap();
+        assert!(is_there(&grid, 1, "before") && is_there(&grid, 1, "after"), "{kind:?}");
+        shard.close().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_ends_by_its_age_after_a_time_without_any() {
+    for kind in KINDS {
+        let grid = Grid::start(kind, 1).await;
+        let settings =
+            Settings { history: Some(Retain { age_ms: 1_500, ..Retain::default() }), indexes: vec![] };
+        let shard = grid.answer(1, watch::Sender::new(settings.clone()).subscribe());
+        grid.until("it is configured", |grid| grid.state(1).view().settings().unwrap() == settings).await;
+        for oldest in [2, 3] {
+            grid.state(1).write(put("a", "1")).await.unwrap();
+            grid.until("it is trimmed", |grid| grid.state(1).view().history().unwrap().oldest == oldest)
+                .await;
+        }
         shard.close().await;
     }
 }
