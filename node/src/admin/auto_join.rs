@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard::cluster::moves;
+use odgm_shard::cluster::{formats, moves};
 
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::context::NodeContext;
@@ -32,6 +32,7 @@ async fn add_waiting_nodes(context: &NodeContext) {
         }
         let survey = ReplicaSurvey::take(context).await;
         let added = system.change(|map| {
+            formats::check_new_member(map, &hello.name, &hello.program)?;
             let limits = survey.placement_limits();
             Ok((moves::add_node(map, hello.node, &hello.name, &hello.zone, &limits)?, ()))
         });

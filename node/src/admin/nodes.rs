@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard::cluster::ClusterMap;
-use odgm_shard::cluster::formats::{common_formats, held_back_by};
+use odgm_shard::cluster::formats::{check_new_member, common_formats, held_back_by};
 use odgm_shard::cluster::moves::{self, PlacementLimits};
 use odgm_shard::cluster::program::Program;
 use odgm_shard::cluster::transaction::Refused;
@@ -125,6 +125,7 @@ pub(super) async fn undrain(
     let new = waiting.filter(|hello| hello.cluster.is_none()).find(|hello| hello.name == name);
     let new = new.ok_or_else(|| no_node(name))?;
     let compute = |map: &ClusterMap, limits: &PlacementLimits<'_>| {
+        check_new_member(map, name, &new.program)?;
         moves::add_node(map, new.node, name, &new.zone, limits)
     };
     change(context, system, request, state, compute).await
@@ -149,27 +150,27 @@ pub(super) async fn replace(
         return Err(no_node(old));
     }
     let with = request.parameter("with").unwrap_or(old);
-    let chosen = |waiting: &BTreeMap<NodeId, (String, String)>| {
-        let named = waiting.iter().find(|(_, (name, _))| name == with);
+    let chosen = |waiting: &BTreeMap<NodeId, (String, String, Program)>| {
+        let named = waiting.iter().find(|(_, (name, ..))| name == with);
         let found = named.or_else(|| {
             let only = waiting.len() == 1 && request.parameter("with").is_none();
             only.then(|| waiting.iter().next()).flatten()
         });
-        found.map(|(new, (name, zone))| (*new, name.clone(), zone.clone()))
+        found.map(|(new, said)| (*new, said.clone()))
     };
     // A node that has just started, or is busy, may not answer the first time.
     let deadline = context.now() + NEW_NODE_TIMEOUT;
     let (waiting, found) = loop {
         let hellos = hello_all(&context.links).await.into_iter().filter(|hello| hello.cluster.is_none());
-        let waiting = hellos.map(|hello| (hello.node, (hello.name, hello.zone))).collect();
+        let waiting = hellos.map(|hello| (hello.node, (hello.name, hello.zone, hello.program))).collect();
         let found = chosen(&waiting);
         if found.is_some() || context.now() >= deadline {
             break (waiting, found);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     };
-    let Some((new, name, zone)) = found else {
-        let names: Vec<&str> = waiting.values().map(|(name, _)| name.as_str()).collect();
+    let Some((new, (name, zone, program))) = found else {
+        let names: Vec<&str> = waiting.values().map(|(name, ..)| name.as_str()).collect();
         let message = format!(
             "no new node waits under the name {with:?}: start one with an empty data directory first (waiting: [{}])",
             names.join(", ")
@@ -179,6 +180,7 @@ pub(super) async fn replace(
     // First the records change. Then the node that serves the system shard tells the new node that it is a member.
     let survey = ReplicaSurvey::take(context).await;
     let replaced = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        check_new_member(map, &name, &program)?;
         moves::may_replace(map, old, &survey.placement_limits())?;
         let (operation, _) = moves::replace_node(map, old, new, &name, &zone)?;
         Ok((operation, json!({"replaced": old, "with": name, "id": new})))

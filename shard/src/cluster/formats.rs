@@ -1,6 +1,8 @@
 //! Which formats the members of a cluster read: messages, records, log and data. In a rolling upgrade the nodes run two
 //! versions of the program, and a format that only the newer one reads may be used when all members read it.
 
+use super::error::Refused;
+use super::program::Program;
 use crate::cluster::ClusterMap;
 
 /// The newest formats that all members read. A member that is away counts with what it said last.
@@ -11,6 +13,20 @@ pub fn common_formats(map: &ClusterMap) -> u32 {
 /// The names of the members that read older formats than others, and so keep the others from using newer ones.
 pub fn held_back_by(map: &ClusterMap) -> Vec<&str> {
     without(map, formats(map).max().unwrap_or(1))
+}
+
+/// Checks that a node which is to become a member reads the formats that may be in use.
+///
+/// # Errors
+/// [`Refused::NotNow`] when its program is too old for them.
+pub fn check_new_member(map: &ClusterMap, name: &str, program: &Program) -> Result<(), Refused> {
+    let (read, used) = (program.formats, common_formats(map));
+    if read >= used {
+        return Ok(());
+    }
+    Err(Refused::NotNow(format!(
+        "node {name} reads formats up to {read}, and the cluster uses {used}: give it the version of the other nodes"
+    )))
 }
 
 /// The names of the members that do not read these formats.
@@ -27,7 +43,6 @@ fn formats(map: &ClusterMap) -> impl Iterator<Item = u32> {
 mod tests {
     use super::*;
     use crate::cluster::NodeRecord;
-    use crate::cluster::program::Program;
     use crate::cluster::transaction::describe_node;
     use crate::cluster::transaction::tests::{apply, map};
     use crate::object::NodeId;
@@ -41,6 +56,8 @@ mod tests {
             let said = describe_node(&map, NodeId(node * 1000), &format!("n{node}"), "", &newer).unwrap();
             apply(&mut map, said);
             assert_eq!((common_formats(&map), held_back_by(&map)), (common, waits_for));
+            assert_eq!(check_new_member(&map, "older", &Program::default()).is_ok(), common == 1);
+            assert_eq!(check_new_member(&map, "newer", &newer), Ok(()));
         }
         assert_eq!(
             (common_formats(&ClusterMap::default()), held_back_by(&ClusterMap::default())),
