@@ -18,7 +18,7 @@ pub fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        if STOPPING.load(Ordering::Relaxed) {
+        if cfg!(panic = "unwind") && STOPPING.load(Ordering::Relaxed) {
             return;
         }
         let thread = std::thread::current().name().unwrap_or("without a name").to_owned();
@@ -31,7 +31,7 @@ pub fn end_on_panic() {
     }));
 }
 
-/// Notes that the process is stopping: a panic from now on does not end it before the rest is closed.
+/// Notes that the process is stopping: where panics unwind, none ends it from now on before the rest is closed.
 pub(crate) fn stopping() {
     STOPPING.store(true, Ordering::Relaxed);
 }

@@ -35,3 +35,4 @@ mod messages;
 mod open_files;
 mod replaceable_session;
 mod stores;
+mod tasks;

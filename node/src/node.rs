@@ -17,7 +17,6 @@ use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::secrets::Secrets;
 use odgm_transport::timer::{Timer, TokioTimer};
 use odgm_transport::zenoh::ZenohSession;
-use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
 use crate::access::{Access, GuardedSession};
@@ -35,6 +34,7 @@ use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{disk_probe, disk_space, other_clusters, readiness, storage_health, watchdog};
 use crate::shards::{self, leader_balance, leadership, reconfigure};
 use crate::stores::Stores;
+use crate::tasks::Tasks;
 use crate::{checks, message_handler, open_files, status};
 
 /// How long a starting node looks for another process with its node id, at least.
@@ -46,7 +46,7 @@ pub struct Node {
     context: Arc<NodeContext>,
     cluster: Arc<dyn Session>,
     port: Arc<ClientPort>,
-    tasks: TaskTracker,
+    tasks: Tasks,
 }
 
 impl Node {
@@ -107,7 +107,7 @@ impl Node {
         let links = Links::open(cluster.clone(), timer, options)?;
         let context =
             Arc::new(NodeContext::new(config, stores, identity, ClientSession::new(client), links)?);
-        let tasks = TaskTracker::new();
+        let tasks = Tasks::default();
         tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
         spawn_monitors(&context, &tasks, presence);
         if let Some(guarded) = guarded {
@@ -183,7 +183,6 @@ impl Node {
         tracing::info!("closing the shards");
         self.context.stop.cancel();
         self.context.shards.close().await;
-        self.tasks.close();
         self.tasks.wait().await;
         if let Some(system) = self.context.system() {
             system.raft.close().await;
@@ -248,7 +247,7 @@ fn read_secrets(path: &str) -> anyhow::Result<Secrets> {
 }
 
 /// Starts the tasks that watch the node, whether it is a member yet or not.
-fn spawn_monitors(context: &Arc<NodeContext>, tasks: &TaskTracker, presence: Presence) {
+fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
     tasks.spawn(watchdog::watch(context.clone(), presence));
     tasks.spawn(storage_health::watch(context.clone()));
     tasks.spawn(disk_space::watch(context.clone()));
@@ -258,7 +257,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &TaskTracker, presence: Pre
 }
 
 /// The second half of the start: from the membership of a cluster to running shards.
-async fn join_cluster(context: Arc<NodeContext>, tasks: TaskTracker) {
+async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     let joining = context.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
         None => return,
@@ -306,7 +305,7 @@ async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership
 /// Starts the tasks that keep the list of members and their names up to date.
 fn spawn_membership(
     context: &Arc<NodeContext>,
-    tasks: &TaskTracker,
+    tasks: &Tasks,
     membership: Membership,
     system: &Arc<SystemShard>,
 ) {

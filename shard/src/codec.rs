@@ -18,10 +18,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 
 /// Encodes a record behind a version byte.
 pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
-    let mut bytes = vec![version];
-    bincode::serde::encode_into_std_write(value, &mut bytes, config())
-        .expect("records are plain data: encoding them cannot fail");
-    bytes
+    encode_versioned_before(version, value, &[])
 }
 
 /// Encodes a record behind a version byte, with raw bytes behind it.

@@ -1,5 +1,6 @@
 //! `odgm-sim`: runs simulated clusters from seeds, and says what did not hold.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::path::PathBuf;
@@ -51,6 +52,20 @@ fn kind(text: &str) -> Result<Replication, String> {
 
 fn plan(kind: Replication, seed: u64, bug: Option<Bug>) -> Plan {
     Plan { bug, ..Plan::of_kind(kind, seed) }
+}
+
+thread_local! {
+    /// The seed that this thread runs.
+    static SEED: Cell<u64> = const { Cell::new(0) };
+}
+
+/// A panic ends a release build before it can be reported as a violation.
+fn name_seed_at_panic() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        print(panic);
+        eprintln!("odgm-sim: the panic is of seed {}", SEED.get());
+    }));
 }
 
 fn main() -> ExitCode {
@@ -122,6 +137,7 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
     let (next, found) = (AtomicU64::new(arguments.first), AtomicU64::new(0));
     let totals = Mutex::new(Totals::default());
     let last = arguments.first.saturating_add(arguments.seeds);
+    name_seed_at_panic();
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads.max(1) {
             scope.spawn(|| {
@@ -130,6 +146,7 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
                     if seed >= last || (bug.is_some() && found.load(Ordering::Relaxed) > 0) {
                         return;
                     }
+                    SEED.set(seed);
                     let report = run(&plan(arguments.kind, seed, bug), false);
                     if let Some(violation) = &report.violation {
                         found.fetch_add(1, Ordering::Relaxed);
