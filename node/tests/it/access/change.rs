@@ -95,6 +95,8 @@ fn a_new_certificate_is_shown_without_a_restart() {
     std::fs::write(dir.join("node.key"), key).unwrap();
     until("the mistake is said", || node.log().contains("the client port stays as it is"));
     std::fs::write(dir.join("node.key"), new).unwrap();
+    // A client that gives up while the port opens would block it: see docs/known-issues.md.
+    until("the port is open again", || node.log().matches("listening for clients").count() == 2);
     until("the new certificate is shown", || {
         run(&["get", "default/a", "--raw"]) == (Some(0), "hello".to_owned())
     });
