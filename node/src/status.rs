@@ -52,7 +52,7 @@ fn replica(
     state: &dyn ShardState,
     raft: Option<&RaftShard<CoreRuntime>>,
 ) -> Value {
-    let status = state.status().borrow().clone();
+    let status = raft.map_or_else(|| state.status().borrow().clone(), RaftShard::present_status);
     // The status is some milliseconds old; this is the present position.
     let applied = raft.map_or(status.applied, RaftShard::applied);
     let map = context.records();

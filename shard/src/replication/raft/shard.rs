@@ -87,6 +87,12 @@ impl<R: Runtime> RaftShard<R> {
         self.state.applied()
     }
 
+    /// The status, with the bounds of the log as of now: it has a snapshot that was just taken.
+    pub fn present_status(&self) -> ShardStatus {
+        let published = self.status.borrow().clone();
+        super::status::with_present_log(&self.raft, published)
+    }
+
     /// Whether the group hibernates: nobody uses it, and its replicas send nothing until the next request.
     pub fn hibernates(&self) -> bool {
         self.hibernation.is_asleep()

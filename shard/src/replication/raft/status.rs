@@ -137,6 +137,13 @@ fn leads_alone<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> bool {
     metrics.state == ServerState::Leader && members.all(|(member, _)| *member == metrics.id)
 }
 
+/// A published status with the bounds of the log as they are now.
+pub(super) fn with_present_log<R: Runtime>(raft: &Raft<R>, published: ShardStatus) -> ShardStatus {
+    let ShardStatus { last_log_index, purged_log_index, snapshot_index, .. } =
+        status_of(&*raft.metrics().borrow_watched());
+    ShardStatus { last_log_index, purged_log_index, snapshot_index, ..published }
+}
+
 fn status_of<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> ShardStatus {
     let membership = metrics.membership_config.membership();
     let node = |replica: &u64| membership.get_node(replica).map(|member| NodeId(member.node));
