@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Three nodes each of odgm, etcd and NATS on this machine, and the same load at each in turns: prints a table.
 # run.sh [directory for their data, by default a new temporary one]
-# Needs etcd, nats-server and protoc (Debian: etcd-server, nats-server, protobuf-compiler). ODGM names the program.
+# Needs etcd, nats-server 2.10 or later, and protoc (Debian 13: etcd-server, nats-server, protobuf-compiler). ODGM names the program.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$here/../../..
@@ -20,17 +20,26 @@ trap 'kill -TERM "${pids[@]}" 2>/dev/null; wait' EXIT
 pids+=($!)
 
 peers=etcd-0=http://127.0.0.1:12380,etcd-1=http://127.0.0.1:12480,etcd-2=http://127.0.0.1:12580
-routes=nats://127.0.0.1:14223,nats://127.0.0.1:14323,nats://127.0.0.1:14423
 for n in 0 1 2; do
     client=http://127.0.0.1:12$((n + 3))79 peer=http://127.0.0.1:12$((n + 3))80
     etcd --name "etcd-$n" --data-dir "$data/etcd-$n" --initial-cluster "$peers" \
         --listen-client-urls "$client" --advertise-client-urls "$client" \
         --listen-peer-urls "$peer" --initial-advertise-peer-urls "$peer" >"etcd-$n.log" 2>&1 &
     pids+=($!)
-    nats-server --name "nats-$n" --jetstream --store_dir "$data/nats-$n" --port "14$((n + 2))22" \
-        --cluster_name nats --cluster "nats://127.0.0.1:14$((n + 2))23" --routes "$routes" >"nats-$n.log" 2>&1 &
-    pids+=($!)
 done
+
+nats() { # the first two digits of the ports, and how often it syncs
+    local n routes=nats://127.0.0.1:${1}223,nats://127.0.0.1:${1}323,nats://127.0.0.1:${1}423
+    echo "jetstream { sync_interval: \"$2\" }" >"nats-$2.conf"
+    for n in 2 3 4; do
+        nats-server --config "nats-$2.conf" --name "nats-$n" --store_dir "$data/nats-$2-$n" \
+            --addr 127.0.0.1 --port "$1${n}22" --cluster_name "nats-$2" --cluster "nats://127.0.0.1:$1${n}23" \
+            --routes "$routes" >"nats-$2-$n.log" 2>&1 &
+        pids+=($!)
+    done
+}
+nats 14 2m
+nats 15 always
 
 "$ODGM" --timeout 60s collection create bench --partitions 1 --replicas 3
 sleep 5 # for the elections of the others

@@ -15,8 +15,9 @@ use tokio::task::JoinSet;
 
 use crate::system::{Client, System};
 
-const ROUNDS: usize = 5;
-const TURN: Duration = Duration::from_secs(3);
+/// A lone client asks at each of the three nodes twice: it matters whether that one leads.
+const ROUNDS: usize = 6;
+const TURN: Duration = Duration::from_millis(1500);
 const CLIENTS: [usize; 2] = [1, 64];
 const CONNECTIONS: usize = 8;
 const OBJECTS: u32 = 10_000;
@@ -80,6 +81,19 @@ async fn turn(
     Ok(())
 }
 
+async fn fill(clients: &[Client]) -> anyhow::Result<()> {
+    let mut tasks = JoinSet::new();
+    for (first, mut client) in (0..).zip(clients.to_vec()) {
+        tasks.spawn(async move {
+            for object in (first..OBJECTS).step_by(CONNECTIONS) {
+                client.put(&format!("object-{object}"), value()).await?;
+            }
+            Ok(())
+        });
+    }
+    tasks.join_all().await.into_iter().collect()
+}
+
 fn value() -> Bytes {
     let mut value = vec![0; VALUE_BYTES];
     rand::rng().fill(&mut value[..]);
@@ -95,10 +109,7 @@ async fn main() -> anyhow::Result<()> {
             clients.push(system.connect(n).await.with_context(|| format!("connecting to {system:?}"))?);
         }
         // Every object is there before anybody reads.
-        for object in 0..OBJECTS {
-            let client = &mut clients[object as usize % CONNECTIONS];
-            client.put(&format!("object-{object}"), value()).await.with_context(|| format!("{system:?}"))?;
-        }
+        fill(&clients).await.with_context(|| format!("{system:?}"))?;
         systems.push((system, clients));
     }
     println!(
@@ -111,7 +122,9 @@ async fn main() -> anyhow::Result<()> {
                 for n in 0..systems.len() {
                     let n = (n + round) % systems.len();
                     let (system, clients) = &systems[n];
-                    turn(clients, count, operation, &mut measured[n])
+                    let mut clients = clients.clone();
+                    clients.rotate_left(round);
+                    turn(&clients, count, operation, &mut measured[n])
                         .await
                         .with_context(|| format!("{system:?}"))?;
                 }

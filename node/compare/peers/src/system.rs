@@ -1,6 +1,7 @@
 //! The clients of the three systems, as their own users have them.
 
 use std::fmt;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use async_nats::jetstream::{self, kv};
@@ -11,6 +12,8 @@ use rand::Rng;
 pub(crate) enum System {
     Odgm,
     Etcd,
+    /// With `sync_interval: always`.
+    NatsSynced,
     Nats,
 }
 
@@ -18,9 +21,10 @@ pub(crate) enum System {
 const ODGM: [u16; 3] = [7447, 7457, 7467];
 const ETCD: [u16; 3] = [12379, 12479, 12579];
 const NATS: [u16; 3] = [14222, 14322, 14422];
+const NATS_SYNCED: [u16; 3] = [15222, 15322, 15422];
 
 impl System {
-    pub(crate) const ALL: [System; 3] = [System::Odgm, System::Etcd, System::Nats];
+    pub(crate) const ALL: [System; 4] = [System::Odgm, System::Etcd, System::NatsSynced, System::Nats];
 
     /// The n-th connection: each goes to the next node.
     pub(crate) async fn connect(self, n: usize) -> anyhow::Result<Client> {
@@ -42,13 +46,16 @@ impl System {
                 let endpoint = format!("http://127.0.0.1:{}", ETCD[n % ETCD.len()]);
                 Ok(Client::Etcd(etcd_client::Client::connect([endpoint], None).await?.kv_client()))
             }
-            System::Nats => {
-                let connected = async_nats::connect(format!("127.0.0.1:{}", NATS[n % NATS.len()])).await?;
-                let config = kv::Config { bucket: "bench".into(), num_replicas: 3, ..kv::Config::default() };
-                Ok(Client::Nats(Box::new(jetstream::new(connected).create_key_value(config).await?)))
-            }
+            System::NatsSynced => bucket(NATS_SYNCED[n % NATS_SYNCED.len()]).await,
+            System::Nats => bucket(NATS[n % NATS.len()]).await,
         }
     }
+}
+
+async fn bucket(port: u16) -> anyhow::Result<Client> {
+    let connected = async_nats::connect(format!("127.0.0.1:{port}")).await?;
+    let config = kv::Config { bucket: "bench".into(), num_replicas: 3, ..kv::Config::default() };
+    Ok(Client::Nats(Box::new(jetstream::new(connected).create_key_value(config).await?)))
 }
 
 impl fmt::Display for System {
@@ -56,6 +63,7 @@ impl fmt::Display for System {
         f.write_str(match self {
             System::Odgm => "odgm",
             System::Etcd => "etcd",
+            System::NatsSynced => "NATS KV, synced",
             System::Nats => "NATS KV",
         })
     }
@@ -96,15 +104,24 @@ impl Client {
     }
 }
 
+/// Repeats what has no answer or may be repeated, as the protocol asks. That time counts as the request's.
 async fn ask(session: &zenoh::Session, selector: &str, value: Option<Bytes>) -> anyhow::Result<()> {
-    let get = session.get(selector);
-    let get = match value {
-        Some(value) => get.payload(value.to_vec()),
-        None => get,
-    };
-    let replies = get.await.map_err(anyhow::Error::from_boxed)?;
-    match replies.recv_async().await.map_err(anyhow::Error::from_boxed)?.result() {
-        Ok(_) => Ok(()),
-        Err(refused) => bail!("refused: {}", refused.payload().try_to_string().unwrap_or_default()),
+    let begun = Instant::now();
+    while begun.elapsed() < Duration::from_secs(10) {
+        let get = session.get(selector);
+        let get = match &value {
+            Some(value) => get.payload(value.to_vec()),
+            None => get,
+        };
+        let replies = get.await.map_err(anyhow::Error::from_boxed)?;
+        if let Ok(reply) = replies.recv_async().await {
+            let Err(refused) = reply.result() else { return Ok(()) };
+            let refused = refused.payload().try_to_string().unwrap_or_default();
+            if !refused.contains(r#""retry":true"#) {
+                bail!("refused: {refused}");
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
     }
+    bail!("{selector} is not answered")
 }
