@@ -3,6 +3,7 @@
 
 use super::error::Refused;
 use super::program::Program;
+use super::records::Counters;
 use crate::cluster::ClusterMap;
 
 /// The newest formats that all members read. A member that is away counts with what it said last.
@@ -20,13 +21,25 @@ pub fn held_back_by(map: &ClusterMap) -> Vec<&str> {
 /// # Errors
 /// [`Refused::NotNow`] when its program is too old for them.
 pub fn check_new_member(map: &ClusterMap, name: &str, program: &Program) -> Result<(), Refused> {
-    let (read, used) = (program.formats, common_formats(map));
+    let (read, used) = (program.formats, formats_in_use(map));
     if read >= used {
         return Ok(());
     }
     Err(Refused::NotNow(format!(
         "node {name} reads formats up to {read}, and the cluster uses {used}: give it the version of the other nodes"
     )))
+}
+
+/// The counters with the formats in use. A change that may lower the common formats writes them: a member goes back to an
+/// older program, or a new one has not said yet what it runs.
+pub(super) fn remember(map: &ClusterMap, counters: &Counters) -> Counters {
+    Counters { formats: Some(formats_in_use(map)), ..counters.clone() }
+}
+
+/// The newest formats that data may have.
+fn formats_in_use(map: &ClusterMap) -> u32 {
+    let earlier = map.counters.as_ref().and_then(|counters| counters.record.formats);
+    common_formats(map).max(earlier.unwrap_or(1))
 }
 
 /// The names of the members that do not read these formats.
@@ -43,8 +56,10 @@ fn formats(map: &ClusterMap) -> impl Iterator<Item = u32> {
 mod tests {
     use super::*;
     use crate::cluster::NodeRecord;
+    use crate::cluster::moves::{add_node, replace_node};
     use crate::cluster::transaction::describe_node;
     use crate::cluster::transaction::tests::{apply, map};
+    use crate::cluster::votes::tests::seen;
     use crate::object::NodeId;
 
     #[test]
@@ -63,6 +78,26 @@ mod tests {
             (common_formats(&ClusterMap::default()), held_back_by(&ClusterMap::default())),
             (1, vec![])
         );
+    }
+
+    #[test]
+    fn an_older_node_stays_refused_when_the_common_formats_fall() {
+        let mut upgraded = map(3);
+        for node in upgraded.nodes.values_mut() {
+            node.record.program = Program::this();
+        }
+        let all = [1000, 2000, 3000, 4000].map(NodeId).into();
+        for change in [
+            add_node(&upgraded, NodeId(4000), "n4", "", &seen(&upgraded, &all).limits()).unwrap(),
+            replace_node(&upgraded, "n2", NodeId(4000), "n4", "").unwrap().0,
+            describe_node(&upgraded, NodeId(1000), "n1", "", &Program::default()).unwrap(),
+        ] {
+            let mut map = upgraded.clone();
+            apply(&mut map, change);
+            assert_eq!(common_formats(&map), 1);
+            assert!(check_new_member(&map, "older", &Program::default()).is_err());
+            assert_eq!(check_new_member(&map, "newer", &Program::this()), Ok(()));
+        }
     }
 
     #[test]

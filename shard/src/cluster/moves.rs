@@ -6,6 +6,7 @@
 //! computed from. All of them write the counters, so that no two can be computed from the same nodes.
 
 use crate::cluster::error::Refused;
+use crate::cluster::formats;
 use crate::cluster::map::ClusterMap;
 use crate::cluster::program::Program;
 use crate::cluster::rearrangement::{Rearrangement, is_divergent};
@@ -35,7 +36,7 @@ pub fn replace_node(
     if map.nodes.values().any(|node| node.record.name == new_name && node.record.id != old.id) {
         return Err(Refused::Exists(format!("a node named {new_name}")));
     }
-    let mut next = counters.record.clone();
+    let mut next = formats::remember(map, &counters.record);
     let record = NodeRecord {
         id: new,
         name: new_name.to_owned(),
@@ -145,7 +146,7 @@ pub fn add_node(
     if map.nodes.contains_key(&new) || map.node_named(name).is_some() {
         return Err(Refused::Exists(format!("node {name}")));
     }
-    let mut next = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?.record.clone();
+    let mut next = formats::remember(map, &map.counters.as_ref().ok_or(Refused::NotBootstrapped)?.record);
     let (name, zone) = (name.to_owned(), zone.to_owned());
     let node = NodeRecord {
         id: new,

@@ -99,8 +99,8 @@ impl CollectionRecord {
 /// Deleted collections that are remembered; the oldest are forgotten first.
 const DELETED: usize = 256;
 
-/// What the cluster knows beside its nodes and collections: the next ids, of which none is ever given twice, and the names
-/// that were deleted.
+/// What the cluster knows beside its nodes and collections: the next ids, of which none is ever given twice, the names
+/// that were deleted, and the formats that data may have.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// The next consensus group.
@@ -110,12 +110,15 @@ pub struct Counters {
     /// Collections that somebody deleted, so that a configuration that still names them does not bring them back.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<CollectionName>,
+    /// Formats that all members read at an earlier time, so that data may have them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub formats: Option<u32>,
 }
 
 impl Counters {
     /// The counters of a new cluster with so many replicas of the system shard.
     pub fn after_bootstrap(members: usize) -> Self {
-        Counters { next_group: 1, next_replica: members as u64 + 1, deleted: Vec::new() }
+        Counters { next_group: 1, next_replica: members as u64 + 1, deleted: Vec::new(), formats: None }
     }
 
     /// Takes a group.

@@ -43,7 +43,14 @@ pub fn describe_node(
     let (name, zone, program) = (name.to_owned(), zone.to_owned(), program.clone());
     let record = NodeRecord { name, zone, program, ..known.record.clone() };
     let key = records::node_key(node);
-    Ok(txn(vec![records::unchanged(key.clone(), Some(known.revision))], vec![records::put(key, &record)]))
+    let mut checks = vec![records::unchanged(key.clone(), Some(known.revision))];
+    let mut then = vec![records::put(key, &record)];
+    if record.program.formats != known.record.program.formats {
+        let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
+        checks.push(records::unchanged(records::counters_key(), Some(counters.revision)));
+        then.push(records::put(records::counters_key(), &formats::remember(map, &counters.record)));
+    }
+    Ok(txn(checks, then))
 }
 
 /// Creates a collection with its placement.
