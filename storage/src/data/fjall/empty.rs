@@ -53,14 +53,19 @@ impl EmptyDatabase {
             let path = dir.join(below);
             fs::create_dir(&path).map_err(|error| Error::io("create", &path, error))?;
         }
+        let mut unsynced = Vec::new();
         for (name, content) in &self.files {
             let path = dir.join(name);
             let written = File::create_new(&path).and_then(|mut file| {
                 file.write_all(&content.bytes)?;
                 file.set_len(content.length)?;
-                file.sync_all()
+                Ok(file)
             });
-            written.map_err(|error| Error::io("write", &path, error))?;
+            unsynced.push((written.map_err(|error| Error::io("write", &path, error))?, path));
+        }
+        // After all are written: the files share blocks of the file system, which then go to the disk fewer times.
+        for (file, path) in unsynced {
+            file.sync_all().map_err(|error| Error::io("fsync", &path, error))?;
         }
         self.dirs.iter().rev().try_for_each(|below| sync_dir(&dir.join(below)))
     }

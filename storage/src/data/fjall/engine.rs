@@ -108,6 +108,8 @@ impl FjallEngine {
             return empty.write(path);
         }
         drop(self.database(path)?);
+        // At the second opening fjall removes files that it no longer needs. The copies are without them.
+        drop(self.database(path)?);
         let _ = self.empty.set(EmptyDatabase::read(path)?);
         Ok(())
     }
