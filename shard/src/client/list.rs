@@ -180,6 +180,7 @@ impl Lister<'_> {
     }
 
     async fn attempt(&self, call: Call) -> Result<Result<(Vec<Listed>, End), Option<Refusal>>> {
+        let count_only = call.parameters.split(';').any(|parameter| parameter == "count=1");
         let mut replies = self.client.session.call(call)?;
         let (mut objects, mut refusal) = (Vec::new(), None);
         while let Some(reply) = replies.next().await {
@@ -188,7 +189,7 @@ impl Lister<'_> {
                     let (_, key) = wire::key(&self.client.options.keys, Plane::Data, &sample)?;
                     objects.push(Listed { key, found: Found::read(sample)? });
                 }
-                Answer::End(end) if objects.is_empty() || end.count == objects.len() as u64 => {
+                Answer::End(end) if count_only || end.count == objects.len() as u64 => {
                     return Ok(Ok((objects, end)));
                 }
                 Answer::End(end) => {

@@ -4,13 +4,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_transport::session::{Query, Sample};
+use odgm_transport::session::{ErrorReply, Query, Sample};
 use odgm_transport::sim::{SimNetwork, SimSession};
 use odgm_transport::timer::TokioTimer;
 use odgm_transport::{KeyExpr, Session};
 use uuid::Uuid;
 
-use super::{ClientError, ClientOptions, GridClient, Put};
+use super::{ClientError, ClientOptions, GridClient, Put, Selected};
 use crate::object::{CollectionName, ObjectId, ObjectKey};
 use crate::protocol::{Attachment, Code, Refusal};
 
@@ -28,7 +28,7 @@ struct Grid {
     client: GridClient,
     rids: Arc<Mutex<Vec<String>>>,
     _declared: Vec<Box<dyn odgm_transport::session::Declaration>>,
-    _server: Arc<SimSession>,
+    server: Arc<SimSession>,
 }
 
 fn sample(query: &Query, payload: Bytes) -> Sample {
@@ -93,7 +93,7 @@ fn grid_that_remembers(window_ms: &'static str, steps: &'static [Step], deadline
     );
     let options = ClientOptions { deadline, ..ClientOptions::default() };
     let client = GridClient::new(session, options);
-    Grid { client, rids, _declared: vec![meta.unwrap(), commands.unwrap()], _server: server }
+    Grid { client, rids, _declared: vec![meta.unwrap(), commands.unwrap()], server }
 }
 
 impl Grid {
@@ -221,4 +221,27 @@ async fn a_collection_asks_for_what_was_given() {
     assert!(matches!(&refused, ClientError::Invalid(said) if said.contains("one condition")), "{refused}");
     assert!(matches!(grid.client.collection("Users"), Err(ClientError::Invalid(_))));
     assert_eq!(grid.asked().len(), expected.len(), "nothing was asked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_page_that_lost_all_its_keys_is_not_taken_for_an_empty_one() {
+    const END: &str = r#"{"code":"END","collection":"users","partition":0,"partitions":1,"incarnation":"","revision":7,"count":2}"#;
+    let grid = grid(&[Step::Succeed], Duration::from_secs(30));
+    let end = |query: Query| {
+        query.respond(Err(ErrorReply { payload: END.into(), encoding: "application/json".into() }))
+    };
+    let _lists =
+        grid.server.serve(&KeyExpr::try_from("odgm/users/0/**").unwrap(), false, Arc::new(end)).unwrap();
+    let all = Selected {
+        collection: CollectionName::parse("users").unwrap(),
+        pattern: "**".into(),
+        partition: None,
+        values: true,
+        consistency: Default::default(),
+        page: 10,
+        find: None,
+    };
+    assert_eq!(grid.client.count(all.clone()).await, Ok(2));
+    let error = grid.client.list(all).next_page().await.unwrap_err();
+    assert!(matches!(&error, ClientError::Malformed(said) if said.contains("END counts 2")), "{error}");
 }
