@@ -91,7 +91,7 @@ impl<R: Runtime> ShardFactory<R> {
     /// Opens a replica of a shard, and bootstraps the shard when this is one of its first replicas.
     ///
     /// # Errors
-    /// When the options cannot be, a layer fails, or a replica of the group is open on this node.
+    /// When the options are invalid, a layer fails, or a replica of the group is open on this node.
     ///
     /// Boxed, so that what awaits it may move between threads.
     pub fn open(
@@ -141,9 +141,12 @@ async fn open_raft<R: Runtime>(
     shard: ShardRecord,
 ) -> Result<Opened<R>> {
     let raft = opening.await?;
-    if shard.founders.iter().any(|founder| founder.replica == raft.replica()) {
-        let members: BTreeMap<ReplicaId, NodeId> =
-            shard.founders.iter().map(|founder| (founder.replica, founder.node)).collect();
+    let members: BTreeMap<ReplicaId, NodeId> =
+        shard.founders.iter().map(|member| (member.replica, member.node)).collect();
+    if members.contains_key(&raft.replica()) {
+        if shard.replicas.first().is_some_and(|first| first.replica == raft.replica()) {
+            raft.campaign_early();
+        }
         raft.initialize(members).await?;
     }
     Ok(Opened { state: raft.clone(), raft: Some(raft), mst: None })

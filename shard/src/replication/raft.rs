@@ -34,6 +34,7 @@ mod status;
 #[cfg(test)]
 mod suite;
 mod types;
+mod waking;
 mod writes;
 
 #[cfg(feature = "sim")]

@@ -1,7 +1,9 @@
 //! Groups of Raft replicas over the links of a simulated network: what a node relies on.
 
+mod compaction;
 mod disk;
 mod grid;
+mod hibernation;
 mod incomplete;
 
 use std::collections::BTreeSet;
@@ -18,7 +20,6 @@ use odgm_shard::state::{
 };
 use odgm_storage::data::Direction;
 use odgm_transport::link::{Class, PeerId};
-use odgm_transport::sim::Faults;
 
 /// With the patience of a machine that runs many tests at once.
 fn options() -> RaftShardOptions {
@@ -431,58 +432,6 @@ async fn leadership_moves_on_request_and_removed_learners_are_forgotten() {
     let mut known = shard.status();
     let forgotten = known.wait_for(|status| status.learners.is_empty());
     tokio::time::timeout(PATIENCE, forgotten).await.expect("the learner is removed").unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_though_a_hibernating_group_did_not_hear_of_it_at_first() {
-    let options = RaftShardOptions { hibernate_after: Duration::from_millis(500), ..options() };
-    let grid = Grid::bootstrap(Layers::Memory, 3, options).await;
-    let leader = grid.leader().await;
-    let next = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
-    let asleep = async {
-        while grid.nodes.values().any(|node| !node.shard.hibernates()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, asleep).await.expect("the group hibernates");
-    grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
-    let shard = grid.shard(leader).clone();
-    let moving = tokio::spawn(async move { shard.transfer_leader(ReplicaId(next)).await });
-    // Longer than the message is tried, and shorter than the others bear silence.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    grid.network.set_faults(Faults::default());
-    moving.await.unwrap().unwrap();
-    // The status of the old leader follows a moment later.
-    let others = grid.nodes.keys().copied().filter(|node| *node != leader).collect();
-    let serving = grid.leader_among(&others).await;
-    write(grid.shard(serving), "alice", "1").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader() {
-    let options = RaftShardOptions {
-        heartbeat: Duration::from_millis(200),
-        election_min: Duration::from_millis(800),
-        election_max: Duration::from_millis(1200),
-        hibernate_after: Duration::from_millis(500),
-        ..options()
-    };
-    let mut grid = Grid::bootstrap(Layers::Memory, 3, options).await;
-    // About when the leader proposes to hibernate, half a second to a second after the last use.
-    for pause in (5..13).map(|n| Duration::from_millis(n * 80)) {
-        let leader = grid.leader().await;
-        let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
-        write(grid.shard(leader), "alice", "1").await;
-        tokio::time::sleep(pause).await;
-        let down = grid.crash(follower).await;
-        grid.restart(down).await;
-        let heard = async {
-            while !grid.shard(follower).has_caught_up() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, heard).await.expect("it hears of a leader");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -40,6 +40,8 @@ pub(crate) async fn run<R: Runtime>(
             }
             Either::Right(_) if state.snapshots.current().is_none() => {}
             Either::Right(_) => {
+                // A snapshot may have ended after its caller had given up.
+                purge(&raft, None, keep_entries).await;
                 let (snapshots, now) = (state.snapshots.clone(), started.elapsed());
                 let unix = unix_ms(R::wall_clock());
                 if let Err(error) = R::blocking(move || snapshots.sweep(now, unix)).await {
@@ -73,8 +75,13 @@ pub(crate) async fn compact<R: Runtime>(
 
 /// Purges up to an index, and further when more than `keep_entries` of the snapshot would stay.
 async fn purge<R: Runtime>(raft: &Raft<R>, upto: Option<u64>, keep_entries: u64) {
-    let snapshot = raft.metrics().borrow_watched().snapshot;
-    let Some(upto) = upto.max(snapshot.and_then(|id| id.index.checked_sub(keep_entries))) else { return };
+    let (snapshot, purged) = {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        (metrics.snapshot, metrics.purged.map(|id| id.index))
+    };
+    let upto = upto.max(snapshot.and_then(|id| id.index.checked_sub(keep_entries)));
+    let Some(upto) = upto.filter(|upto| Some(*upto) > purged) else { return };
     if let Err(fatal) = raft.trigger().purge_log(upto).await {
         tracing::warn!(%fatal, "the log was not purged behind a snapshot");
     }

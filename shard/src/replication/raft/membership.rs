@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 use openraft_rt::{Instant as _, WatchReceiver};
@@ -13,6 +14,7 @@ use super::RaftShard;
 use super::hibernation::Hibernation;
 use super::recovery::Part;
 use super::types::{Member, Types};
+use super::waking::wait_for_lease;
 use super::writes::refusal;
 use crate::cluster::ReplicaRecord;
 use crate::cluster::votes::Votes;
@@ -34,6 +36,28 @@ impl<R: Runtime> RaftShard<R> {
             }
             Err(RaftError::Fatal(fatal)) => Err(Error::Unavailable(fatal.to_string())),
         }
+    }
+
+    /// Makes this replica the likely first leader of a new group. All replicas vote for themselves when they bootstrap it, so
+    /// nobody wins. This one stands again before the others do: the group serves sooner, and leadership need not move later.
+    /// Call it before [`RaftShard::initialize`]. A replica that has voted before does nothing.
+    pub(crate) fn campaign_early(&self) {
+        if self.log.vote().is_some() || self.recovery.part() < Part::Campaigns {
+            return;
+        }
+        let (raft, stop, interval) = (self.raft.clone(), self.stop.clone(), self.options.election_min / 4);
+        let campaigning = async move {
+            for _ in 0..3 {
+                R::sleep(interval).await;
+                let vote = raft.metrics().borrow_watched().vote;
+                if vote.committed || vote.leader_id.term > 1 || raft.trigger().elect(true).await.is_err() {
+                    return;
+                }
+            }
+        };
+        self.tasks.lock().unpoisoned().push(R::spawn(async move {
+            let _ = stop.run_until_cancelled(campaigning).await;
+        }));
     }
 
     /// Adds a replica that learns and has no vote, and begins to send to it; does not wait until it has
@@ -189,6 +213,7 @@ impl<R: Runtime> RaftShard<R> {
             return Err(Error::NotLeader { serving: None });
         }
         self.hibernation.note_use();
+        wait_for_lease(&self.hibernation, &self.options).await;
         let deadline = self.options.deadline;
         match R::timeout(deadline, change).await {
             Ok(Ok(_)) => Ok(()),

@@ -39,7 +39,7 @@ impl<R: Runtime> RaftShard<R> {
     /// replica of the group, nor by this one before it lost its disk. `router`: that of this node.
     ///
     /// # Errors
-    /// When the options cannot be, a layer fails, or log and data do not belong together.
+    /// When the options are invalid, a layer fails, or log and data do not belong together.
     ///
     /// Boxed, as [`RaftShard::snapshot`]: the compiler can't see through the runtime's own futures that what
     /// awaits them may move between threads.
@@ -231,7 +231,7 @@ impl<R: Runtime> Work<R> {
                 raft.runtime_config().elect(over.is_some());
             }));
         }
-        let (propose, confirm) = (raft.clone(), raft.clone());
+        let (propose, confirm) = (hibernation.clone(), raft.clone());
         let (token, own) = (stop.clone(), options.clone());
         tasks.push(R::spawn(async move {
             let _ = token.run_until_cancelled(writes::propose(propose, clocks, own, proposals)).await;

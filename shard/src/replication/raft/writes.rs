@@ -19,8 +19,10 @@ use tokio::sync::mpsc;
 use super::RaftShardOptions;
 use super::clocks::VoterClocks;
 use super::encode::encode_batch;
+use super::hibernation::Hibernation;
 use super::state_machine::Raft;
 use super::types::Types;
+use super::waking::wait_for_lease;
 use crate::Error;
 use crate::object::NodeId;
 use crate::replication::queue::{Pending, Waiter, stopped};
@@ -86,11 +88,12 @@ enum Event<R: Runtime> {
 
 /// Proposes the queued commands, until the queue is closed and everything is answered.
 pub(crate) async fn propose<R: Runtime>(
-    raft: Raft<R>,
+    hibernation: Arc<Hibernation<R>>,
     clocks: Arc<VoterClocks<R>>,
     options: RaftShardOptions,
     mut queue: mpsc::UnboundedReceiver<Pending>,
 ) {
+    let raft = hibernation.raft();
     let mut waiting = VecDeque::new();
     let mut batches: FuturesUnordered<BoxFuture<'static, Done<R>>> = FuturesUnordered::new();
     let mut under_way = 0;
@@ -107,8 +110,11 @@ pub(crate) async fn propose<R: Runtime>(
             _ if !open && !waiting.is_empty() => Decision::Propose,
             decision => decision,
         };
+        if decision == Decision::Propose && batches.is_empty() {
+            wait_for_lease(&hibernation, &options).await;
+        }
         match decision {
-            Decision::Propose => match now(&raft, &clocks) {
+            Decision::Propose => match now(raft, &clocks) {
                 Time::Awaited if open => linger = Some(Box::pin(R::sleep(CLOCKS_INTERVAL))),
                 time => {
                     linger = None;

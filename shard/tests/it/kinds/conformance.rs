@@ -246,3 +246,10 @@ async fn equal_replicas_cost_next_to_nothing() {
     eprintln!("{each} bytes each second");
     assert!(each <= 50, "{each} bytes, and two headers of 25");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_raft_group_is_led_by_the_replica_that_is_named_first() {
+    for _ in 0..10 {
+        assert_eq!(Grid::start(Replication::Raft, 3).await.serving().await, 1);
+    }
+}

@@ -1,0 +1,98 @@
+//! Groups that hibernate, and the first request that wakes them.
+
+use std::time::Duration;
+
+use odgm_shard::Error;
+use odgm_shard::object::{NodeId, ReplicaId};
+use odgm_shard::replication::ShardState;
+use odgm_shard::replication::raft::RaftShardOptions;
+use odgm_transport::sim::Faults;
+
+use super::grid::{Grid, Layers, PATIENCE, put, read, write};
+use super::options;
+
+/// Three replicas that hibernate, and their leader, whose lease is over.
+async fn hibernating() -> (Grid, u64) {
+    let eager = RaftShardOptions { hibernate_after: Duration::from_millis(500), ..options() };
+    let grid = Grid::bootstrap(Layers::Memory, 3, eager).await;
+    let asleep = async {
+        while grid.nodes.values().any(|node| !node.shard.hibernates()) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, asleep).await.expect("the group hibernates");
+    tokio::time::sleep(options().election_max).await;
+    let leader = grid.leader().await;
+    (grid, leader)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_write_that_wakes_a_group_is_taken() {
+    let (grid, leader) = hibernating().await;
+    write(grid.shard(leader), "alice", "1").await;
+    assert_eq!(read(grid.shard(leader), "alice").unwrap(), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_read_that_wakes_a_group_is_confirmed() {
+    let (grid, leader) = hibernating().await;
+    grid.shard(leader).read_barrier().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_change_of_members_that_wakes_a_group_is_taken() {
+    let (grid, leader) = hibernating().await;
+    grid.shard(leader).add_learner(ReplicaId(4), NodeId(4)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_wakes_without_its_quorum_refuses_the_write() {
+    let (grid, leader) = hibernating().await;
+    grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
+    let refused = grid.shard(leader).write(put("alice", "1")).await;
+    assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leadership_moves_though_a_hibernating_group_did_not_hear_of_it_at_first() {
+    let (grid, leader) = hibernating().await;
+    let next = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
+    grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
+    let shard = grid.shard(leader).clone();
+    let moving = tokio::spawn(async move { shard.transfer_leader(ReplicaId(next)).await });
+    // Longer than the message is tried, and shorter than the others bear silence.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    grid.network.set_faults(Faults::default());
+    moving.await.unwrap().unwrap();
+    // The status of the old leader follows a moment later.
+    let others = grid.nodes.keys().copied().filter(|node| *node != leader).collect();
+    let serving = grid.leader_among(&others).await;
+    write(grid.shard(serving), "alice", "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader() {
+    let options = RaftShardOptions {
+        heartbeat: Duration::from_millis(200),
+        election_min: Duration::from_millis(800),
+        election_max: Duration::from_millis(1200),
+        hibernate_after: Duration::from_millis(500),
+        ..options()
+    };
+    let mut grid = Grid::bootstrap(Layers::Memory, 3, options).await;
+    // About when the leader proposes to hibernate, half a second to a second after the last use.
+    for pause in (5..13).map(|n| Duration::from_millis(n * 80)) {
+        let leader = grid.leader().await;
+        let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
+        write(grid.shard(leader), "alice", "1").await;
+        tokio::time::sleep(pause).await;
+        let down = grid.crash(follower).await;
+        grid.restart(down).await;
+        let heard = async {
+            while !grid.shard(follower).has_caught_up() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, heard).await.expect("it hears of a leader");
+    }
+}
