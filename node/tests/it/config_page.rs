@@ -8,8 +8,9 @@ use odgm_node::config::NodeConfig;
 use serde_json::Value;
 
 /// Where the types of the configuration are described; of two with one name the first counts.
-const SOURCES: [&str; 10] = [
+const SOURCES: [&str; 11] = [
     "node/src/config.rs",
+    "node/src/config/storage.rs",
     "node/src/config/access.rs",
     "shard/src/cluster/collection.rs",
     "shard/src/cluster/limits.rs",
