@@ -87,7 +87,7 @@ headless = [s for s in kind("Service") if s["spec"].get("clusterIP") == "None"]
 assert [s["metadata"]["name"] for s in headless] == [kind("StatefulSet")[0]["spec"]["serviceName"]]
 assert headless[0]["spec"]["publishNotReadyAddresses"] is True
 assert template["spec"]["containers"][0]["lifecycle"] == {"preStop": {"sleep": {"seconds": 5}}}
-print("rendered: peers, founder, config file and headless service are as the node needs them")
+print("rendered: peers, bootstrap node, config file and headless service are as the node needs them")
 PY
 
 tested() { helm template grid helm --show-only templates/tests/put-get.yaml "$@" | sed -n 's/^ *args: \[put, \([^,]*\),.*/\1/p'; }

@@ -11,7 +11,7 @@ use odgm_shard::runtime::CoreRuntime;
 
 use crate::context::NodeContext;
 
-/// The checks of thousands of shards take a while: no more than one part in so many of a processor's time.
+/// The checks of thousands of shards take a while: they get at most 1/50 of a processor's time.
 const SHARE: u32 = 50;
 
 /// How long to wait before the next checks, after some that were begun then: the interval, or longer.
@@ -66,7 +66,7 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
         return checks;
     };
     let map = system.map().borrow().clone();
-    // A new node gets the records from before it was a member first, which want nothing of it.
+    // A new node gets the records from before it was a member first, which give it no replicas.
     let is_known = map.counters.is_some() && map.nodes.contains_key(&context.node);
     let unknown = (!is_known).then(|| "the cluster's records are not known yet".to_owned());
     // A node that has been in contact with the cluster has the right secret: then others have a wrong one.
@@ -86,8 +86,8 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
         true => "clients",
         false => "clients (another cluster with this root was met: see `odgm cluster status`)",
     };
-    let apart = || context.client_reach.failure(&context.links.peers(), context.now());
-    checks.push(Check { name, failures: one(closed.or_else(apart)) });
+    let unreachable = || context.client_reach.failure(&context.links.peers(), context.now());
+    checks.push(Check { name, failures: one(closed.or_else(unreachable)) });
     checks
 }
 

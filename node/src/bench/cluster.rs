@@ -46,7 +46,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Nodes `bench-0`, `bench-1` … that found a cluster with these collections, in YAML.
+    /// Nodes `bench-0`, `bench-1` … that bootstrap a cluster with these collections, in YAML.
     pub(super) fn nodes(count: usize, dir: &Path, collections: &str) -> Result<Self, Failure> {
         Self::nodes_of(own_program()?, count, dir, collections)
     }

@@ -28,7 +28,7 @@ pub(super) use bench::Bench;
 pub use bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
-pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, Txn, Watch};
+pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, Txn, WatchArguments};
 
 /// A Zenoh-native object data grid: run a node, or talk to one.
 #[derive(Debug, Parser)]
@@ -135,7 +135,7 @@ pub enum Command {
     /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
     List(List),
     /// Print committed changes as they come.
-    Watch(Watch),
+    Watch(WatchArguments),
     /// Run a transaction over objects of one partition.
     Txn(Txn),
     /// Print how a collection is split and who serves it.

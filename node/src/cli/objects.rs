@@ -10,7 +10,7 @@ use odgm_shard::text;
 use serde_json::{Value, json};
 
 use super::arguments::{
-    Consistency, Delete, Get, Increment, KeyArgument, List, PatternArgument, Put, Touch, Txn, Watch,
+    Consistency, Delete, Get, Increment, KeyArgument, List, PatternArgument, Put, Touch, Txn, WatchArguments,
 };
 use crate::output::{self, Failure, Format};
 
@@ -217,7 +217,7 @@ fn selected(pattern: &PatternArgument, chunks: String, cons: Option<Consistency>
     }
 }
 
-pub(super) async fn watch(client: &GridClient, format: Format, watch: Watch) -> Result<(), Failure> {
+pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArguments) -> Result<(), Failure> {
     let collection = &watch.pattern.collection;
     let chunks = match (&watch.pattern.pattern, watch.pattern.key()) {
         (None, _) => "**".to_owned(),

@@ -30,7 +30,7 @@ impl Consistency {
     }
 }
 
-/// A value with its numbers; of an entry: its object's.
+/// A value with its revisions and version. An entry has those of its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     /// The value.

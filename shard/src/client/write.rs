@@ -7,7 +7,7 @@ use super::ask::{Question, Repeats};
 use super::{ClientError, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::Plane;
-use crate::protocol::limits::carried;
+use crate::protocol::limits::check_encoding;
 use crate::protocol::refusal::JSON;
 
 /// A value to be put.
@@ -76,7 +76,7 @@ impl GridClient {
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
         let revision;
-        carried(&put.encoding).map_err(ClientError::Refused)?;
+        check_encoding(&put.encoding).map_err(ClientError::Refused)?;
         let mut parameters = vec![("op", "put")];
         match put.condition {
             PutCondition::None => {}

@@ -13,7 +13,7 @@ use crate::state::{Command, Condition, IndexQuery, Operation};
 pub struct Encoded {
     /// The parameters.
     pub parameters: String,
-    /// What goes along.
+    /// Payload, encoding and attachment.
     pub body: Body,
 }
 

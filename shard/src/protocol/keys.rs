@@ -177,7 +177,7 @@ impl Keys {
     ) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/{path}", self.head(plane, collection, partition.into()));
         let key = KeyExpr::autocanonize(text);
-        carried(key.map_err(|_| Refusal::key(format!("{} is no key expression", shown(path))))?)
+        check_length(key.map_err(|_| Refusal::key(format!("{} is no key expression", shown(path))))?)
     }
 
     /// The key of a partition: transactions are asked on it.
@@ -219,7 +219,7 @@ impl Keys {
     pub fn admin(&self, path: &[&str]) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/@admin/{}", self.root, path.join("/"));
         let key = KeyExpr::try_from(text);
-        carried(key.map_err(|_| Refusal::key(format!("{} is no key", shown(&path.join("/")))))?)
+        check_length(key.map_err(|_| Refusal::key(format!("{} is no key", shown(&path.join("/")))))?)
     }
 
     /// The token of a node.
@@ -422,7 +422,7 @@ fn parse_partition(chunk: &str) -> Option<Partition> {
 }
 
 /// A key of which a caller gave a part, if zenoh carries it.
-fn carried(key: KeyExpr<'static>) -> Result<KeyExpr<'static>, Refusal> {
+fn check_length(key: KeyExpr<'static>) -> Result<KeyExpr<'static>, Refusal> {
     wire::check_key(&key).map_err(|error| Refusal::key(error.to_string()))?;
     Ok(key)
 }

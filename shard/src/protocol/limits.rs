@@ -15,7 +15,7 @@ pub(crate) fn within(what: &str, bytes: usize, limit: u64) -> Result<(), Refusal
 }
 
 /// Whether readers can be sent an encoding.
-pub(crate) fn carried(encoding: &str) -> Result<(), Refusal> {
+pub(crate) fn check_encoding(encoding: &str) -> Result<(), Refusal> {
     wire::check_encoding(encoding).map_err(not_carried)?;
     if encoding == Value::NONE_ENCODING {
         let message =

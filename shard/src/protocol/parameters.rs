@@ -89,14 +89,14 @@ pub(crate) fn shown(text: &str) -> String {
 }
 
 /// The parameters of one request, taken one by one; what is left over is unknown.
-pub(crate) struct Taking {
+pub(crate) struct ParameterParser {
     left: BTreeMap<String, String>,
     asked: Vec<&'static str>,
 }
 
-impl Taking {
+impl ParameterParser {
     pub(crate) fn new(parameters: &str) -> Result<Self, Refusal> {
-        Ok(Taking { left: pairs(parameters)?, asked: Vec::new() })
+        Ok(ParameterParser { left: pairs(parameters)?, asked: Vec::new() })
     }
 
     pub(crate) fn text(&mut self, name: &'static str) -> Option<String> {

@@ -11,8 +11,8 @@ use odgm_transport::time_window::TimeWindow;
 
 pub use super::encode::{Encoded, encode_command};
 use super::keys::{CommandTarget, DataQuery, Keys, Plane, ShardAddress};
-use super::limits::{carried, within};
-use super::parameters::{self, Taking, millis};
+use super::limits::{check_encoding, within};
+use super::parameters::{self, ParameterParser, millis};
 use super::refusal::{Code, Refusal};
 use super::{cursor, txn};
 use crate::object::{ObjectKey, Value};
@@ -107,9 +107,9 @@ pub fn read(
     parameters: &str,
 ) -> Result<Option<ReadRequest>, Refusal> {
     let Some(query) = keys.data_query(plane, key, shard)? else { return Ok(None) };
-    let mut taking = Taking::new(parameters)?;
-    let parameters = read_parameters(&mut taking)?;
-    taking.finish("a read")?;
+    let mut parser = ParameterParser::new(parameters)?;
+    let parameters = read_parameters(&mut parser)?;
+    parser.finish("a read")?;
     let has_cursor = parameters.after.is_some() || parameters.find.iter().any(|find| find.after.is_some());
     let names_partition = keys.names_partition(plane, key, shard);
     if !names_partition && (has_cursor || parameters.incarnation.is_some()) {
@@ -129,18 +129,18 @@ pub fn read(
     Ok(Some(ReadRequest { query, parameters }))
 }
 
-fn read_parameters(taking: &mut Taking) -> Result<ReadParameters, Refusal> {
-    let consistency = taking.parsed("cons", "linearizable or local", |text| match text {
+fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refusal> {
+    let consistency = parser.parsed("cons", "linearizable or local", |text| match text {
         "linearizable" => Some(Consistency::Linearizable),
         "local" => Some(Consistency::Local),
         _ => None,
     })?;
-    let query = index_query(taking)?;
+    let query = index_query(parser)?;
     let allowed = "what END gave as next";
     let (after, find) = match query {
-        None => (taking.parsed("cursor", allowed, cursor::decode)?, None),
+        None => (parser.parsed("cursor", allowed, cursor::decode)?, None),
         Some(query) => {
-            let after = taking.parsed("cursor", allowed, cursor::decode_hit)?;
+            let after = parser.parsed("cursor", allowed, cursor::decode_hit)?;
             (None, Some(Find { query, after }))
         }
     };
@@ -148,19 +148,19 @@ fn read_parameters(taking: &mut Taking) -> Result<ReadParameters, Refusal> {
         after,
         find,
         consistency,
-        limit: taking.positive("limit")?,
-        keys_only: taking.flag("keys")?,
-        count_only: taking.flag("count")?,
-        end: taking.flag("end")?,
-        missing_empty: taking.parsed("missing", "empty", |text| (text == "empty").then_some(()))?.is_some(),
-        timeout: taking.timeout()?,
-        incarnation: taking.parsed("incarnation", "32 hex digits", hex_16)?,
+        limit: parser.positive("limit")?,
+        keys_only: parser.flag("keys")?,
+        count_only: parser.flag("count")?,
+        end: parser.flag("end")?,
+        missing_empty: parser.parsed("missing", "empty", |text| (text == "empty").then_some(()))?.is_some(),
+        timeout: parser.timeout()?,
+        incarnation: parser.parsed("incarnation", "32 hex digits", hex_16)?,
     })
 }
 
-fn index_query(taking: &mut Taking) -> Result<Option<IndexQuery>, Refusal> {
-    let name = taking.text("index");
-    let [eq, ge, lt] = ["eq", "ge", "lt"].map(|bound| taking.text(bound).map(|text| index::scalar(&text)));
+fn index_query(parser: &mut ParameterParser) -> Result<Option<IndexQuery>, Refusal> {
+    let name = parser.text("index");
+    let [eq, ge, lt] = ["eq", "ge", "lt"].map(|bound| parser.text(bound).map(|text| index::scalar(&text)));
     let bounds = match (eq, ge, lt) {
         (None, None, None) => None,
         (Some(eq), None, None) => Some((Bound::Included(eq.clone()), Bound::Included(eq))),
@@ -211,14 +211,14 @@ pub fn replay(
     parameters: &str,
 ) -> Result<Option<ReplayRequest>, Refusal> {
     let Some(query) = keys.data_query(Plane::Event, key, shard)? else { return Ok(None) };
-    let mut taking = Taking::new(parameters)?;
-    let from = taking.number("from")?;
-    let limit = taking.positive("limit")?;
-    let packed = taking.flag("pack")?;
-    let end = taking.flag("end")?;
-    let timeout = taking.timeout()?;
-    let incarnation = taking.parsed("incarnation", "32 hex digits", hex_16)?;
-    taking.finish("a replay")?;
+    let mut parser = ParameterParser::new(parameters)?;
+    let from = parser.number("from")?;
+    let limit = parser.positive("limit")?;
+    let packed = parser.flag("pack")?;
+    let end = parser.flag("end")?;
+    let timeout = parser.timeout()?;
+    let incarnation = parser.parsed("incarnation", "32 hex digits", hex_16)?;
+    parser.finish("a replay")?;
     let needs_partition = from.is_some() || incarnation.is_some();
     if needs_partition && !keys.names_partition(Plane::Event, key, shard) {
         return Err(Refusal::parameter("from and incarnation need a concrete partition"));
@@ -237,7 +237,7 @@ pub struct CacheRequest {
     pub selection: Selection,
     /// `_max`: so many of each key, the newest.
     pub max: Option<u64>,
-    /// `_time`: those committed then.
+    /// `_time`: only changes that were committed in this time.
     pub window: Option<TimeWindow>,
 }
 
@@ -281,26 +281,26 @@ pub fn command(
     body: Body,
 ) -> Result<Option<CommandRequest>, Refusal> {
     let Some(target) = keys.command_target(Plane::Command, key, shard)? else { return Ok(None) };
-    let mut taking = Taking::new(parameters)?;
-    let op = taking
+    let mut parser = ParameterParser::new(parameters)?;
+    let op = parser
         .text("op")
         .ok_or_else(|| Refusal::parameter("op is missing, allowed are put, delete, increment, touch, txn"))?;
-    let rid = taking.parsed("rid", "1 to 64 bytes", |rid| {
+    let rid = parser.parsed("rid", "1 to 64 bytes", |rid| {
         (1..=MAX_RID_BYTES).contains(&rid.len()).then(|| Bytes::copy_from_slice(rid.as_bytes()))
     })?;
-    let timeout = taking.timeout()?;
+    let timeout = parser.timeout()?;
     let operation = match (op.as_str(), &target) {
-        ("put", CommandTarget::Key(key)) => put(taking, key.clone(), body, value_limit)?,
+        ("put", CommandTarget::Key(key)) => put(parser, key.clone(), body, value_limit)?,
         ("delete", CommandTarget::Key(key)) => {
-            let if_revision = taking.number("if_revision")?;
-            taking.finish("op=delete")?;
+            let if_revision = parser.number("if_revision")?;
+            parser.finish("op=delete")?;
             no_payload("delete", &body)?;
             Operation::Delete { key: key.clone(), if_revision }
         }
         ("increment", CommandTarget::Key(key)) => {
             let allowed = "an integer from -9223372036854775808 to 9223372036854775807";
-            let by = taking.parsed("by", allowed, |by| by.parse().ok())?.unwrap_or(1);
-            taking.finish("op=increment")?;
+            let by = parser.parsed("by", allowed, |by| by.parse().ok())?.unwrap_or(1);
+            parser.finish("op=increment")?;
             no_payload("increment", &body)?;
             Operation::Increment { key: key.clone(), by }
         }
@@ -310,14 +310,14 @@ pub fn command(
                 "none" => Some(None),
                 text => parameters::duration(text).map(|ttl| Some(millis(ttl))),
             };
-            let ttl = taking.parsed("ttl", &allowed, ttl)?;
-            taking.finish("op=touch")?;
+            let ttl = parser.parsed("ttl", &allowed, ttl)?;
+            parser.finish("op=touch")?;
             no_payload("touch", &body)?;
             let missing = || Refusal::parameter(format!("ttl is missing, allowed is {allowed}"));
             Operation::Touch { key: key.clone(), ttl_ms: ttl.ok_or_else(missing)? }
         }
         ("txn", CommandTarget::Partition) => {
-            taking.finish("op=txn")?;
+            parser.finish("op=txn")?;
             txn::parse(body.payload.as_deref().unwrap_or_default(), shard, value_limit)?
         }
         ("txn", CommandTarget::Key(_)) => {
@@ -338,12 +338,17 @@ pub fn command(
     Ok(Some(CommandRequest { target, command: Command { rid, operation }, timeout }))
 }
 
-fn put(mut taking: Taking, key: ObjectKey, body: Body, value_limit: u64) -> Result<Operation, Refusal> {
-    let ttl = taking.duration("ttl")?;
-    let revision = taking.number("if_revision")?;
-    let absent = taking.flag("if_absent")?;
-    let present = taking.flag("if_present")?;
-    taking.finish("op=put")?;
+fn put(
+    mut parser: ParameterParser,
+    key: ObjectKey,
+    body: Body,
+    value_limit: u64,
+) -> Result<Operation, Refusal> {
+    let ttl = parser.duration("ttl")?;
+    let revision = parser.number("if_revision")?;
+    let absent = parser.flag("if_absent")?;
+    let present = parser.flag("if_present")?;
+    parser.finish("op=put")?;
     let condition = match (revision, absent, present) {
         (None, false, false) => Condition::None,
         (Some(revision), false, false) => Condition::Revision(revision),
@@ -382,7 +387,7 @@ fn value(body: Body, limit: u64) -> Result<Value, Refusal> {
     let payload = body.payload.unwrap_or_default();
     within("the value", payload.len(), limit)?;
     within("the attachment", body.attachment.as_ref().map_or(0, Bytes::len), limit)?;
-    carried(&body.encoding)?;
+    check_encoding(&body.encoding)?;
     Ok(Value { payload, encoding: body.encoding, attachment: body.attachment })
 }
 

@@ -12,7 +12,7 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::keys::{ShardAddress, wrong_partition};
-use super::limits::{carried, within};
+use super::limits::{check_encoding, within};
 use super::parameters::{DURATION, duration, millis, shown};
 use super::refusal::Refusal;
 use crate::object::{EntryName, ObjectId, ObjectKey, Value, partition_of};
@@ -225,7 +225,7 @@ impl Parser<'_> {
         match step {
             StepJson::Put(Object(put)) => {
                 let key = self.key(&put.object, put.entry.as_deref())?;
-                carried(&put.encoding)?;
+                check_encoding(&put.encoding)?;
                 let payload = self.bytes(put.value)?;
                 let ttl = put.ttl.map(|ttl| {
                     let bad = || format!("ttl {} is not allowed, allowed is {DURATION}", shown(&ttl));

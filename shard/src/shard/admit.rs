@@ -203,8 +203,8 @@ impl<R: Runtime> RequestHandler<R> {
         if !command.operation.may_add() {
             return Ok(());
         }
-        let replicas = self.adds_refused.lock().unpoisoned().clone();
-        let refused = match replicas {
+        let reason = self.adds_refused.lock().unpoisoned().clone();
+        let refused = match reason {
             Some(reason) => Err(reason),
             None => self.budget.take_room(queue::size(command) as u64),
         };

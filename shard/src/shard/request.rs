@@ -62,7 +62,7 @@ pub(super) struct ListRead {
     pub(super) keys_only: bool,
     /// No keys, only the END record.
     pub(super) count_only: bool,
-    /// Close with an END record; also what `count_only` leaves.
+    /// Close with an END record; always so with `count_only`.
     pub(super) end: bool,
     /// The key was concrete: say so when it does not exist.
     pub(super) concrete: Option<ObjectKey>,

@@ -36,7 +36,7 @@ struct State {
     blocked: BTreeSet<(u64, u64)>,
     /// Who serves a group, and since when it does so in the reach of all clients.
     serving: BTreeMap<u64, (u64, Duration)>,
-    /// Groups that were ever served: before that, the only disk that knows the members may be that of the founder.
+    /// Groups that were ever served: before that, the only disk that knows the members may be that of the first replica.
     served_once: BTreeSet<u64>,
     fired: BTreeMap<Kind, u64>,
     /// Nodes whose process ended, and when they come back.

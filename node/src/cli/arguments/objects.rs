@@ -138,7 +138,7 @@ pub struct List {
 
 /// `odgm watch`.
 #[derive(Debug, Args)]
-pub struct Watch {
+pub struct WatchArguments {
     /// collection[/object[/entry]], wildcards allowed
     pub pattern: PatternArgument,
     /// Replay from this revision first.

@@ -34,7 +34,7 @@ impl<R: Runtime> VoterClocks<R> {
     }
 
     /// Notes the clock in front of an answer that came just now; what is left is the answer.
-    pub(crate) fn hear_before(&self, replica: u64, bytes: Bytes) -> Result<Bytes, Malformed> {
+    pub(crate) fn take_clock(&self, replica: u64, bytes: Bytes) -> Result<Bytes, Malformed> {
         let (wall, answer) = message::split_clock(bytes)?;
         self.lock().insert(replica, (wall, R::Instant::now()));
         Ok(answer)

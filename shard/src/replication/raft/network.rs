@@ -38,7 +38,7 @@ use crate::object::GroupId;
 use crate::runtime::{Runtime, unix_ms};
 
 /// How long a follower may take to answer an append, beside the time for its bytes: a disk may be slow, and a peer that
-/// left fails at once. The way there is not counted.
+/// left fails at once. The time on the link to the follower is not counted.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an append without entries waits for some. Followers learn of a commit so much later.
 const HOLD_EMPTY: Duration = Duration::from_millis(5);
@@ -159,7 +159,7 @@ impl<R: Runtime> Peer<R> {
         let message = message::encode_vote_request(self.header(kind), request);
         let answer = self.request(Class::Control, message, option.hard_ttl()).await;
         let answer = answer.map_err(|error| self.error(RPCTypes::Vote, &error))?;
-        let response = self.clocks.hear_before(self.target, answer).and_then(message::decode_vote_response);
+        let response = self.clocks.take_clock(self.target, answer).and_then(message::decode_vote_response);
         response.map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
@@ -214,7 +214,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let answer = async move {
                 let bytes = answer.await.map_err(|error| failed(&error))?;
                 // A heartbeat comes back with the follower's clock.
-                let result = if beats { clocks.hear_before(target, bytes) } else { Ok(bytes) };
+                let result = if beats { clocks.take_clock(target, bytes) } else { Ok(bytes) };
                 let result = result.and_then(message::decode_append_result);
                 result.map_err(|error| RPCError::Network(NetworkError::new(&error)))
             };

@@ -163,7 +163,7 @@ impl<R: Runtime> Job<R> {
         }
     }
 
-    /// Gets the file, from where it stands.
+    /// Downloads the part of the file that is still missing.
     async fn pull(&self, install: &Install) -> Result<(), String> {
         let (store, id, total) = (self.snapshots.store().clone(), install.id, install.stored_bytes);
         let opened = R::blocking(move || {
