@@ -1,5 +1,6 @@
 //! `odgm bench`: what a grid does in a second, and how long it takes, beside what the machine allows in the same run.
 
+mod bulk_load;
 mod cluster;
 pub(crate) mod compare;
 mod disk;

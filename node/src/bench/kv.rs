@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use odgm_transport::login::Login;
 
+use super::bulk_load;
 use super::cluster::{self, NODES};
 use super::disk::SyncedFile;
 use super::load::{Load, Measured};
@@ -50,8 +51,15 @@ pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure
     let echo = echo_servers.endpoints();
     let target = Target::log_in(common, &login, shape, &endpoints, &echo, collection).await?;
     let measured = async {
-        target.fill(64).await?;
-        measure(&target, &options, dir.path()).await
+        // The collection of other nodes may be of a kind without transactions.
+        if nodes.is_none() {
+            target.fill(64).await?;
+            return measure(&target, &options, dir.path()).await;
+        }
+        let loaded = bulk_load::run(&target, options.partitions).await?;
+        let mut report = measure(&target, &options, dir.path()).await?;
+        report.push(loaded);
+        Ok(report)
     };
     let report = measured.await;
     target.close().await;

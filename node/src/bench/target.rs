@@ -135,6 +135,16 @@ impl Target {
         &self.shared.collection
     }
 
+    /// The objects that are written and read.
+    pub(super) fn keys(&self) -> &[ObjectKey] {
+        &self.shared.keys
+    }
+
+    /// The value of each of them: text.
+    pub(super) fn value(&self) -> &[u8] {
+        &self.shared.value
+    }
+
     /// Waits until every partition has a server.
     async fn await_served(&self, nodes: &Cluster) -> Result<(), Failure> {
         let deadline = tokio::time::Instant::now() + START;

@@ -1,4 +1,4 @@
-//! `odgm bench storage` and `odgm bench events` from the outside: what they print, not how fast it is.
+//! `odgm bench` from the outside: what it prints, not how fast it is.
 
 use serde_json::Value;
 
@@ -151,4 +151,17 @@ fn bench_compare_sets_two_programs_side_by_side() {
     let output = odgm(&["bench", "compare", "/nowhere/odgm", "--dir", path]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr(&output).contains("/nowhere/odgm"), "{output:?}");
+}
+
+#[test]
+fn bench_kv_reads_all_that_it_loaded_by_transactions() {
+    let dir = tempfile::tempdir().unwrap();
+    let fixed = "bench kv --partitions 2 --objects 2500 --clients 4 --rounds 1 --duration 300ms --open 0 --json --dir";
+    let output = odgm(&fixed.split(' ').chain(dir.path().to_str()).collect::<Vec<_>>());
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let printed: Value = serde_json::from_str(&stdout(&output)).unwrap();
+    for name in ["load by transactions", "get closed 4"] {
+        let row = printed["rows"].as_array().unwrap().iter().find(|row| row["name"] == name).unwrap();
+        assert!(row["value"].as_f64().unwrap() > 0.0 && row["errors"].is_null(), "{row}");
+    }
 }
