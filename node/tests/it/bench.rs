@@ -154,7 +154,7 @@ fn bench_compare_sets_two_programs_side_by_side() {
 }
 
 #[test]
-fn bench_kv_reads_all_that_it_loaded_by_transactions() {
+fn bench_kv_finds_objects_that_it_loaded_by_transactions() {
     let dir = tempfile::tempdir().unwrap();
     let fixed = "bench kv --partitions 2 --objects 2500 --clients 4 --rounds 1 --duration 300ms --open 0 --json --dir";
     let output = odgm(&fixed.split(' ').chain(dir.path().to_str()).collect::<Vec<_>>());

@@ -198,7 +198,8 @@ async fn a_restarted_voter_holds_the_lease_that_it_granted_before() {
     let options = RaftShardOptions {
         election_min: Duration::from_secs(3),
         election_max: Duration::from_secs(4),
-        deadline: Duration::from_millis(300),
+        // A read without a lease must not hold up the campaigns below.
+        request_deadline: Duration::from_secs(2),
         ..options()
     };
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options.clone()).await;
@@ -206,9 +207,7 @@ async fn a_restarted_voter_holds_the_lease_that_it_granted_before() {
     write(grid.shard(old), "alice", "old").await;
     let others: Vec<u64> = grid.nodes.keys().copied().filter(|node| *node != old).collect();
     let [voter, absent] = others[..] else { panic!("three nodes") };
-    for node in [voter, absent] {
-        grid.settled(node).await;
-    }
+    grid.settled(old).await;
     grid.network.partition(&[&name(absent)], &[&name(old), &name(voter)]);
     tokio::time::sleep(options.election_max + options.heartbeat).await;
 
