@@ -17,6 +17,7 @@ mod inbox;
 mod log;
 mod membership;
 mod message;
+mod metrics;
 mod network;
 mod options;
 mod pipeline;

@@ -179,12 +179,21 @@ impl<R: Runtime> Hibernation<R> {
             let state = self.lock();
             if self.is_asleep() && state.role == Role::Leads { state.nodes.clone() } else { Vec::new() }
         };
+        self.send_wake(nodes);
+        self.wake();
+    }
+
+    /// Wakes the other replicas of the group. All nodes are told, since an empty replica does not know the members.
+    pub(crate) fn wake_group(&self) {
+        self.send_wake(self.router.links().peers().into_keys());
+    }
+
+    fn send_wake(&self, nodes: impl IntoIterator<Item = PeerId>) {
         let wake = Header { kind: Kind::Wake, group: self.group, target: 0, sender: self.replica }.alone();
         for node in nodes {
             // A node that is not reachable wakes its replica by itself.
             let _ = self.router.links().send(node, Class::Control, wake.clone());
         }
-        self.wake();
     }
 
     /// Whether the group has a leader that is alive, though openraft has not heard from it for a while: then this replica
@@ -287,7 +296,7 @@ impl<R: Runtime> Hibernation<R> {
                     nodes.push(*node);
                     votes += usize::from(proposal.voters.contains(replica));
                 }
-                // A replica that comes back asks for votes, and so wakes its leader.
+                // A replica that comes back wakes its leader: see `waking`.
                 Err(odgm_transport::Error::Unreachable(_)) => {}
                 Err(_) => return None,
             }

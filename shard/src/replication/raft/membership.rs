@@ -12,6 +12,7 @@ use openraft_rt::{Instant as _, WatchReceiver};
 
 use super::RaftShard;
 use super::hibernation::Hibernation;
+use super::metrics::wait_until;
 use super::recovery::Part;
 use super::types::{Member, Types};
 use super::waking::wait_for_lease;
@@ -168,7 +169,7 @@ impl<R: Runtime> RaftShard<R> {
         }
         drop(R::spawn(abdicate::<R>(self.hibernation.clone(), to, self.options.election_max)));
         let me = self.replica().0;
-        self.wait(self.options.deadline, move |metrics| {
+        wait_until(&self.raft, self.options.deadline, move |metrics| {
             metrics.current_leader.is_some_and(|leader| leader != me)
         })
         .await
@@ -213,9 +214,9 @@ impl<R: Runtime> RaftShard<R> {
             return Err(Error::NotLeader { serving: None });
         }
         self.hibernation.note_use();
+        let (deadline, began) = (self.options.deadline, R::Instant::now());
         wait_for_lease(&self.hibernation, &self.options).await;
-        let deadline = self.options.deadline;
-        match R::timeout(deadline, change).await {
+        match R::timeout(deadline.saturating_sub(began.elapsed()), change).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
@@ -233,20 +234,11 @@ impl<R: Runtime> RaftShard<R> {
 async fn abdicate<R: Runtime>(hibernation: Arc<Hibernation<R>>, to: ReplicaId, interval: Duration) {
     let raft = hibernation.raft();
     let _awake = hibernation.stay_awake();
-    let mut metrics = raft.metrics();
-    while metrics.borrow_and_update().state.is_leader() {
+    while raft.metrics().borrow_watched().state.is_leader() {
         hibernation.note_use();
         if raft.trigger().transfer_leader(to.0).await.is_err() {
             return;
         }
-        let resigned = async {
-            loop {
-                let leads = metrics.borrow_and_update().state.is_leader();
-                if !leads || metrics.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        let _ = R::timeout(interval, resigned).await;
+        let _ = wait_until(raft, interval, |metrics| !metrics.state.is_leader()).await;
     }
 }

@@ -43,7 +43,7 @@ pub(crate) enum Kind {
     Hibernate = 8,
     /// The node lives; for all of its groups that hibernate. One-way.
     Pulse = 9,
-    /// Do not hibernate any longer: the leader stops. One-way.
+    /// Do not hibernate any longer: the leader stops, or a replica has not heard of it. One-way.
     Wake = 10,
 }
 

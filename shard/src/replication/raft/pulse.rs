@@ -110,8 +110,8 @@ impl<R: Runtime> Pulses<R> {
     }
 
     /// Another node says that the replica of a group here is to wake.
-    pub(crate) fn wake(&self, from: PeerId, group: GroupId) {
-        let sleeper = self.lock().peers.get(&from).and_then(|peer| peer.sleepers.get(&group).cloned());
+    pub(crate) fn wake(&self, group: GroupId) {
+        let sleeper = self.lock().peers.values().find_map(|peer| peer.sleepers.get(&group).cloned());
         if let Some(sleeper) = sleeper {
             (sleeper.wake)();
         }

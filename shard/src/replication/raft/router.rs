@@ -133,7 +133,7 @@ impl<R: Runtime> RaftRouter<R> {
     fn receive_one_way(&self, from: PeerId, payload: Bytes) {
         match Header::decode(payload) {
             Ok((Header { kind: Kind::Pulse, .. }, _)) => self.pulses.hear(from),
-            Ok((Header { kind: Kind::Wake, group, .. }, _)) => self.pulses.wake(from, group),
+            Ok((Header { kind: Kind::Wake, group, .. }, _)) => self.pulses.wake(group),
             _ => {}
         }
     }

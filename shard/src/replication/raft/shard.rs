@@ -17,6 +17,7 @@ use uuid::Uuid;
 
 use super::clocks::VoterClocks;
 use super::hibernation::Hibernation;
+use super::metrics::wait_until;
 use super::recovery::Recovery;
 use super::state_machine::{Raft, ReplicaState};
 use super::{RaftRouter, RaftShardOptions, compaction, reads};
@@ -180,33 +181,7 @@ impl<R: Runtime> RaftShard<R> {
     /// [`Error::Timeout`], and [`Error::Unavailable`] when the replica stops.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<()> {
         let reached = |applied: Option<u64>| applied.is_some_and(|at| at >= index);
-        self.wait(timeout, move |metrics| reached(metrics.last_applied.map(|id| id.index))).await
-    }
-
-    /// Waits until openraft's metrics meet a condition.
-    pub(super) async fn wait(
-        &self,
-        timeout: Duration,
-        holds: impl Fn(&openraft::RaftMetrics<super::types::Types<R>>) -> bool + Send + Sync,
-    ) -> Result<()> {
-        let mut metrics = self.raft.metrics();
-        let waiting = async move {
-            loop {
-                {
-                    let present = metrics.borrow_and_update();
-                    if holds(&*present) {
-                        return Ok(());
-                    }
-                    if let Err(fatal) = &present.running_state {
-                        return Err(Error::Unavailable(fatal.to_string()));
-                    }
-                }
-                if metrics.changed().await.is_err() {
-                    return Err(Error::Unavailable("the replica stops".to_owned()));
-                }
-            }
-        };
-        R::timeout(timeout, waiting).await.unwrap_or(Err(Error::Timeout(timeout)))
+        wait_until(&self.raft, timeout, move |metrics| reached(metrics.last_applied.map(|id| id.index))).await
     }
 
     /// How far the other replicas are; empty on a follower.

@@ -25,7 +25,7 @@ use super::shard::RaftShard;
 use super::snapshot::SnapshotSet;
 use super::state_machine::{Growth, Raft, ReplicaState, StateMachine};
 use super::status::LeaderContact;
-use super::{RaftRouter, RaftShardOptions, compaction, reads, status, writes};
+use super::{RaftRouter, RaftShardOptions, compaction, reads, status, waking, writes};
 use crate::object::ReplicaId;
 use crate::planted::{Bug, planted};
 use crate::replication::queue::{self, Pending};
@@ -211,44 +211,32 @@ impl<R: Runtime> Work<R> {
                 status,
             )),
         ];
+        let mut spawn = |task: BoxFuture<'static, ()>| {
+            let stop = stop.clone();
+            tasks.push(R::spawn(async move {
+                let _ = stop.run_until_cancelled(task).await;
+            }));
+        };
         let is_incomplete = recovery.part() == Part::None;
         if is_incomplete {
-            let (token, raft, recovery) = (stop.clone(), raft.clone(), recovery.clone());
-            tasks.push(R::spawn(async move {
-                let _ = token.run_until_cancelled(recovery.follow(raft)).await;
-            }));
+            let (raft, recovery) = (raft.clone(), recovery.clone());
+            spawn(Box::pin(async move { recovery.follow(raft).await }));
         }
         if votes_from.is_some() || is_incomplete {
-            let (token, raft) = (stop.clone(), raft.clone());
-            let may_campaign = async move {
+            let (raft, recovery) = (raft.clone(), recovery.clone());
+            spawn(Box::pin(async move {
                 if let Some(start) = votes_from {
                     R::sleep_until(start).await;
                 }
                 recovery.campaigns().await;
-            };
-            tasks.push(R::spawn(async move {
-                let over = token.run_until_cancelled(may_campaign).await;
-                raft.runtime_config().elect(over.is_some());
+                raft.runtime_config().elect(true);
             }));
         }
-        let (propose, confirm) = (hibernation.clone(), raft.clone());
-        let (token, own) = (stop.clone(), options.clone());
-        tasks.push(R::spawn(async move {
-            let _ = token.run_until_cancelled(writes::propose(propose, clocks, own, proposals)).await;
-        }));
-        let (token, own) = (stop.clone(), options.clone());
-        tasks.push(R::spawn(async move {
-            let _ = token.run_until_cancelled(reads::confirm(confirm, own, barriers)).await;
-        }));
-        let token = stop.clone();
-        tasks.push(R::spawn(async move {
-            let _ = token.run_until_cancelled(hibernation.run()).await;
-        }));
-        let (token, compaction) =
-            (stop.clone(), compaction::run(raft, state.clone(), options.keep_entries, started));
-        tasks.push(R::spawn(async move {
-            let _ = token.run_until_cancelled(compaction).await;
-        }));
+        spawn(Box::pin(writes::propose(hibernation.clone(), clocks, options.clone(), proposals)));
+        spawn(Box::pin(reads::confirm(raft.clone(), options.clone(), barriers)));
+        spawn(Box::pin(hibernation.clone().run()));
+        spawn(Box::pin(compaction::run(raft, state.clone(), options.keep_entries, started)));
+        spawn(Box::pin(waking::wake_until_caught_up(hibernation, recovery, options.patience())));
         tasks
     }
 }

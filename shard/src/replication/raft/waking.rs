@@ -1,17 +1,22 @@
-//! What a write waits for when it wakes its group.
-//!
-//! The lease of a leader ends while its group hibernates, and openraft refuses writes without one. A client would have to
-//! ask again, and a plain put would be lost. So writes wait until a quorum has answered the first heartbeat.
+//! How a write, and a replica that has just started, get a hibernating group to work for them.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::RaftMetrics;
 use openraft_rt::{Instant, WatchReceiver};
 
 use super::hibernation::Hibernation;
+use super::metrics::wait_until;
 use super::options::RaftShardOptions;
+use super::recovery::{Part, Recovery};
 use super::types::Types;
 use crate::runtime::Runtime;
 
 /// Waits until a leader that has just woken has its lease again, or counts as leaderless. Other replicas do not wait.
+///
+/// The lease ends while the group hibernates, and openraft refuses writes without one. A client would have to ask again,
+/// and a plain put would be lost.
 pub(super) async fn wait_for_lease<R: Runtime>(hibernation: &Hibernation<R>, options: &RaftShardOptions) {
     let Some(timeout) = options.patience().checked_sub(hibernation.awake_for()) else { return };
     let lacks_lease = |metrics: &RaftMetrics<Types<R>>| {
@@ -20,15 +25,30 @@ pub(super) async fn wait_for_lease<R: Runtime>(hibernation: &Hibernation<R>, opt
             && metrics.membership_config.membership().voter_ids().any(|voter| voter != metrics.id)
             && silence.is_some_and(|silence| silence > options.lease().max(hibernation.awake_for()))
     };
-    let mut metrics = hibernation.raft().metrics();
-    let renewed = async {
-        loop {
-            let waits = lacks_lease(&metrics.borrow_and_update());
-            if !waits || metrics.changed().await.is_err() {
-                return;
-            }
-        }
-    };
     // Without a lease openraft refuses the write, and says why.
-    let _ = R::timeout(timeout, renewed).await;
+    let _ = wait_until(hibernation.raft(), timeout, |metrics| !lacks_lease(metrics)).await;
+}
+
+/// Wakes the group until this replica has caught up. The group may have begun to hibernate while the replica was away.
+///
+/// A replica that stands for election wakes it by asking for votes. A learner, an empty replica and one that may lack
+/// entries never ask.
+pub(super) async fn wake_until_caught_up<R: Runtime>(
+    hibernation: Arc<Hibernation<R>>,
+    recovery: Arc<Recovery>,
+    interval: Duration,
+) {
+    loop {
+        R::sleep(interval).await;
+        let (has_caught_up, is_voter) = {
+            let metrics = hibernation.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            let mut voters = metrics.membership_config.membership().voter_ids();
+            (recovery.check(&metrics), voters.any(|voter| voter == metrics.id))
+        };
+        if has_caught_up || (is_voter && recovery.part() == Part::Campaigns) {
+            return;
+        }
+        hibernation.wake_group();
+    }
 }

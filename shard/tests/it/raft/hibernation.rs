@@ -8,19 +8,23 @@ use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShardOptions;
 use odgm_transport::sim::Faults;
 
-use super::grid::{Grid, Layers, PATIENCE, put, read, write};
+use super::grid::{Down, Grid, Layers, PATIENCE, put, read, write};
 use super::options;
+
+async fn until(what: &str, holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+}
 
 /// Three replicas that hibernate, and their leader, whose lease is over.
 async fn hibernating() -> (Grid, u64) {
     let eager = RaftShardOptions { hibernate_after: Duration::from_millis(500), ..options() };
     let grid = Grid::bootstrap(Layers::Memory, 3, eager).await;
-    let asleep = async {
-        while grid.nodes.values().any(|node| !node.shard.hibernates()) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(PATIENCE, asleep).await.expect("the group hibernates");
+    until("the group hibernates", || grid.nodes.values().all(|node| node.shard.hibernates())).await;
     tokio::time::sleep(options().election_max).await;
     let leader = grid.leader().await;
     (grid, leader)
@@ -88,11 +92,34 @@ async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader(
         tokio::time::sleep(pause).await;
         let down = grid.crash(follower).await;
         grid.restart(down).await;
-        let heard = async {
-            while !grid.shard(follower).has_caught_up() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        tokio::time::timeout(PATIENCE, heard).await.expect("it hears of a leader");
+        until("it hears of a leader", || grid.shard(follower).has_caught_up()).await;
     }
+}
+
+/// Ends a node that has all entries, and waits until the others hibernate without it.
+async fn hibernate_without(grid: &mut Grid, leader: u64, node: u64) -> Down {
+    until("the group hibernates", || grid.nodes.values().all(|node| node.shard.hibernates())).await;
+    let down = grid.crash(node).await;
+    grid.shard(leader).read_barrier().await.unwrap();
+    until("the others hibernate", || grid.nodes.values().all(|node| node.shard.hibernates())).await;
+    down
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_may_lack_entries_catches_up_with_a_group_that_hibernates() {
+    let (mut grid, leader) = hibernating().await;
+    let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
+    let down = hibernate_without(&mut grid, leader, follower).await;
+    grid.restart_incomplete(down).await;
+    until("it is complete", || !grid.shard(follower).is_incomplete()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_that_comes_back_catches_up_with_a_group_that_hibernates() {
+    let (mut grid, leader) = hibernating().await;
+    grid.start(4, 4).await;
+    grid.shard(leader).add_learner(ReplicaId(4), NodeId(4)).await.unwrap();
+    let down = hibernate_without(&mut grid, leader, 4).await;
+    grid.restart(down).await;
+    until("it has caught up", || grid.shard(4).has_caught_up()).await;
 }
