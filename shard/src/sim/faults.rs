@@ -218,7 +218,7 @@ fn snapshot(cluster: &Arc<Cluster>, node: u64) {
     let cluster = cluster.clone();
     beside(async move {
         let Some(raft) = running.raft() else { return };
-        if raft.snapshot().await.is_ok() {
+        if running.in_process(raft.snapshot()).await.is_ok() {
             cluster.fired(Kind::Snapshot);
         }
     });
@@ -322,7 +322,7 @@ async fn transfer(cluster: &Arc<Cluster>) {
     let replica = cluster.with_node(to, |node| node.replica);
     let Some(replica) = replica.filter(|_| to != from) else { return };
     let Some(raft) = running.raft() else { return };
-    if raft.transfer_leader(ReplicaId(replica)).await.is_ok() {
+    if running.in_process(raft.transfer_leader(ReplicaId(replica))).await.is_ok() {
         cluster.fired(Kind::Transfer);
     }
 }
@@ -343,14 +343,14 @@ async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
                 break;
             }
             // Each step may be repeated; what fails now is tried again.
-            let _ = raft.add_learner(ReplicaId(new), NodeId(node)).await;
+            let _ = running.in_process(raft.add_learner(ReplicaId(new), NodeId(node))).await;
             let progress = raft.progress();
             // With a vote it may lead itself, in the middle of the change.
             let learned = votes(new)
                 || progress.iter().any(|progress| progress.replica == ReplicaId(new) && progress.lag < 50);
             if learned {
                 let (add, remove) = ([ReplicaId(new)].into(), [ReplicaId(old)].into());
-                let _ = raft.change_membership(add, remove).await;
+                let _ = running.in_process(raft.change_membership(add, remove)).await;
             }
         }
     }

@@ -130,7 +130,9 @@ impl Life {
     }
 }
 
-fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T {
+/// Runs a call with the clocks of a life. The network and the faults call into a process this way: an instant of the world
+/// means nothing to a process whose clock has another rate.
+pub(crate) fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T {
     let before = CURRENT.replace(life);
     let result = call();
     CURRENT.set(before);

@@ -175,12 +175,13 @@ impl Node {
             writes: write_options(),
         });
         let (raft, mst) = (Arc::downgrade(&factory.raft_router), Arc::downgrade(&factory.mst_router));
+        let life = Life::current();
         links.serve(Arc::new(move |incoming: Incoming| {
             let Some((raft, mst)) = raft.upgrade().zip(mst.upgrade()) else { return };
-            match incoming.payload.first() {
+            life::within(life.clone(), || match incoming.payload.first() {
                 Some(&MST_MESSAGE) => mst.receive(incoming),
                 _ => raft.receive(incoming),
-            }
+            });
         }));
         process.links = Some(links);
         process.factory = Some(factory.clone());

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::data::CrashingData;
 use super::facts::{Seen, Spot};
+use super::life::{self, Life};
 use super::log::WatchedLog;
 use super::runtime::SimulatedRuntime;
 use super::state::{Shard, WatchedState};
@@ -45,6 +46,7 @@ pub(crate) struct Running {
     /// Answers clients for as long as it is held.
     _object: Arc<ObjectShard<SimulatedRuntime>>,
     data: Arc<CrashingData>,
+    life: Option<Arc<Life>>,
 }
 
 /// What replicas are equal in when they are: the last index applied, of a group with a log, and a hash.
@@ -59,6 +61,12 @@ impl Running {
                 let _ = barrier.await;
             }));
         }
+    }
+
+    /// Runs an operator's call with the clocks of the replica's process.
+    pub(crate) async fn in_process<T>(&self, call: impl Future<Output = T>) -> T {
+        let mut call = std::pin::pin!(call);
+        std::future::poll_fn(|context| life::within(self.life.clone(), || call.as_mut().poll(context))).await
     }
 
     pub(crate) fn status(&self) -> ShardStatus {
@@ -163,7 +171,7 @@ impl Starting {
             session: front,
         })?;
         object.allow_formats(FORMATS);
-        Ok(Running { replica: Arc::new(opened), _object: object, data })
+        Ok(Running { replica: Arc::new(opened), _object: object, data, life: Life::current() })
     }
 }
 

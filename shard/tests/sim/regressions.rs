@@ -67,3 +67,17 @@ fn what_is_lost_between_replicas_that_see_each_other_is_found_once_it_is_quiet()
         assert_eq!(violation, None, "seed {seed}");
     }
 }
+
+/// Before it installed a snapshot, a former leader dropped an entry that the others had committed without it. The invariant
+/// took that for a loss.
+#[test]
+fn a_snapshot_replaces_a_log_that_differs_from_it() {
+    holds(5455);
+}
+
+/// The network delivered pulses with its own clock. To nodes with slow clocks they came from the future, so that a leader
+/// that was gone never fell silent.
+#[test]
+fn hibernating_replicas_with_slow_clocks_notice_that_their_leader_is_gone() {
+    holds(1275);
+}

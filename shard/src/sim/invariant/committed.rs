@@ -1,4 +1,8 @@
 //! What is committed is never taken back by a replica that has it, nor overwritten.
+//!
+//! One case is safe. When a later entry of the replica differs from the committed one, a majority without this replica has
+//! all entries up to there. Before openraft installs a snapshot that differs so, it drops all that it does not know to be
+//! committed.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -21,10 +25,12 @@ impl Invariant for CommittedStays {
             Seen::Truncated { keep } => {
                 let from = keep.map_or(0, |keep| keep + 1);
                 let Some(replica) = facts.replicas.get(&at) else { return Ok(()) };
-                for (index, entry) in replica.entries.range(from..) {
-                    if committed.get(index) == Some(&entry.term) {
-                        return Err(format!("truncates the committed entry {index} of term {}", entry.term));
-                    }
+                let last_decided =
+                    replica.entries.range(from..).rfind(|(index, _)| committed.contains_key(index));
+                if let Some((index, entry)) = last_decided
+                    && committed[index] == entry.term
+                {
+                    return Err(format!("truncates the committed entry {index} of term {}", entry.term));
                 }
             }
             Seen::Appended { entries } => {
@@ -41,5 +47,30 @@ impl Invariant for CommittedStays {
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::facts::{Replica, Stored};
+
+    /// A replica with the entries 9 and 10 of term 1 drops both. `committed`: the terms by index.
+    fn truncate(committed: &[(u64, u64)]) -> Result<(), String> {
+        let at = Spot { node: 1, group: 1 };
+        let entries = [9, 10].map(|index| (index, Stored { term: 1, hash: index })).into();
+        let facts = Facts {
+            replicas: [(at, Replica { entries, ..Replica::default() })].into(),
+            committed: [(at.group, committed.iter().copied().collect())].into(),
+            ..Facts::default()
+        };
+        CommittedStays.see(&facts, at, &Seen::Truncated { keep: Some(8) })
+    }
+
+    #[test]
+    fn a_committed_entry_may_be_dropped_only_when_a_majority_of_others_is_known_to_have_it() {
+        assert_eq!(truncate(&[(9, 1), (10, 2)]), Ok(()));
+        assert_eq!(truncate(&[(9, 1)]).unwrap_err(), "truncates the committed entry 9 of term 1");
+        assert_eq!(truncate(&[(9, 1), (10, 1)]).unwrap_err(), "truncates the committed entry 10 of term 1");
     }
 }
