@@ -15,6 +15,7 @@ pub mod reply;
 pub mod request;
 mod serialized;
 mod txn;
+mod wildcards;
 
 pub use attachment::Attachment;
 pub use encode::{Encoded, encode_command};

@@ -7,22 +7,21 @@
 
 mod clients;
 mod convert;
+mod delivery;
 mod dialing;
 mod error;
 mod large;
 mod links;
 mod presence;
+mod publisher;
 mod replies;
 mod runtime;
 
 use std::fmt;
-use std::future::IntoFuture;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures_util::FutureExt;
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::Wait;
 use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
@@ -31,18 +30,19 @@ use zenoh::query::{ConsolidationMode, QueryTarget, Selector};
 use zenoh::sample::Locality;
 
 use self::clients::{ClientWatch, ConnectionLimits};
+use self::delivery::Delivery;
 pub(crate) use self::error::{said, session_error};
 use self::large::LargeSamples;
 use self::links::{AllOrNone, Follower};
+use self::publisher::ZenohPublisher;
 use self::replies::ReplyPool;
 pub use self::replies::ReplyStats;
 pub use self::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
 use crate::options::{Mode, SessionOptions};
 use crate::session::{
-    Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Reply,
-    Sample, SampleHandler, Session,
+    Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
+    SampleHandler, Session,
 };
-use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result, wire};
 
 /// The session's own count, and one call.
@@ -54,10 +54,6 @@ const ALONE: usize = 2;
 
 /// How long a client that reached no node waits before it tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How long a publisher counts as subscribed to without a known subscriber: zenoh learns of them only after it was declared,
-/// and again after their connection was lost.
-const SUBSCRIBERS_UNKNOWN: Duration = Duration::from_secs(10);
 
 /// Replies that are handed to the caller at once, when it expects many.
 const GROUP: usize = 64;
@@ -320,7 +316,7 @@ impl Session for ZenohSession {
             .allowed_destination(Locality::Remote)
             .wait()
             .map_err(session_error)?;
-        Ok(Box::new(ZenohPublisher { publisher, heard: Mutex::new(Instant::now()) }))
+        Ok(Box::new(ZenohPublisher::new(publisher)))
     }
 
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {
@@ -354,66 +350,6 @@ impl Session for ZenohSession {
             Ok(result) => result.map_err(session_error),
             Err(_) => Err(Error::Session("closing panicked".into())),
         }
-    }
-}
-
-/// Hands replies to the task that waits for them, in groups: to wake it costs more than to take a reply. What is left
-/// when the query ends is handed over then.
-struct Delivery {
-    group: usize,
-    waiting: Mutex<Vec<Reply>>,
-    sender: UnboundedSender<Vec<Reply>>,
-}
-
-impl Delivery {
-    fn new(group: usize) -> (Self, UnboundedReceiver<Vec<Reply>>) {
-        let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
-        (Delivery { group, waiting: Mutex::default(), sender }, receiver)
-    }
-
-    fn take(&self, reply: Reply) {
-        let mut waiting = self.waiting.lock().unpoisoned();
-        if waiting.is_empty() {
-            waiting.reserve_exact(self.group);
-        }
-        waiting.push(reply);
-        if waiting.len() >= self.group {
-            // The caller may have gone.
-            let _ = self.sender.send(std::mem::take(&mut *waiting));
-        }
-    }
-}
-
-impl Drop for Delivery {
-    fn drop(&mut self) {
-        let waiting = std::mem::take(self.waiting.get_mut().unpoisoned());
-        if !waiting.is_empty() {
-            let _ = self.sender.send(waiting);
-        }
-    }
-}
-
-#[derive(Debug)]
-struct ZenohPublisher {
-    publisher: zenoh::pubsub::Publisher<'static>,
-    /// When it was declared, or last had subscribers.
-    heard: Mutex<Instant>,
-}
-
-impl Publisher for ZenohPublisher {
-    fn put(&self, payload: Bytes) -> Result<()> {
-        self.publisher.put(payload).wait().map_err(session_error)
-    }
-
-    fn has_subscribers(&self) -> bool {
-        let mut heard = self.heard.lock().unpoisoned();
-        // Known at once. To wait for it would take the thread from its runtime first.
-        let status = self.publisher.matching_status().into_future().now_or_never();
-        if status.is_some_and(|status| status.is_ok_and(|status| !status.matching())) {
-            return heard.elapsed() < SUBSCRIBERS_UNKNOWN;
-        }
-        *heard = Instant::now();
-        true
     }
 }
 

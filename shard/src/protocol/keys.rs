@@ -17,6 +17,7 @@ use odgm_transport::{KeyExpr, wire};
 
 use super::parameters::shown;
 use super::refusal::{Code, Refusal};
+use super::wildcards::{advance, is_wild};
 use crate::object::{CollectionName, EntryName, ObjectId, ObjectKey, Partition, id::owner_of};
 use crate::state::Selection;
 
@@ -346,42 +347,6 @@ impl Keys {
         // `**` may stand for nothing too, but what follows it is then matched from it just as well.
         places.iter().filter_map(|place| chunks.get(*place..)).map(<[&str]>::to_vec).collect()
     }
-}
-
-/// The places behind one concrete chunk, from these places.
-fn advance(chunks: &[&str], places: &[usize], name: &str) -> Vec<usize> {
-    let mut next = Vec::new();
-    for &start in places {
-        let mut place = start;
-        // A `**` may stand for nothing, for this chunk, or for more.
-        while chunks.get(place) == Some(&"**") {
-            if !name.starts_with('@') && !next.contains(&place) {
-                next.push(place);
-            }
-            place += 1;
-        }
-        let matches = chunks.get(place).is_some_and(|chunk| chunk_matches(chunk, name));
-        if matches && !next.contains(&(place + 1)) {
-            next.push(place + 1);
-        }
-    }
-    next
-}
-
-/// zenoh's own rules, verbatim chunks included.
-fn chunk_matches(pattern: &str, name: &str) -> bool {
-    if pattern == name {
-        return true;
-    }
-    if !is_wild(pattern) {
-        return false;
-    }
-    let (Ok(pattern), Ok(name)) = (KeyExpr::try_from(pattern), KeyExpr::try_from(name)) else { return false };
-    pattern.intersects(&name)
-}
-
-fn is_wild(chunk: &str) -> bool {
-    chunk.contains('*')
 }
 
 /// A concrete path as a key of this shard; `None` when another partition owns it and will answer.

@@ -1,0 +1,39 @@
+//! Matches a key expression with a key, chunk by chunk. A place is the index of the expression's chunk that comes next.
+
+use odgm_transport::KeyExpr;
+
+/// The places behind one concrete chunk, from these places.
+pub(super) fn advance(chunks: &[&str], places: &[usize], name: &str) -> Vec<usize> {
+    let mut next = Vec::new();
+    for &start in places {
+        let mut place = start;
+        // A `**` may stand for nothing, for this chunk, or for more.
+        while chunks.get(place) == Some(&"**") {
+            if !name.starts_with('@') && !next.contains(&place) {
+                next.push(place);
+            }
+            place += 1;
+        }
+        let matches = chunks.get(place).is_some_and(|chunk| chunk_matches(chunk, name));
+        if matches && !next.contains(&(place + 1)) {
+            next.push(place + 1);
+        }
+    }
+    next
+}
+
+/// zenoh's own rules, verbatim chunks included.
+fn chunk_matches(pattern: &str, name: &str) -> bool {
+    if pattern == name {
+        return true;
+    }
+    if !is_wild(pattern) {
+        return false;
+    }
+    let (Ok(pattern), Ok(name)) = (KeyExpr::try_from(pattern), KeyExpr::try_from(name)) else { return false };
+    pattern.intersects(&name)
+}
+
+pub(super) fn is_wild(chunk: &str) -> bool {
+    chunk.contains('*')
+}
