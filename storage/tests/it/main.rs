@@ -14,6 +14,7 @@ mod data_damage;
 mod data_fjall;
 mod data_full;
 mod data_kill;
+mod data_large;
 mod data_model;
 mod data_workers;
 mod doctor;

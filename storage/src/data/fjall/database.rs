@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use fjall::compaction::filter::Factory;
+use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree, CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
 
 use super::shared_space::{MergeWatch, SharedSpace, merge_bytes};
@@ -119,8 +120,8 @@ impl Database {
             .into_config();
         config.cache = cache.0.cache.clone();
         let db = Fjall::open(config).map_err(fail)?;
-        let options = || KeyspaceCreateOptions::default().max_memtable_size(NEVER_ROTATE_BYTES);
-        let [data, index, history, meta] = Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), options));
+        let [data, index, history, meta] =
+            Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), keyspace_options));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
         let trees = Trees { path: path.to_owned(), keyspaces, db };
@@ -307,4 +308,15 @@ impl Database {
     pub(super) fn forget_versions(&self) {
         self.trees.forget_versions();
     }
+}
+
+/// Fjall stores these with a keyspace: they are for new ones only.
+fn keyspace_options() -> KeyspaceCreateOptions {
+    // The filter and the index of a full table have megabytes. In one piece, each read that misses the cache reads all of it.
+    // On all levels, since tables move down as they are.
+    let in_blocks = || PartitioningPolicy::all(true);
+    KeyspaceCreateOptions::default()
+        .max_memtable_size(NEVER_ROTATE_BYTES)
+        .filter_block_partitioning_policy(in_blocks())
+        .index_block_partitioning_policy(in_blocks())
 }

@@ -1,0 +1,71 @@
+//! A Fjall store with so many rows that the index and the filter of a table have many blocks.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use odgm_storage::data::fjall::FjallData;
+use odgm_storage::data::{ApplicationDataStorage, Direction, Durability, Keyspace, WriteBatch};
+
+use crate::data::engine;
+
+const ROWS: u32 = 20_000;
+
+fn key(number: u32) -> Bytes {
+    format!("object-{number:08}").into()
+}
+
+fn value(number: u32, version: u32) -> Bytes {
+    format!("{version}{number:0200}").into()
+}
+
+/// Writes all rows, and merges all tables.
+fn fill(store: &FjallData, rows: u32, version: u32) {
+    let mut batch = WriteBatch::default();
+    for number in 0..rows {
+        batch.put(Keyspace::Data, key(number), value(number, version));
+    }
+    store.write(batch, Durability::Later).unwrap();
+    store.flush().unwrap();
+    store.compact().unwrap();
+}
+
+/// How many bytes this thread has read from files.
+fn bytes_read() -> u64 {
+    let io = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_get_that_misses_the_cache_reads_a_few_blocks() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = engine().open(dir.path()).unwrap();
+    fill(&store, ROWS, 1);
+    let view = store.view();
+    for number in (0..ROWS).step_by(2_000) {
+        let before = bytes_read();
+        assert_eq!(view.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, 1)));
+        let read = bytes_read() - before;
+        // A block each of the filter, the index and the rows.
+        assert!((1_000..16_000).contains(&read), "{read} bytes for row {number}");
+    }
+}
+
+#[test]
+fn each_version_of_each_row_is_found_across_the_borders_of_blocks() {
+    let rows = ROWS / 2;
+    let dir = tempfile::tempdir().unwrap();
+    let store = engine().open(dir.path()).unwrap();
+    fill(&store, rows, 1);
+    let first = store.view();
+    fill(&store, rows, 2);
+    for (view, version) in [(first, 1), (store.view(), 2)] {
+        let row = |number| (key(number), value(number, version));
+        for number in 1..rows - 1 {
+            assert_eq!(view.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, version)));
+            let mut after = view.scan(Keyspace::Data, Excluded(key(number)), Unbounded, Direction::Forward);
+            assert_eq!(after.next().unwrap().unwrap(), row(number + 1));
+            let mut before = view.scan(Keyspace::Data, Unbounded, Excluded(key(number)), Direction::Backward);
+            assert_eq!(before.next().unwrap().unwrap(), row(number - 1));
+        }
+    }
+}
