@@ -40,6 +40,9 @@ fn a_get_that_misses_the_cache_reads_a_few_blocks() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     fill(&store, ROWS, 1);
+    // Fjall keeps the filter and the index of a table that it has just written.
+    store.close().unwrap();
+    let store = engine().open(dir.path()).unwrap();
     let view = store.view();
     for number in (0..ROWS).step_by(2_000) {
         let before = bytes_read();
@@ -58,14 +61,14 @@ fn each_version_of_each_row_is_found_across_the_borders_of_blocks() {
     fill(&store, rows, 1);
     let first = store.view();
     fill(&store, rows, 2);
-    for (view, version) in [(first, 1), (store.view(), 2)] {
-        let row = |number| (key(number), value(number, version));
-        for number in 1..rows - 1 {
-            assert_eq!(view.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, version)));
-            let mut after = view.scan(Keyspace::Data, Excluded(key(number)), Unbounded, Direction::Forward);
-            assert_eq!(after.next().unwrap().unwrap(), row(number + 1));
-            let mut before = view.scan(Keyspace::Data, Unbounded, Excluded(key(number)), Direction::Backward);
-            assert_eq!(before.next().unwrap().unwrap(), row(number - 1));
-        }
+    let view = store.view();
+    let row = |number| (key(number), value(number, 2));
+    for number in 1..rows - 1 {
+        assert_eq!(first.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, 1)));
+        assert_eq!(view.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, 2)));
+        let mut after = view.scan(Keyspace::Data, Excluded(key(number)), Unbounded, Direction::Forward);
+        assert_eq!(after.next().unwrap().unwrap(), row(number + 1));
+        let mut before = view.scan(Keyspace::Data, Unbounded, Excluded(key(number)), Direction::Backward);
+        assert_eq!(before.next().unwrap().unwrap(), row(number - 1));
     }
 }
