@@ -18,7 +18,7 @@ fn value(number: u32, version: u32) -> Bytes {
     format!("{version}{number:0200}").into()
 }
 
-/// Writes all rows, and merges all tables.
+/// Writes all rows into a table.
 fn fill(store: &FjallData, rows: u32, version: u32) {
     let mut batch = WriteBatch::default();
     for number in 0..rows {
@@ -26,7 +26,6 @@ fn fill(store: &FjallData, rows: u32, version: u32) {
     }
     store.write(batch, Durability::Later).unwrap();
     store.flush().unwrap();
-    store.compact().unwrap();
 }
 
 /// How many bytes this thread has read from files.
@@ -61,6 +60,7 @@ fn each_version_of_each_row_is_found_across_the_borders_of_blocks() {
     fill(&store, rows, 1);
     let first = store.view();
     fill(&store, rows, 2);
+    store.compact().unwrap();
     let view = store.view();
     let row = |number| (key(number), value(number, 2));
     for number in 1..rows - 1 {
