@@ -50,8 +50,12 @@ fn a_collection_takes_so_many_writes_in_a_second() {
         node.done(&["put", "slow/a", &n.to_string()]);
     }
     assert!(started.elapsed() > Duration::from_secs(1), "{:?}", started.elapsed());
-    // Deletes are free.
-    let started = Instant::now();
-    (0..4).for_each(|_| _ = node.done(&["delete", "slow/a"]));
-    assert!(started.elapsed() < Duration::from_secs(2), "{:?}", started.elapsed());
+    // A large transaction uses up the writes of the next minutes. Deletes are free.
+    let puts = (0..500).map(|n| serde_json::json!({"put": {"object": format!("o{n}"), "value": "1"}}));
+    let txn = serde_json::json!({"then": puts.collect::<Vec<_>>()}).to_string();
+    let output = node.run_with(&["txn", "slow", "--file", "-"], &txn);
+    assert!(output.status.success(), "{output:?}");
+    let refused = node.run(&["put", "slow/a", "6", "--timeout", "3s"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("limits.writes_per_second"), "{refused:?}");
+    node.done(&["delete", "slow/a"]);
 }
