@@ -33,7 +33,7 @@ struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    run: Options,
+    run: Option<Options>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -80,7 +80,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let done = match arguments.command {
         Some(Command::Check { files }) => check_files(&files),
-        None => run::run(&arguments.run),
+        None => arguments.run.context("--dir is missing").and_then(|options| run::run(&options)),
     };
     match done {
         Ok(true) => ExitCode::SUCCESS,
