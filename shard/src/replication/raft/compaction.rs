@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use openraft_rt::{Instant, WatchReceiver};
 
+use super::metrics::wait_until;
 use super::state_machine::{Raft, ReplicaState};
 use crate::runtime::{Runtime, unix_ms, until_next_second};
 use crate::{Error, Result};
@@ -89,7 +90,7 @@ async fn purge<R: Runtime>(raft: &Raft<R>, upto: Option<u64>, keep_entries: u64)
 
 /// Takes a snapshot and waits until it is there.
 async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout: Duration) -> Result<()> {
-    let mut metrics = raft.metrics();
+    let metrics = raft.metrics();
     let Some(applied) = metrics.borrow_watched().last_applied.map(|id| id.index) else { return Ok(()) };
     if metrics.borrow_watched().snapshot.is_some_and(|id| id.index >= applied) {
         return Ok(());
@@ -98,21 +99,5 @@ async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout
     let data = state.snapshots.data();
     R::blocking(move || data.sync()).await?;
     raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
-    let waiting = async {
-        loop {
-            {
-                let present = metrics.borrow_and_update();
-                if present.snapshot.is_some_and(|id| id.index >= applied) {
-                    return Ok(());
-                }
-                if let Err(fatal) = &present.running_state {
-                    return Err(Error::Unavailable(fatal.to_string()));
-                }
-            }
-            if metrics.changed().await.is_err() {
-                return Err(Error::Unavailable("the replica stops".to_owned()));
-            }
-        }
-    };
-    R::timeout(timeout, waiting).await.unwrap_or(Err(Error::Timeout(timeout)))
+    wait_until(raft, timeout, |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied)).await
 }
