@@ -160,7 +160,7 @@ pub trait AppendOnlyLogStorage: Send + Sync + Debug {
     fn space(&self) -> LogSpace;
 
     /// From now on the log takes no more of the disk when that would leave less than this free, for others that write
-    /// to it: it lives on its reserve then, as on a full disk. Default 0.
+    /// to it: it lives on its reserve then, as on a full disk, for as long as that lasts. Default 0.
     fn keep_free(&self, _bytes: u64) {}
 
     /// Whether the log was closed cleanly before this open; `None` when there was nothing to close.

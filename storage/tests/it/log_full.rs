@@ -145,3 +145,24 @@ fn fjall_log_stops_on_a_full_real_disk_and_opens_with_all_it_acknowledged() {
     let test = "log_full::fjall_log_stops_on_a_full_real_disk_and_opens_with_all_it_acknowledged";
     on_a_small_disk(test, fjall_log_on);
 }
+
+#[test]
+fn a_log_that_has_used_up_its_reserve_takes_room_that_is_kept_for_others() {
+    on_a_small_disk(
+        "log_full::a_log_that_has_used_up_its_reserve_takes_room_that_is_kept_for_others",
+        |dir| {
+            let options = AppendLogOptions { segment_bytes: 1 << 20, ..AppendLogOptions::default() };
+            let log = AppendLog::open(Arc::new(RealDisk), &dir.join("log"), options).unwrap();
+            let group = log.group(GroupId(1)).unwrap();
+            log.keep_free(96 << 20);
+            let (tell, told) = std::sync::mpsc::channel();
+            for index in 0..2_000 {
+                let tell = tell.clone();
+                let durable = Box::new(move |outcome| tell.send(outcome).unwrap());
+                group.append(vec![entry(1, index, &payload(index))], durable).unwrap();
+                told.recv_timeout(Duration::from_secs(60)).expect("the log stands still").unwrap();
+            }
+            assert_eq!(held(&*group), 2_000);
+        },
+    );
+}

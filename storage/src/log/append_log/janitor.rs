@@ -26,8 +26,10 @@ const MOVE_BYTES: u64 = 256 << 10;
 
 /// Its thread.
 pub(super) fn run(shared: &Arc<LogShared>) {
+    let mut was_full = false;
     loop {
         let found = round(shared);
+        was_full &= shared.segments.disk_is_full();
         let mut call = shared.janitor();
         match found {
             Ok(true) if !call.over => continue,
@@ -37,7 +39,9 @@ pub(super) fn run(shared: &Arc<LogShared>) {
                 }
             }
             Err(Error::Full { path }) => {
-                tracing::warn!(path = %path.display(), "disk is full, the log lives on its reserve");
+                if !std::mem::replace(&mut was_full, true) {
+                    tracing::warn!(path = %path.display(), "disk is full, the log lives on its reserve");
+                }
                 call = shared.janitor_wake.wait_timeout(call, 5 * IDLE).unpoisoned().0;
             }
             Err(error) => {
@@ -60,7 +64,8 @@ pub(super) fn run(shared: &Arc<LogShared>) {
 /// [`Error::Full`] when nothing is left to do but to wait for room.
 pub(super) fn round(shared: &Arc<LogShared>) -> Result<bool> {
     shared.segments.reclaim()?;
-    match shared.segments.prepare() {
+    let is_stalled = shared.stalled.load(Ordering::Relaxed);
+    match if is_stalled { shared.segments.prepare_for_writer() } else { shared.segments.prepare() } {
         Ok(true) => Ok(true),
         Ok(false) => free_one(shared),
         Err(full @ Error::Full { .. }) => {

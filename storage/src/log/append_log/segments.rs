@@ -23,6 +23,8 @@ const SPARE: &str = ".spare";
 const ZEROES: usize = 1 << 20;
 /// What a log begins with on a full disk, at most: more than votes and deletes take until there is room.
 const SMALL_BYTES: u64 = 1 << 20;
+/// What a log that can't go on leaves to others.
+const LEAST_LEFT: u64 = 8 << 20;
 
 /// A segment in use.
 #[derive(Debug)]
@@ -231,13 +233,23 @@ impl Segments {
 
     /// Prepares one segment when fewer than the reserve are ready; says whether it did.
     pub(super) fn prepare(&self) -> Result<bool> {
+        self.prepare_leaving(self.keep.load(Ordering::Relaxed))
+    }
+
+    /// The same for a writer that waits. It may take what others need: until it goes on nothing is purged, and no delete
+    /// is written, so that nobody could give room back.
+    pub(super) fn prepare_for_writer(&self) -> Result<bool> {
+        if self.pool().ready.is_empty() { self.prepare_leaving(LEAST_LEFT) } else { self.prepare() }
+    }
+
+    fn prepare_leaving(&self, keep: u64) -> Result<bool> {
         let _alone = self.preparing.lock().unpoisoned();
-        let prepared = self.prepare_next();
+        let prepared = self.prepare_next(keep.min(self.keep.load(Ordering::Relaxed)));
         self.pool().full = matches!(prepared, Err(Error::Full { .. }));
         prepared
     }
 
-    fn prepare_next(&self) -> Result<bool> {
+    fn prepare_next(&self, keep: u64) -> Result<bool> {
         let (sequence, spare) = {
             let mut pool = self.pool();
             if pool.ready.len() >= self.reserve {
@@ -247,7 +259,7 @@ impl Segments {
         };
         let spare = match spare {
             Some(spare) => spare,
-            None => self.fill_new(self.bytes)?,
+            None => self.fill_new(self.bytes, keep)?,
         };
         self.make_ready(sequence, &spare, self.bytes)?;
         Ok(true)
@@ -257,7 +269,7 @@ impl Segments {
     pub(super) fn prepare_small(&self) -> Result<()> {
         let _alone = self.preparing.lock().unpoisoned();
         let bytes = SMALL_BYTES.min(self.bytes);
-        let spare = self.fill_new(bytes)?;
+        let spare = self.fill_new(bytes, self.keep.load(Ordering::Relaxed))?;
         let sequence = self.pool().next_sequence;
         self.make_ready(sequence, &spare, bytes)
     }
@@ -279,10 +291,10 @@ impl Segments {
         Ok(())
     }
 
-    /// A new zero-filled file, or nothing when the disk is full.
-    fn fill_new(&self, bytes: u64) -> Result<PathBuf> {
+    /// A new zero-filled file, or nothing when it would leave less than `keep`.
+    fn fill_new(&self, bytes: u64, keep: u64) -> Result<PathBuf> {
         // Not tried out: what it takes until it fails would be missing to others at that moment.
-        if !self.leaves_enough(bytes) {
+        if !self.has_free(bytes.saturating_add(keep)) {
             return Err(Error::Full { path: self.dir.clone() });
         }
         let path = self.dir.join(format!("{:016x}{SPARE}", random()));
@@ -294,9 +306,12 @@ impl Segments {
         filled.map(|()| path)
     }
 
-    /// Whether so many bytes more leave the others what they need.
-    fn leaves_enough(&self, bytes: u64) -> bool {
-        let wanted = bytes.saturating_add(self.keep.load(Ordering::Relaxed));
+    /// Whether the others have what they need.
+    fn leaves_enough(&self) -> bool {
+        self.has_free(self.keep.load(Ordering::Relaxed))
+    }
+
+    fn has_free(&self, wanted: u64) -> bool {
         // A disk that does not say is tried.
         self.disk.free_bytes(&self.dir).map_or(true, |free| free >= wanted)
     }
@@ -304,7 +319,7 @@ impl Segments {
     /// Sets what others need of the disk; says whether the log has something to give back for it.
     pub(super) fn keep_free(&self, bytes: u64) -> bool {
         self.keep.store(bytes, Ordering::Relaxed);
-        !self.pool().spares.is_empty() && !self.leaves_enough(0)
+        !self.pool().spares.is_empty() && !self.leaves_enough()
     }
 
     fn fill(&self, path: &Path, bytes: u64) -> Result<()> {
@@ -333,7 +348,7 @@ impl Segments {
     /// Makes retired files that nobody reads any more ready to be used again; a few are kept, others go.
     pub(super) fn reclaim(&self) -> Result<()> {
         let mut surplus = Vec::new();
-        let spare = if self.leaves_enough(0) { self.spare } else { 0 };
+        let spare = if self.leaves_enough() { self.spare } else { 0 };
         {
             let mut pool = self.pool();
             let (free, read): (Vec<_>, Vec<_>) =
