@@ -58,8 +58,8 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
             context.client_reach.heard(NodeId(message.from.0), *ready);
             continue;
         }
-        if let NodeRequest::DiskSpace { low } = request {
-            context.low_disks.heard(NodeId(message.from.0), low, context.now());
+        if let NodeRequest::DiskSpace { low, behind } = request {
+            context.low_disks.heard(NodeId(message.from.0), low, behind, context.now());
             continue;
         }
         let context = context.clone();

@@ -73,6 +73,9 @@ pub(crate) enum NodeRequest {
         /// It takes only what frees space.
         #[serde(rename = "short")]
         low: bool,
+        /// Absent while my replicas take all that they are sent.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        behind: Option<Behind>,
     },
     /// The group may have lost changes that it had acknowledged: replace this incarnation of its collection by a new
     /// one. For the node that serves the system shard.
@@ -108,6 +111,15 @@ pub(crate) enum NodeRequest {
         /// The group.
         group: GroupId,
     },
+}
+
+/// The replicas of a node that are behind for lack of room.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Behind {
+    /// Their groups.
+    pub(crate) groups: BTreeSet<GroupId>,
+    /// The size of a snapshot that would fit.
+    pub(crate) snapshot_bytes: u64,
 }
 
 /// The answer.
@@ -255,7 +267,7 @@ mod tests {
         let cluster = Uuid::nil();
         let words = [
             (NodeRequest::Bootstrap { cluster, members: Vec::new() }, r#"{"found":{"cluster":"#),
-            (NodeRequest::DiskSpace { low: true }, r#"{"room":{"short":true}}"#),
+            (NodeRequest::DiskSpace { low: true, behind: None }, r#"{"room":{"short":true}}"#),
         ];
         for (message, json) in words {
             let text = serde_json::to_string(&message).unwrap();

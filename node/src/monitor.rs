@@ -3,6 +3,7 @@
 
 pub(crate) mod disk_probe;
 pub(crate) mod disk_space;
+pub(crate) mod full_followers;
 pub(crate) mod other_clusters;
 pub(crate) mod readiness;
 mod removal;

@@ -31,7 +31,9 @@ use crate::membership::identity::{Identity, Membership};
 use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::{bootstrap, installation, names};
-use crate::monitor::{disk_probe, disk_space, other_clusters, readiness, storage_health, watchdog};
+use crate::monitor::{
+    disk_probe, disk_space, full_followers, other_clusters, readiness, storage_health, watchdog,
+};
 use crate::shards::{self, leader_balance, leadership, reconfigure};
 use crate::stores::Stores;
 use crate::tasks::Tasks;
@@ -252,6 +254,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(storage_health::watch(context.clone()));
     tasks.spawn(disk_space::watch(context.clone()));
     tasks.spawn(disk_space::reclaim(context.clone()));
+    tasks.spawn(full_followers::follow(context.clone()));
     tasks.spawn(disk_probe::watch(context.clone()));
     tasks.spawn(readiness::follow(context.clone()));
 }

@@ -8,6 +8,7 @@ pub mod mst;
 pub(crate) mod queue;
 pub mod raft;
 mod rid_window;
+mod room;
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::state::{Change, Command, ObjectView, Outcome, Position};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
 pub use log_clock::{ClockStep, LogTime};
 pub use queue::WriteOptions;
+pub use room::{Allowance, Room};
 
 /// The role of this replica in its shard, as far as it knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

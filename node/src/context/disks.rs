@@ -8,6 +8,8 @@ use std::time::Duration;
 use odgm_shard::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 
+use crate::messages::Behind;
+
 /// A disk hangs when a small write with its sync takes longer than this.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
 /// A report is valid for this long. A node that is gone holds nobody back.
@@ -31,33 +33,56 @@ impl DiskProbe {
     }
 }
 
-/// The nodes whose disks are nearly full, as they report it.
+/// The nodes whose disks are nearly full, or too full for a replica, as they report it.
 #[derive(Debug, Default)]
 pub(crate) struct LowDisks {
-    low: Mutex<BTreeMap<NodeId, Duration>>,
+    reports: Mutex<BTreeMap<NodeId, Report>>,
     /// Space is needed here: see whether some can be reclaimed.
     pub(crate) reclaim_wanted: AtomicBool,
+    /// A replica elsewhere has room for a snapshot only without the history.
+    pub(crate) trim_wanted: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+struct Report {
+    low: bool,
+    behind: Option<Behind>,
+    heard: Duration,
+}
+
+impl Report {
+    fn is_valid(&self, now: Duration) -> bool {
+        now.saturating_sub(self.heard) <= REPORT_VALID
+    }
 }
 
 impl LowDisks {
     /// Notes a node's report.
-    pub(crate) fn heard(&self, node: NodeId, low: bool, now: Duration) {
-        let mut known = self.low.lock().unpoisoned();
-        if low {
-            known.insert(node, now);
-        } else {
-            known.remove(&node);
-        }
+    pub(crate) fn heard(&self, node: NodeId, low: bool, behind: Option<Behind>, now: Duration) {
+        self.reports.lock().unpoisoned().insert(node, Report { low, behind, heard: now });
     }
 
     pub(crate) fn is_any_low(&self, now: Duration) -> bool {
-        let known = self.low.lock().unpoisoned();
-        known.values().any(|heard| now.saturating_sub(*heard) <= REPORT_VALID)
+        self.reports.lock().unpoisoned().values().any(|report| report.low && report.is_valid(now))
     }
 
     pub(crate) fn is_low(&self, node: NodeId, now: Duration) -> bool {
-        let known = self.low.lock().unpoisoned();
-        known.get(&node).is_some_and(|heard| now.saturating_sub(*heard) <= REPORT_VALID)
+        self.reports.lock().unpoisoned().get(&node).is_some_and(|report| report.low && report.is_valid(now))
+    }
+
+    /// Whether a node may leave out what it is sent.
+    pub(crate) fn lacks_room(&self, node: NodeId, now: Duration) -> bool {
+        let reports = self.reports.lock().unpoisoned();
+        reports
+            .get(&node)
+            .is_some_and(|report| (report.low || report.behind.is_some()) && report.is_valid(now))
+    }
+
+    /// The nodes with replicas that are behind for lack of room.
+    pub(crate) fn behind(&self, now: Duration) -> Vec<(NodeId, Behind)> {
+        let reports = self.reports.lock().unpoisoned();
+        let valid = reports.iter().filter(|(_, report)| report.is_valid(now));
+        valid.filter_map(|(node, report)| Some((*node, report.behind.clone()?))).collect()
     }
 }
 
@@ -80,11 +105,11 @@ mod tests {
     #[test]
     fn a_disk_is_low_until_it_says_otherwise_or_is_gone() {
         let (disks, second) = (LowDisks::default(), Duration::from_secs);
-        disks.heard(NodeId(1), true, second(0));
-        disks.heard(NodeId(2), true, second(5));
+        disks.heard(NodeId(1), true, None, second(0));
+        disks.heard(NodeId(2), true, None, second(5));
         assert!(disks.is_low(NodeId(1), second(5)) && disks.is_low(NodeId(2), second(5)));
         assert!(!disks.is_low(NodeId(1), second(8)) && disks.is_low(NodeId(2), second(8)));
-        disks.heard(NodeId(2), false, second(8));
+        disks.heard(NodeId(2), false, None, second(8));
         assert!(!disks.is_low(NodeId(2), second(8)));
     }
 }

@@ -19,7 +19,7 @@ use crate::membership::identity::Membership;
 use crate::stores::Stores;
 
 /// The group of the system shard.
-pub(crate) const SYSTEM_GROUP: GroupId = GroupId(0);
+pub(crate) const SYSTEM_GROUP: GroupId = GroupId::SYSTEM;
 /// How often a change of the records is tried, when others change them at the same time.
 const ATTEMPTS: usize = 5;
 /// How long an applied change may take to appear in the map.

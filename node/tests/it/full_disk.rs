@@ -1,25 +1,32 @@
 //! A client writes until the disk of a node is full. The node runs on with reads and deletes, also after a restart, and
-//! takes writes again once there is room. Needs the right to mount a file system in memory.
+//! takes writes again once there is room; a replica with less room than the others catches up then. Needs the right to
+//! mount a file system in memory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use odgm_harness::{Cluster, DEADLINE, Setup, collection, key};
+use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, key, until};
 use odgm_shard::client::{ClientError, Consistency, GridClient, Put};
 use odgm_shard::object::{CollectionName, ObjectKey};
 use odgm_shard::protocol::Code;
 
+use crate::cut::are_equal;
+
 const VALUE_BYTES: usize = 1 << 20;
+/// So that small disks have room for values.
+const SMALL_BUFFERS: [&str; 2] = ["storage.log.segment_bytes=4MiB", "storage.data.write_buffer_bytes=16MiB"];
+/// The disk of the third node, and the values that are too many for it.
+const THIRD_DISK_MIB: usize = 120;
 
 /// A small file system, unmounted when dropped.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    fn mount(at: PathBuf) -> Option<Self> {
+    fn mount(at: PathBuf, mib: usize) -> Option<Self> {
         std::fs::create_dir(&at).unwrap();
-        let mounted =
-            Command::new("mount").args(["-t", "tmpfs", "-o", "size=300m", "odgm"]).arg(&at).output();
+        let size = format!("size={mib}m");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "odgm"]).arg(&at).output();
         mounted.is_ok_and(|output| output.status.success()).then_some(SmallDisk(at))
     }
 
@@ -66,11 +73,10 @@ async fn put(client: &GridClient, collection: &CollectionName, number: usize) ->
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes_again() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("disk")) else {
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 300) else {
         return println!("skipped, no small file system can be mounted");
     };
-    let settings = ["storage.log.segment_bytes=4MiB", "storage.data.write_buffer_bytes=16MiB"];
-    let mut settings: Vec<String> = settings.map(str::to_owned).to_vec();
+    let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push(format!("node.data_dir={}", disk.data().display()));
     let mut nodes = Cluster::start(&Setup { nodes: 1, partitions: 1, settings, ..Setup::default() });
     let collection = collection("default");
@@ -99,4 +105,93 @@ async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes
     }
     put(&client, &collection, count).await.unwrap();
     assert!(nodes[0].ended().is_none());
+}
+
+/// Three nodes with one partition of this kind, and more objects than the disk of the third has room for.
+async fn overfilled(replication: &str, disk: &SmallDisk) -> (Cluster, GridClient) {
+    let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    settings.push(format!(
+        "collections=[{{name: default, partitions: 1, replicas: 3, replication: {replication}}}]"
+    ));
+    let mut nodes = Cluster::prepare(&Setup { settings, ..Setup::default() });
+    nodes[2].set(&format!("node.data_dir={}", disk.data().display()));
+    nodes.restart();
+    let client = nodes[0].client().await;
+    for number in 0..THIRD_DISK_MIB {
+        put(&client, &collection("default"), number).await.unwrap();
+    }
+    (nodes, client)
+}
+
+async fn delete_all_but_one(client: &GridClient) {
+    for number in 1..THIRD_DISK_MIB {
+        client.delete(&collection("default"), &object(number), None, None).await.unwrap();
+    }
+}
+
+fn revision(node: &Node, collection: &str) -> Option<u64> {
+    node.shard(collection)?["revision"].as_u64()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let (mut nodes, client) = overfilled("raft", &disk).await;
+    let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: the disk has no room");
+    until("the third node says that it is behind", says_so);
+    assert!(!nodes[2].is_ready() && nodes[0].is_ready() && nodes[1].is_ready());
+
+    nodes[0].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
+    until("the cluster's records reach the third node", || nodes[2].shard("later").is_some());
+
+    delete_all_but_one(&client).await;
+    let last = revision(&nodes[nodes.await_serving("default")], "default");
+    until("the third node has caught up", || revision(&nodes[2], "default") == last && nodes[2].is_ready());
+    nodes[1].kill();
+    put(&client, &collection("default"), 1).await.unwrap();
+    let found = client.get(&collection("default"), &object(0), Consistency::Linearizable).await.unwrap();
+    assert!(found.value == value(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_divergent_replica_with_less_room_takes_the_deletes_and_then_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let (nodes, client) = overfilled("eventual", &disk).await;
+    client.put(&collection("default"), &key("last"), Put::value(value(0)), None).await.unwrap();
+    delete_all_but_one(&client).await;
+    until("equal replicas", || are_equal(&nodes));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_are_refused_when_the_majority_needs_a_follower_without_room() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    let mut nodes = Cluster::prepare(&Setup { partitions: 1, settings, ..Setup::default() });
+    nodes[2].set(&format!("node.data_dir={}", disk.data().display()));
+    nodes.restart();
+    nodes[1].kill();
+    let (client, collection) = (nodes[0].client().await, collection("default"));
+    let mut count = 0;
+    loop {
+        match client.put(&collection, &object(count), Put::value(value(count)), None).await {
+            Ok(_) => count += 1,
+            Err(ClientError::Refused(refused))
+                if refused.to_string().contains("other replicas, on odgm-2") =>
+            {
+                break;
+            }
+            Err(ClientError::Refused(refused)) if refused.code == Code::ReadOnly => {}
+            Err(error) => panic!("after {count} values: {error}"),
+        }
+    }
+    client.delete(&collection, &object(0), None, None).await.unwrap();
 }

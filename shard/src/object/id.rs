@@ -160,6 +160,11 @@ pub struct ReplicaId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct GroupId(pub u64);
 
+impl GroupId {
+    /// That of the system shard.
+    pub const SYSTEM: GroupId = GroupId(0);
+}
+
 /// The partition that owns an object: CRC-32 (IEEE) of the id's bytes, modulo the partition count.
 ///
 /// ```

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use super::health::{Call, FaultKind, Layer};
-use super::{CompositeStorage, DiskSpace, DiskSpaceState, Health, LogBackend, Status, shard};
+use super::{
+    CompositeStorage, DiskSpace, DiskSpaceState, Health, LogBackend, SnapshotBackend, Status, shard,
+};
 use crate::Result;
 use crate::data::Keyspace;
+use crate::log::LogSpace;
 
 impl CompositeStorage {
     /// Looks at every layer, and says how they are. Waits for the disk; meant for each
@@ -31,6 +34,21 @@ impl CompositeStorage {
     /// The room on the disk at the last look. Waits for nothing.
     pub fn room(&self) -> DiskSpace {
         self.room.last()
+    }
+
+    /// Bytes of values that other nodes have taken, and that may be written here until the next look. None while the log
+    /// lives on its reserve: it needs that to purge, and for deletes.
+    pub fn room_for_replication(&self) -> u64 {
+        match self.log.space() {
+            LogSpace::Ample => self.room().replicated_bytes(),
+            LogSpace::Reserve | LogSpace::Exhausted => 0,
+        }
+    }
+
+    /// Stored bytes of a snapshot that could be received and imported at the last look.
+    pub fn room_for_snapshots(&self) -> u64 {
+        let is_file = self.options.snapshot.backend == SnapshotBackend::CompressedFile;
+        self.room().snapshot_bytes(u64::from(is_file) + u64::from(self.engine.is_some()))
     }
 
     /// Looks at the room on the disk, and sees to what depends on it: the reserve of the log, and the ballast. Meant for

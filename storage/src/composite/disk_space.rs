@@ -23,6 +23,8 @@ const MARGIN: u64 = 16 << 20;
 const MIN_FREE: u64 = 8 << 20;
 /// How much more must be free before writes are taken again, so that the state does not change back and forth.
 const HYSTERESIS: u64 = 8 << 20;
+/// What values that other nodes have taken may use of the margin: disks of one size do not fill at the same moment.
+const REPLICATED_EXTRA: u64 = 4 << 20;
 /// How often a byte of a value is on the disk at most, until tables are merged: in the log, and for the object and its
 /// history each in a journal and in a table.
 const WRITE_COPIES: u64 = 5;
@@ -66,6 +68,21 @@ impl DiskSpace {
             DiskSpaceState::Ample => self.free_bytes.saturating_sub(self.kept_bytes) / WRITE_COPIES,
             DiskSpaceState::Short | DiskSpaceState::Full => 0,
         }
+    }
+
+    /// The same for values that other nodes have taken.
+    pub(super) fn replicated_bytes(&self) -> u64 {
+        let allowed = match self.state {
+            DiskSpaceState::Ample => REPLICATED_EXTRA,
+            DiskSpaceState::Short => REPLICATED_EXTRA + HYSTERESIS,
+            DiskSpaceState::Full => return 0,
+        };
+        self.free_bytes.saturating_sub(self.kept_bytes.saturating_sub(allowed)) / WRITE_COPIES
+    }
+
+    /// The size of a snapshot that fits when it is written so many times.
+    pub(super) fn snapshot_bytes(&self, copies: u64) -> u64 {
+        self.free_bytes.saturating_sub(MARGIN).checked_div(copies).unwrap_or(u64::MAX)
     }
 }
 

@@ -55,7 +55,7 @@ fn answer_request(
         Request::Give { clock, entries } => {
             let merged = table.merge((initiator, clock), entries, now, Durability::Now)?;
             changes = merged.changes;
-            Response::Given { held: 0 }
+            Response::Given { held: merged.left_out }
         }
         Request::Done { initiator: theirs, responder: ours } => {
             table.exchange_ended(initiator, theirs, ours);

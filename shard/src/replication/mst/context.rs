@@ -72,6 +72,15 @@ impl MstContext {
         Ok(wall)
     }
 
+    /// Tells the table whether the disk has room for the values in a message of another replica.
+    pub(super) fn look_at_room(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
+        let has_room = self.router.room().take(message.len() as u64);
+        table.set_has_room(has_room);
+        if !has_room {
+            self.pending_exchanges.lock().unpoisoned().insert(sender);
+        }
+    }
+
     pub(super) fn others(&self) -> Vec<ReplicaRecord> {
         self.placement
             .lock()

@@ -86,6 +86,11 @@ impl Exchange {
         self.has_tombstones
     }
 
+    /// Whether one of the two had no room for a value.
+    pub fn is_partial(&self) -> bool {
+        self.partial
+    }
+
     /// What it moved so far.
     pub fn traffic(&self) -> Traffic {
         self.traffic
@@ -199,7 +204,9 @@ impl Exchange {
             (Request::Leaves(leaves), Response::Entries { clock, entries, wanted, rest }) => {
                 self.plan(leaves, wanted, rest)?;
                 self.traffic.received += entries.len() as u64;
-                Ok(table.merge((self.peer, clock), entries, now, Durability::Now)?.changes)
+                let merged = table.merge((self.peer, clock), entries, now, Durability::Now)?;
+                self.partial |= merged.left_out > 0;
+                Ok(merged.changes)
             }
             (Request::Give { .. }, Response::Given { held }) => {
                 self.partial |= held > 0;

@@ -32,6 +32,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// After how many intervals replicas exchange though entries are still being sent.
 const MAX_INTERVALS_SENDING: u32 = 10;
 
+/// For how many intervals no exchange follows one in which a replica had no room: each sends all that it lacks.
+const INTERVALS_WITHOUT_ROOM: u32 = 10;
+
 /// Entries that were sent and are not confirmed by an exchange yet: they have no answer of their own.
 #[derive(Debug, Default)]
 struct Unconfirmed {
@@ -59,6 +62,16 @@ struct Peer {
     reachable: bool,
     /// It has tombstones, whose removal needs an agreement.
     has_tombstones: bool,
+    /// Intervals until the next exchange may begin.
+    pause: u32,
+}
+
+/// How an exchange ended.
+struct Ended {
+    /// The other replica has tombstones.
+    has_tombstones: bool,
+    /// One of the two had no room for a value.
+    is_partial: bool,
 }
 
 /// Exchanges with the other replicas until `stop`.
@@ -96,9 +109,12 @@ pub(super) async fn run<R: Runtime>(
         if context.is_placed() {
             for other in context.others() {
                 let reachable = context.router.sees(other.node);
-                let before =
-                    known.insert(other.replica, Peer { reachable, ..peer_state(&known, other.replica) });
-                let reconnected = reachable && !before.is_some_and(|before| before.reachable);
+                let peer = known.entry(other.replica).or_default();
+                let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
+                if peer.pause > 0 {
+                    peer.pause -= u32::from(is_due);
+                    continue;
+                }
                 // With a replica of a lower id an exchange is requested: that one starts it.
                 let pending = is_due && context.pending_exchanges.lock().unpoisoned().remove(&other.replica);
                 let regularly = is_due && context.policy() == ExchangePolicy::EachInterval;
@@ -125,14 +141,21 @@ pub(super) async fn run<R: Runtime>(
                     &message::nudge(),
                     REQUEST_TIMEOUT,
                 );
-                (other.replica, request.await.map(|_| has_tombstones))
+                (other.replica, request.await.map(|_| Ended { has_tombstones, is_partial: false }))
             }
         });
         let talks = join(join_all(exchanges), join_all(requests));
         let Some((ended, answered)) = stop.run_until_cancelled(talks).await else { break };
         for (other, outcome) in ended.into_iter().chain(answered) {
             match outcome {
-                Ok(has_tombstones) => known.entry(other).or_default().has_tombstones = has_tombstones,
+                Ok(Ended { has_tombstones, is_partial }) => {
+                    let peer = known.entry(other).or_default();
+                    peer.has_tombstones = has_tombstones;
+                    if is_partial {
+                        peer.pause = INTERVALS_WITHOUT_ROOM;
+                        context.pending_exchanges.lock().unpoisoned().insert(other);
+                    }
+                }
                 Err(error) if is_fatal(&error) => context.fail(&error),
                 Err(error) => {
                     tracing::debug!(group = %context.group, replica = %other, %error, "an exchange broke off");
@@ -200,12 +223,12 @@ fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
     }
 }
 
-/// Runs one exchange; says whether the other replica has tombstones.
+/// Runs one exchange.
 async fn exchange_with<R: Runtime>(
     context: &Arc<MstContext>,
     other: ReplicaRecord,
     has_tombstones: bool,
-) -> Result<bool> {
+) -> Result<Ended> {
     let (mut exchange, mut counted) = (Exchange::new(other.replica), Traffic::default());
     let agrees = context.policy() == ExchangePolicy::EachInterval;
     loop {
@@ -220,7 +243,10 @@ async fn exchange_with<R: Runtime>(
         exchange = stepped;
         context.count_traffic(exchange.traffic().since(counted));
         counted = exchange.traffic();
-        let Some(request) = request? else { return Ok(exchange.other_has_tombstones()) };
+        let Some(request) = request? else {
+            let (has_tombstones, is_partial) = (exchange.other_has_tombstones(), exchange.is_partial());
+            return Ok(Ended { has_tombstones, is_partial });
+        };
         let response = context
             .router
             .request(other.node, context.route(other.replica), &request, REQUEST_TIMEOUT)
@@ -228,6 +254,7 @@ async fn exchange_with<R: Runtime>(
         let (table, mut stepping) = (context.clone(), exchange);
         let (stepped, answered) = R::blocking(move || {
             let mut locked = table.table.lock().unpoisoned();
+            table.look_at_room(&mut locked, other.replica, &response);
             let answered = stepping.answered(&mut locked, &response, R::wall_clock());
             let answered = answered.map(|changes| (table.sink)(changes));
             table.update_digest(&locked);

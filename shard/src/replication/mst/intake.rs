@@ -94,6 +94,7 @@ pub(super) async fn listen<R: Runtime>(
             let now = answering.now::<R>(&mut table)?;
             let placed = answering.others().iter().any(|record| record.replica == sender);
             let (answer, changes) = if placed {
+                answering.look_at_room(&mut table, sender, &body);
                 answer::answer(&mut table, sender, &body, now)?
             } else {
                 answer::answer_stranger(&mut table, &body, now)?

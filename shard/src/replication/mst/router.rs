@@ -14,6 +14,7 @@ use odgm_transport::link::{Class, Incoming, Links, PeerId, ReplyToken};
 use tokio::sync::mpsc;
 
 use crate::object::{GroupId, NodeId, ReplicaId};
+use crate::replication::Room;
 use crate::{Error, Result};
 
 /// First byte of every message of this module on a link.
@@ -49,6 +50,7 @@ pub(super) struct Mailbox {
 pub struct MstRouter {
     links: Arc<Links>,
     slots: RwLock<HashMap<GroupId, Slot>>,
+    room: Room,
 }
 
 /// The group, target and sender of a message.
@@ -87,12 +89,17 @@ impl MstRouter {
     /// A router without groups, over the links of this node. The caller sets the links' handler and
     /// passes to [`MstRouter::receive`] what begins with [`MST_MESSAGE`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
-        Arc::new(MstRouter { links, slots: RwLock::default() })
+        Arc::new(MstRouter { links, slots: RwLock::default(), room: Room::default() })
     }
 
     /// The links it sends over.
     pub fn links(&self) -> &Arc<Links> {
         &self.links
+    }
+
+    /// The room for the values that come.
+    pub fn room(&self) -> &Room {
+        &self.room
     }
 
     /// Takes a message whose payload begins with [`MST_MESSAGE`]. Never blocks: what finds its queue

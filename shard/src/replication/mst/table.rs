@@ -48,6 +48,8 @@ pub struct Merged {
     pub changes: Vec<Change>,
     /// Entries that were newer than what was here.
     pub taken: u64,
+    /// Values that were left out for lack of room.
+    pub left_out: u64,
 }
 
 /// Deadlines to be moved.
@@ -78,6 +80,8 @@ pub struct MstTable {
     newest: u64,
     /// Deadlines that have to be moved after steps of the wall clock, in order.
     moves: Vec<Move>,
+    /// See [`MstTable::set_has_room`].
+    has_room: bool,
     /// Memory and disk may differ: every call fails from now on.
     broken: bool,
 }
@@ -117,6 +121,7 @@ impl MstTable {
             tombstones,
             newest,
             moves: Vec::new(),
+            has_room: true,
             broken: false,
         })
     }
@@ -211,6 +216,11 @@ impl MstTable {
         Ok(written)
     }
 
+    /// Without room, [`MstTable::merge`] takes deletions and leaves values out.
+    pub(super) fn set_has_room(&mut self, has_room: bool) {
+        self.has_room = has_room;
+    }
+
     /// Merges the entries that another replica sent at a time of its clock. A message from before the last exchange with its
     /// sender is ignored: it holds nothing new, and may hold keys whose tombstones are gone.
     ///
@@ -219,7 +229,7 @@ impl MstTable {
     pub fn merge(
         &mut self,
         sender: (ReplicaId, u64),
-        entries: Vec<Entry>,
+        mut entries: Vec<Entry>,
         now: u64,
         durability: Durability,
     ) -> Result<Merged> {
@@ -227,7 +237,10 @@ impl MstTable {
         if self.agreed.is_stale(sender.0, sender.1) {
             return Ok(Merged::default());
         }
-        self.take(entries, now, durability)
+        let sent = entries.len();
+        entries.retain(|entry| self.has_room || entry.value().is_none());
+        let left_out = (sent - entries.len()) as u64;
+        Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }
 
     /// Merges the entries of a replica that left the placement. The others may have removed tombstones without it, so only

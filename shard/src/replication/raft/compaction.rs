@@ -8,6 +8,7 @@ use openraft_rt::{Instant, WatchReceiver};
 
 use super::metrics::wait_until;
 use super::state_machine::{Raft, ReplicaState};
+use crate::object::ReplicaId;
 use crate::runtime::{Runtime, unix_ms, until_next_second};
 use crate::{Error, Result};
 
@@ -53,11 +54,13 @@ pub(crate) async fn run<R: Runtime>(
     }
 }
 
-/// Takes a snapshot and purges the log behind it, but for the last entries that a follower still needs.
+/// Takes a snapshot and purges the log behind it, but for the last entries that a follower still needs. Those
+/// in `by_snapshot` need none.
 pub(crate) async fn compact<R: Runtime>(
     raft: &Raft<R>,
     state: &Arc<ReplicaState>,
     keep_entries: u64,
+    by_snapshot: &[ReplicaId],
     timeout: Duration,
 ) -> Result<()> {
     snapshot(raft, state, timeout).await?;
@@ -65,7 +68,9 @@ pub(crate) async fn compact<R: Runtime>(
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
-        let matched = metrics.replication.iter().flatten().filter_map(|(_, matched)| *matched);
+        let followers = metrics.replication.iter().flatten();
+        let by_log = followers.filter(|(replica, _)| !by_snapshot.contains(&ReplicaId(**replica)));
+        let matched = by_log.filter_map(|(_, matched)| *matched);
         let close =
             matched.map(|id| id.index).filter(|matched| matched.saturating_add(NEARLY_CAUGHT_UP) >= last);
         close.chain(metrics.snapshot.map(|id| id.index)).min()

@@ -14,6 +14,7 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::mpsc;
 
+use super::admission::Admission;
 use super::heartbeat::Heartbeats;
 use super::hibernation::Hibernation;
 use super::message::{self, Kind};
@@ -85,6 +86,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
     hibernation: Arc<Hibernation<R>>,
+    mut admission: Admission<R>,
     mut mailbox: mpsc::Receiver<Request>,
 ) {
     let mut current: Option<AppendStream<R>> = None;
@@ -97,6 +99,10 @@ pub(crate) async fn serve_appends<R: Runtime>(
                 continue;
             }
         };
+        if !admission.admits((sender, stream), &append) {
+            request.reply.refuse("the disk of this node has no room".to_owned());
+            continue;
+        }
         contact.note();
         let mut open = match current.take() {
             Some(open) if open.sender == sender && open.stream == stream => open,

@@ -1,7 +1,8 @@
 //! A follower takes over a snapshot: it pulls the stored form in ranges, verifies it, reads it into an
 //! import beside the data that serve, and then lets openraft switch over.
 //!
-//! One transfer at a time. What is here already is kept over errors and restarts of the transfer.
+//! One transfer at a time. What is here already is kept over errors and restarts of the transfer. A snapshot for which
+//! the disk has no room is not pulled.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use odgm_storage::snapshot::{SnapshotMeta as StoredMeta, SnapshotReceiver};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, PeerId};
 use openraft::vote::RaftVote;
-use openraft_rt::WatchReceiver;
+use openraft_rt::{Instant, WatchReceiver};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -22,8 +23,9 @@ use super::message::{self, Header, Install, InstallState, Kind, Pull};
 use super::router::RaftRouter;
 use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::state_machine::Raft;
-use super::types::{Snapshot, position};
+use super::types::{Snapshot, Vote, position};
 use crate::object::GroupId;
+use crate::replication::room::SnapshotRoom;
 use crate::runtime::Runtime;
 
 /// Bytes of one range.
@@ -36,6 +38,23 @@ const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
 const ATTEMPTS: u32 = 5;
 /// The pause before that.
 const PAUSE: Duration = Duration::from_millis(200);
+/// The least pause after a snapshot did not fit: the leader offers it again at once.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(2);
+
+/// Why a snapshot was not taken over.
+enum Failure {
+    NoRoom,
+    Other(String),
+}
+
+impl From<odgm_storage::Error> for Failure {
+    fn from(error: odgm_storage::Error) -> Self {
+        match error {
+            odgm_storage::Error::Full { .. } => Failure::NoRoom,
+            other => Failure::Other(other.to_string()),
+        }
+    }
+}
 
 type Join<R> = <R as openraft_rt::AsyncRuntime>::JoinHandle<()>;
 
@@ -135,42 +154,49 @@ struct Job<R: Runtime> {
 
 impl<R: Runtime> Job<R> {
     async fn run(self, install: Install) {
-        let id = install.id;
-        let outcome = self.take_over(install).await;
-        if let InstallState::Failed(reason) = &outcome {
-            tracing::warn!(%id, reason, "a snapshot was not taken over");
-        }
+        let (id, begun) = (install.id, R::Instant::now());
+        let outcome = match self.take_over(install).await {
+            Ok(vote) => InstallState::Done(vote),
+            Err(Failure::NoRoom) => {
+                self.router.room().falls_behind(self.header.group);
+                R::sleep(NO_ROOM_PAUSE.max(begun.elapsed())).await;
+                InstallState::Failed("the disk of this node has no room for the snapshot".to_owned())
+            }
+            Err(Failure::Other(reason)) => {
+                tracing::warn!(%id, reason, "a snapshot was not taken over");
+                InstallState::Failed(reason)
+            }
+        };
         *self.state.lock().unpoisoned() = outcome;
     }
 
-    async fn take_over(&self, install: Install) -> InstallState {
-        let pulled = match self.pull(&install).await {
-            Ok(()) => self.stage(&install).await,
-            Err(reason) => Err(reason),
-        };
-        let handle = match pulled {
-            Ok(handle) => handle,
-            Err(reason) => return InstallState::Failed(reason),
-        };
+    async fn take_over(&self, install: Install) -> Result<Vote, Failure> {
+        let _room = self.pull(&install).await?;
+        let handle = self.stage(&install).await?;
+        self.router.room().goes_on(self.header.group);
         let snapshot = Snapshot { meta: install.meta, snapshot: handle };
         let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
         match installed {
-            Ok(response) if response.vote == vote => InstallState::Done(vote),
+            Ok(response) if response.vote == vote => Ok(vote),
             // The same leader may have come back in a new term, and ask about the same file: it would take an answer
             // with its own vote for a success.
-            Ok(_) => InstallState::Failed("the term ended meanwhile".to_owned()),
-            Err(fatal) => InstallState::Failed(fatal.to_string()),
+            Ok(_) => Err(Failure::Other("the term ended meanwhile".to_owned())),
+            Err(fatal) => Err(Failure::Other(fatal.to_string())),
         }
     }
 
-    /// Downloads the part of the file that is still missing.
-    async fn pull(&self, install: &Install) -> Result<(), String> {
+    /// Downloads the part of the file that is still missing; gives the room for it, and for its import.
+    async fn pull(&self, install: &Install) -> Result<SnapshotRoom, Failure> {
         let (store, id, total) = (self.snapshots.store().clone(), install.id, install.stored_bytes);
         let opened = R::blocking(move || {
             let present = store.list()?.iter().any(|info| info.meta.id == id);
             if present { Ok(None) } else { store.receive(id, total).map(Some) }
         });
-        let Some(mut receiver) = opened.await.map_err(text)? else { return Ok(()) };
+        let receiver = opened.await?;
+        // A byte of a snapshot is written twice: to its file, and to the import.
+        let present = receiver.as_ref().map_or(total, |receiver| receiver.offset());
+        let room = self.router.room().reserve(total - present / 2).ok_or(Failure::NoRoom)?;
+        let Some(mut receiver) = receiver else { return Ok(room) };
         let mut failures = 0;
         while receiver.offset() < total {
             let before = receiver.offset();
@@ -183,7 +209,8 @@ impl<R: Runtime> Job<R> {
             }
             R::sleep(PAUSE).await;
         }
-        R::blocking(move || receiver.finish()).await.map(drop).map_err(text)
+        R::blocking(move || receiver.finish()).await?;
+        Ok(room)
     }
 
     /// Pulls with a few ranges under way until the end or the first failure.
@@ -192,7 +219,7 @@ impl<R: Runtime> Job<R> {
         mut receiver: Box<dyn SnapshotReceiver>,
         id: Uuid,
         total: u64,
-    ) -> (Box<dyn SnapshotReceiver>, Result<(), String>) {
+    ) -> (Box<dyn SnapshotReceiver>, Result<(), Failure>) {
         let mut next = receiver.offset();
         let mut ranges = FuturesOrdered::new();
         loop {
@@ -204,7 +231,7 @@ impl<R: Runtime> Job<R> {
             let bytes: Bytes = match ranges.next().await {
                 None => return (receiver, Ok(())),
                 Some(Ok(bytes)) => bytes,
-                Some(Err(reason)) => return (receiver, Err(reason)),
+                Some(Err(reason)) => return (receiver, Err(Failure::Other(reason))),
             };
             let (back, written) = R::blocking(move || {
                 let written = receiver.write(&bytes);
@@ -213,7 +240,7 @@ impl<R: Runtime> Job<R> {
             .await;
             receiver = back;
             if let Err(error) = written {
-                return (receiver, Err(error.to_string()));
+                return (receiver, Err(error.into()));
             }
             *self.state.lock().unpoisoned() = InstallState::Working(receiver.offset());
         }
@@ -226,14 +253,14 @@ impl<R: Runtime> Job<R> {
             .links()
             .request(self.from, Class::Bulk.flow(self.header.group.0), message, RANGE_TIMEOUT)
             .await;
-        let bytes = answer.map_err(text)?;
+        let bytes = answer.map_err(|error| error.to_string())?;
         if bytes.len() != pull.len as usize {
             return Err(format!("asked for {} bytes of a snapshot, got {}", pull.len, bytes.len()));
         }
         Ok(bytes)
     }
 
-    async fn stage(&self, install: &Install) -> Result<SnapshotHandle, String> {
+    async fn stage(&self, install: &Install) -> Result<SnapshotHandle, Failure> {
         let meta = StoredMeta {
             id: install.id,
             position: install.meta.last_log_id.as_ref().map(position),
@@ -241,11 +268,7 @@ impl<R: Runtime> Job<R> {
         };
         let handle = SnapshotHandle::new(self.snapshots.clone(), meta);
         let staged = handle.clone();
-        R::blocking(move || staged.stage()).await.map_err(text)?;
+        R::blocking(move || staged.stage()).await?;
         Ok(handle)
     }
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
 }

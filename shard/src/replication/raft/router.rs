@@ -17,6 +17,7 @@ use super::encode::Reader;
 use super::message::{Header, Kind};
 use super::pulse::Pulses;
 use crate::object::GroupId;
+use crate::replication::Room;
 use crate::runtime::Runtime;
 
 /// Messages that may wait for one replica: appends, and the others.
@@ -49,6 +50,7 @@ pub struct RaftRouter<R: Runtime> {
     /// The disk of this node is full.
     disk_full: AtomicBool,
     refuses_commands: AtomicBool,
+    room: Arc<Room>,
     pulses: Arc<Pulses<R>>,
     turns: Arc<ElectionTurns<R>>,
 }
@@ -63,6 +65,7 @@ impl<R: Runtime> RaftRouter<R> {
             slots: RwLock::default(),
             disk_full: AtomicBool::new(false),
             refuses_commands: AtomicBool::new(false),
+            room: Arc::default(),
             turns: Arc::default(),
         })
     }
@@ -70,6 +73,11 @@ impl<R: Runtime> RaftRouter<R> {
     /// The links it sends over.
     pub fn links(&self) -> &Arc<Links> {
         &self.links
+    }
+
+    /// The room for the entries and snapshots that come.
+    pub fn room(&self) -> &Arc<Room> {
+        &self.room
     }
 
     pub(crate) fn pulses(&self) -> &Arc<Pulses<R>> {
@@ -89,6 +97,10 @@ impl<R: Runtime> RaftRouter<R> {
     /// their groups continue with the other replicas.
     pub fn set_disk_full(&self, full: bool) {
         self.disk_full.store(full, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.disk_full.load(Ordering::Relaxed)
     }
 
     /// While the disk has no room for a single row, commands are refused, deletes too: they could not be applied, and
@@ -118,9 +130,6 @@ impl<R: Runtime> RaftRouter<R> {
         if slot.replica != header.target {
             let present = slot.replica;
             return reply.refuse(format!("replica {present} of the group is here, not {}", header.target));
-        }
-        if header.kind == Kind::Append && self.disk_full.load(Ordering::Relaxed) {
-            return reply.refuse("the disk of this node is full".to_owned());
         }
         let queue = if header.kind == Kind::Append { &slot.appends } else { &slot.others };
         let request = Request { header, body, from: incoming.from, reply };

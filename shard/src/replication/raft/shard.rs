@@ -105,9 +105,17 @@ impl<R: Runtime> RaftShard<R> {
     /// # Errors
     /// [`Error::Timeout`] when it was not within the options' deadline: the reason is logged.
     pub fn snapshot(&self) -> BoxFuture<'static, Result<()>> {
+        self.snapshot_for(&[])
+    }
+
+    /// As [`RaftShard::snapshot`], and keeps no entries for these followers: so they are sent the snapshot.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn snapshot_for(&self, followers: &[ReplicaId]) -> BoxFuture<'static, Result<()>> {
         let (raft, state, deadline) = (self.raft.clone(), self.state.clone(), self.options.deadline);
-        let keep_entries = self.options.keep_entries;
-        Box::pin(async move { compaction::compact(&raft, &state, keep_entries, deadline).await })
+        let (keep_entries, followers) = (self.options.keep_entries, followers.to_vec());
+        Box::pin(async move { compaction::compact(&raft, &state, keep_entries, &followers, deadline).await })
     }
 
     /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds.
@@ -295,6 +303,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
                     tracing::error!(%group, %error, "a task of the replica failed");
                 }
             }
+            router.room().goes_on(group);
         })
     }
 }

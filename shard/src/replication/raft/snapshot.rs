@@ -83,10 +83,14 @@ impl SnapshotHandle {
         SnapshotHandle { set, meta, staged: Arc::default() }
     }
 
-    /// Reads a received snapshot into an import, so that installing it only has to switch over.
+    /// Reads a received snapshot into an import, so that installing it only has to switch over. When the disk has no room for
+    /// that, the snapshot is removed: it would take the room that a smaller one needs.
     pub(crate) fn stage(&self) -> Result<()> {
-        let import = self.read_into(&self.set.data.storage())?;
-        *self.staged.lock().unpoisoned() = Some(import);
+        let import = self.read_into(&self.set.data.storage());
+        if matches!(import, Err(Error::Full { .. })) && self.set.held(self.meta.id).is_none() {
+            self.set.store.delete(self.meta.id)?;
+        }
+        *self.staged.lock().unpoisoned() = Some(import?);
         Ok(())
     }
 

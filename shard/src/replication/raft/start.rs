@@ -10,6 +10,7 @@ use openraft_rt::Instant;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::admission::Admission;
 use super::clocks::VoterClocks;
 use super::election_clock::ElectionClock;
 use super::heartbeat::Heartbeats;
@@ -127,6 +128,7 @@ async fn open<R: Runtime>(
     };
     let work = Work {
         mailbox,
+        admission: Admission::new(router.clone(), raft.clone(), group),
         handler,
         contact,
         clock,
@@ -174,6 +176,7 @@ async fn elect_if_alone<R: Runtime>(raft: &Raft<R>, replica: ReplicaId) -> Resul
 /// What the tasks of a replica need.
 struct Work<R: Runtime> {
     mailbox: Mailbox,
+    admission: Admission<R>,
     handler: RpcHandler<R>,
     contact: Arc<LeaderContact<R>>,
     clock: Arc<ElectionClock<R>>,
@@ -190,7 +193,7 @@ impl<R: Runtime> Work<R> {
         options: &RaftShardOptions,
         stop: &CancellationToken,
     ) -> Vec<R::JoinHandle<()>> {
-        let Work { mailbox, handler, contact, clock, status, clocks, proposals, barriers } = self;
+        let Work { mailbox, admission, handler, contact, clock, status, clocks, proposals, barriers } = self;
         let RpcHandler { started, votes_from, .. } = handler;
         let (recovery, hibernation) = (handler.recovery.clone(), handler.hibernation.clone());
         let raft = handler.raft.clone();
@@ -199,6 +202,7 @@ impl<R: Runtime> Work<R> {
                 raft.clone(),
                 contact.clone(),
                 hibernation.clone(),
+                admission,
                 mailbox.appends,
             )),
             R::spawn(inbox::serve_requests(handler, mailbox.others)),

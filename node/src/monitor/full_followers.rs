@@ -1,0 +1,102 @@
+//! Brings back the followers that are behind for lack of room, once a snapshot of their shard fits their disk.
+//!
+//! The log can't do that: the deletes that would give them room stand behind the values that they have no room for.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use odgm_shard::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard::replication::{Role, ShardState};
+use odgm_storage::data::{DataView, Direction, Keyspace};
+
+use crate::context::NodeContext;
+
+/// The least time between two rounds.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// A round reads data, and may come to nothing for days: the rounds get at most this part of the time.
+const SHARE: u32 = 10;
+
+/// Whether a snapshot fits a follower's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fit {
+    Whole,
+    WithoutHistory,
+    TooLarge,
+}
+
+/// Looks after the shards that this node serves, until it stops.
+pub(crate) async fn follow(context: Arc<NodeContext>) {
+    let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
+    while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+        let (begun, before) = (Instant::now(), std::mem::take(&mut known));
+        for (node, behind) in context.low_disks.behind(context.now()) {
+            for group in behind.groups {
+                known.insert((node, group));
+                // One that has just fallen behind often goes on by itself, when its node has reclaimed space.
+                if before.contains(&(node, group)) {
+                    let bringing = bring_back(&context, group, node, behind.snapshot_bytes);
+                    context.stop.run_until_cancelled(bringing).await;
+                }
+            }
+        }
+        pause = INTERVAL.max(begun.elapsed() * SHARE);
+    }
+}
+
+async fn bring_back(context: &NodeContext, group: GroupId, node: NodeId, room_bytes: u64) {
+    let Some(running) = context.shards.get(group) else { return };
+    let Some(raft) = &running.replica.raft else { return };
+    let status = raft.status().borrow().clone();
+    if status.role != Role::Serving {
+        return;
+    }
+    let data = running.data.clone();
+    match tokio::task::spawn_blocking(move || fit(&*data.view(), room_bytes)).await {
+        Ok(Ok(Fit::Whole)) => {
+            let members = status.voters.iter().chain(&status.learners);
+            let there: Vec<ReplicaId> = members.filter(|(_, at)| *at == node).map(|(id, _)| *id).collect();
+            if let Err(error) = raft.snapshot_for(&there).await {
+                tracing::warn!(%group, %error, "no snapshot was taken for a follower without room");
+            }
+        }
+        Ok(Ok(Fit::WithoutHistory)) => context.low_disks.trim_wanted.store(true, Ordering::Relaxed),
+        Ok(Ok(Fit::TooLarge)) => {}
+        Ok(Err(error)) => tracing::warn!(%group, %error, "the data of a shard could not be measured"),
+        Err(error) => tracing::error!(%group, %error, "measuring a shard failed"),
+    }
+}
+
+/// Counts the rows, since files keep what was deleted; no further than the room goes.
+fn fit(view: &dyn DataView, mut room_bytes: u64) -> odgm_storage::Result<Fit> {
+    for keyspace in [Keyspace::Data, Keyspace::Index, Keyspace::Meta, Keyspace::History] {
+        for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
+            let (key, value) = row?;
+            match room_bytes.checked_sub((key.len() + value.len()) as u64) {
+                Some(left) => room_bytes = left,
+                None if keyspace == Keyspace::History => return Ok(Fit::WithoutHistory),
+                None => return Ok(Fit::TooLarge),
+            }
+        }
+    }
+    Ok(Fit::Whole)
+}
+
+#[cfg(test)]
+mod tests {
+    use odgm_storage::data::{ApplicationDataStorage, Durability, MemoryData, WriteBatch};
+
+    use super::*;
+
+    #[test]
+    fn the_history_is_given_up_only_where_that_helps() {
+        let (data, mut batch) = (MemoryData::new(1 << 20), WriteBatch::default());
+        batch.put(Keyspace::Data, "k", vec![0; 99]);
+        batch.put(Keyspace::History, "k", vec![0; 199]);
+        data.write(batch, Durability::Later).unwrap();
+        let fits = [99, 100, 299, 300].map(|room| fit(&*data.view(), room).unwrap());
+        assert_eq!(fits, [Fit::TooLarge, Fit::WithoutHistory, Fit::WithoutHistory, Fit::Whole]);
+    }
+}

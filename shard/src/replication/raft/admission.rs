@@ -1,0 +1,76 @@
+//! Which appends a follower takes while its disk is short of room.
+//!
+//! It leaves out values that the group can commit without it, and so keeps the room that it needs to catch up later: by the
+//! log when its disk has grown, or by a snapshot when objects were deleted. What the group needs it for, it takes: else
+//! the deletes behind it could not be committed.
+
+use std::sync::Arc;
+
+use openraft::raft::AppendEntriesRequest;
+use openraft_rt::WatchReceiver;
+
+use super::encode::decode_batch;
+use super::router::RaftRouter;
+use super::state_machine::Raft;
+use super::types::{Entry, EntryPayload, Types};
+use crate::object::{GroupId, NodeId};
+use crate::runtime::Runtime;
+
+/// Decides on the appends that come to one replica.
+pub(crate) struct Admission<R: Runtime> {
+    router: Arc<RaftRouter<R>>,
+    raft: Raft<R>,
+    group: GroupId,
+    /// The sender and the number of the stream that was refused last. Its later appends would leave a hole.
+    refused: Option<(u64, u64)>,
+}
+
+impl<R: Runtime> Admission<R> {
+    pub(crate) fn new(router: Arc<RaftRouter<R>>, raft: Raft<R>, group: GroupId) -> Self {
+        Admission { router, raft, group, refused: None }
+    }
+
+    /// Whether to take an append of the stream with this sender and number.
+    pub(crate) fn admits(&mut self, stream: (u64, u64), append: &AppendEntriesRequest<Types<R>>) -> bool {
+        if self.refused == Some(stream) {
+            return false;
+        }
+        let admitted = !self.router.is_disk_full() && !self.leaves_out(append);
+        self.refused = (!admitted).then_some(stream);
+        match (admitted, append.entries.is_empty()) {
+            (_, true) => {}
+            (true, false) => self.router.room().goes_on(self.group),
+            (false, false) => self.router.room().falls_behind(self.group),
+        }
+        admitted
+    }
+
+    fn leaves_out(&self, append: &AppendEntriesRequest<Types<R>>) -> bool {
+        // The records of the cluster are small, and a node needs them to be replaced.
+        if self.group == GroupId::SYSTEM || self.router.room().take(append.entries.iter().map(bytes).sum()) {
+            return false;
+        }
+        let Some(first) = append.entries.iter().find(|entry| may_add(entry)) else { return false };
+        append.leader_commit.is_some_and(|commit| commit.index >= first.log_id.index) || self.is_spare()
+    }
+
+    /// Whether the group commits without this replica, and without others that are short of room.
+    fn is_spare(&self) -> bool {
+        let members = self.raft.metrics().borrow_watched().membership_config.clone();
+        let node = |voter: &u64| Some(NodeId(members.membership().get_node(voter)?.node));
+        let mut configurations = members.get_joint_config().iter();
+        configurations.all(|voters| self.router.room().has_majority_elsewhere(voters.iter().filter_map(node)))
+    }
+}
+
+fn bytes(entry: &Entry) -> u64 {
+    match &entry.payload {
+        EntryPayload::Normal(payload) => payload.0.len() as u64,
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    }
+}
+
+fn may_add(entry: &Entry) -> bool {
+    let EntryPayload::Normal(payload) = &entry.payload else { return false };
+    decode_batch(payload).is_ok_and(|batch| batch.commands.iter().any(|command| command.operation.may_add()))
+}

@@ -1,0 +1,132 @@
+//! The room on the disk of a node for what other replicas send. Their nodes may have more of it, so a replica that took
+//! everything would fill its disk, and then take no deletes either.
+//!
+//! The node sets the figures several times a second. Until it does, there is room for everything.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use crate::object::{GroupId, NodeId};
+
+/// What the disks allow, as of the last look.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Allowance {
+    /// Bytes of values that the replicas here may take until the next look.
+    pub value_bytes: u64,
+    /// Stored bytes of the snapshots that fit here.
+    pub snapshot_bytes: u64,
+    /// The other nodes that are present, and take all that they are sent.
+    pub others_with_room: BTreeSet<NodeId>,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Allowance { value_bytes: u64::MAX, snapshot_bytes: u64::MAX, others_with_room: BTreeSet::new() }
+    }
+}
+
+/// The room of one node.
+#[derive(Debug, Default)]
+pub struct Room(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    allowance: Allowance,
+    /// For the snapshots that are under way.
+    reserved_bytes: u64,
+    behind: BTreeSet<GroupId>,
+}
+
+/// Room for a snapshot; given back when dropped.
+#[derive(Debug)]
+pub(super) struct SnapshotRoom {
+    room: Arc<Room>,
+    bytes: u64,
+}
+
+impl Room {
+    /// Takes the figures of a new look at the disk.
+    pub fn allow(&self, allowance: Allowance) {
+        self.lock().allowance = allowance;
+    }
+
+    /// The groups whose replica here is behind, because the last entries or the last snapshot did not fit.
+    pub fn behind(&self) -> BTreeSet<GroupId> {
+        self.lock().behind.clone()
+    }
+
+    /// Whether a majority of these voters is on other nodes with room.
+    pub fn has_majority_elsewhere(&self, voters: impl IntoIterator<Item = NodeId>) -> bool {
+        let (state, mut all, mut with_room) = (self.lock(), 0, 0);
+        for node in voters {
+            all += 1;
+            with_room += usize::from(state.allowance.others_with_room.contains(&node));
+        }
+        2 * with_room > all
+    }
+
+    /// Takes room for so many bytes of values, if they fit.
+    pub(super) fn take(&self, bytes: u64) -> bool {
+        let left = &mut self.lock().allowance.value_bytes;
+        left.checked_sub(bytes).map(|rest| *left = rest).is_some()
+    }
+
+    /// Takes room for so many stored bytes of a snapshot, if they fit.
+    pub(super) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<SnapshotRoom> {
+        let mut state = self.lock();
+        let all = state.reserved_bytes.checked_add(bytes);
+        state.reserved_bytes = all.filter(|all| *all <= state.allowance.snapshot_bytes)?;
+        Some(SnapshotRoom { room: self.clone(), bytes })
+    }
+
+    pub(super) fn falls_behind(&self, group: GroupId) {
+        self.lock().behind.insert(group);
+    }
+
+    pub(super) fn goes_on(&self, group: GroupId) {
+        self.lock().behind.remove(&group);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unpoisoned()
+    }
+}
+
+impl Drop for SnapshotRoom {
+    fn drop(&mut self) {
+        self.room.lock().reserved_bytes -= self.bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_taken_until_the_room_is_used_up() {
+        let room = Room::default();
+        room.allow(Allowance { value_bytes: 10, ..Allowance::default() });
+        assert_eq!([7, 7, 3, 1].map(|bytes| room.take(bytes)), [true, false, true, false]);
+    }
+
+    #[test]
+    fn snapshots_that_are_under_way_share_the_room() {
+        let room = Arc::new(Room::default());
+        room.allow(Allowance { snapshot_bytes: 10, ..Allowance::default() });
+        let first = room.reserve(6).unwrap();
+        assert!(room.reserve(5).is_none() && room.reserve(u64::MAX).is_none());
+        drop(first);
+        assert!(room.reserve(10).is_some());
+    }
+
+    #[test]
+    fn half_of_the_voters_are_no_majority() {
+        let room = Room::default();
+        room.allow(Allowance { others_with_room: [NodeId(2), NodeId(3)].into(), ..Allowance::default() });
+        assert!(room.has_majority_elsewhere([1, 2, 3].map(NodeId)));
+        assert!(!room.has_majority_elsewhere([1, 2].map(NodeId)));
+        assert!(!room.has_majority_elsewhere([1, 2, 3, 4].map(NodeId)));
+    }
+}
