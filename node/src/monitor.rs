@@ -6,6 +6,7 @@ pub(crate) mod disk_space;
 pub(crate) mod full_followers;
 pub(crate) mod other_clusters;
 pub(crate) mod readiness;
+pub(crate) mod reclaim;
 mod removal;
 pub(crate) mod storage_health;
 pub(crate) mod watchdog;

@@ -32,7 +32,7 @@ use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{
-    disk_probe, disk_space, full_followers, other_clusters, readiness, storage_health, watchdog,
+    disk_probe, disk_space, full_followers, other_clusters, readiness, reclaim, storage_health, watchdog,
 };
 use crate::shards::{self, leader_balance, leadership, reconfigure};
 use crate::stores::Stores;
@@ -253,7 +253,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(watchdog::watch(context.clone(), presence));
     tasks.spawn(storage_health::watch(context.clone()));
     tasks.spawn(disk_space::watch(context.clone()));
-    tasks.spawn(disk_space::reclaim(context.clone()));
+    tasks.spawn(reclaim::follow(context.clone()));
     tasks.spawn(full_followers::follow(context.clone()));
     tasks.spawn(disk_probe::watch(context.clone()));
     tasks.spawn(readiness::follow(context.clone()));

@@ -1,20 +1,19 @@
 //! Free space on the disks of the nodes. Checks this node's disk several times a second and reports it to the others.
-//! While a disk is nearly full, commands that add data are refused, and space that is no longer used is reclaimed.
+//! While a disk is nearly full, commands that add data are refused, and [`reclaim`](super::reclaim) is asked for space.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::gauge;
-use odgm_shard::object::{GroupId, NodeId};
+use odgm_shard::object::NodeId;
 use odgm_shard::replication::{Allowance, Role};
 use odgm_storage::composite::{DiskSpace, DiskSpaceState};
 use odgm_transport::link::Class;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
 use crate::messages::{self, Behind, NodeRequest};
 use crate::shards::leadership;
 
@@ -28,10 +27,6 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// The history stays short until there was enough space for this long.
 const TRIM_FOR_AT_LEAST: Duration = Duration::from_secs(60);
-/// The least time between two rounds of reclaiming. It is longer when the last round took longer.
-const RECLAIM_INTERVAL: Duration = Duration::from_secs(2);
-/// Data are rewritten when more than one in this many of their rows was deleted since the last time.
-const COMPACT_RATIO: u64 = 64;
 
 /// Watches until the node stops.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
@@ -168,60 +163,9 @@ async fn transfer_leadership(context: &NodeContext) {
     for (_, running) in context.shards.all() {
         if let Some(raft) = &running.replica.raft {
             leadership::transfer_leadership(raft, |node| {
-                *node != context.node && !context.low_disks.is_low(*node, now)
+                *node != context.node && !context.low_disks.lacks_room(*node, now)
             })
             .await;
         }
-    }
-}
-
-/// Reclaims space while there is not enough, one replica after the other; until the node stops.
-pub(crate) async fn reclaim(context: Arc<NodeContext>) {
-    let mut deleted = BTreeMap::new();
-    let mut pause = RECLAIM_INTERVAL;
-    while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        pause = RECLAIM_INTERVAL;
-        if !context.low_disks.reclaim_wanted.swap(false, Ordering::Relaxed) {
-            continue;
-        }
-        let begun = Instant::now();
-        for (group, running) in context.shards.all() {
-            let reclaiming = reclaim_from(group, &running, &mut deleted);
-            if context.stop.run_until_cancelled(reclaiming).await.is_none() {
-                return;
-            }
-        }
-        if let Some(system) = context.system()
-            && let Err(error) = system.raft.give_back().await
-        {
-            tracing::debug!(%error, "the system shard gave no room back");
-        }
-        pause = pause.max(begun.elapsed());
-    }
-}
-
-/// Reclaims space of one replica: first of its data, because a snapshot would keep the old files. `deleted` is how many
-/// rows had been deleted when the data were last rewritten.
-async fn reclaim_from(group: GroupId, running: &RunningReplica, deleted: &mut BTreeMap<GroupId, u64>) {
-    let (data, before) = (running.data.clone(), deleted.get(&group).copied().unwrap_or(0));
-    let rewritten = tokio::task::spawn_blocking(move || {
-        let held = data.statistics();
-        let deletes = held.operations.deletes;
-        let compacts = deletes.saturating_sub(before) * COMPACT_RATIO > held.rows.iter().sum();
-        if compacts {
-            data.compact()?;
-        }
-        data.give_back()?;
-        Ok::<_, odgm_storage::Error>(if compacts { deletes } else { before })
-    });
-    match rewritten.await {
-        Ok(Ok(deletes)) => drop(deleted.insert(group, deletes)),
-        Ok(Err(error)) => tracing::warn!(%group, %error, "the data of a shard gave no room back"),
-        Err(error) => tracing::error!(%group, %error, "giving room back failed"),
-    }
-    if let Some(raft) = &running.replica.raft
-        && let Err(error) = raft.give_back().await
-    {
-        tracing::warn!(%group, %error, "the log of a shard gave no room back");
     }
 }

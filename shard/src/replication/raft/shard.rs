@@ -118,17 +118,25 @@ impl<R: Runtime> RaftShard<R> {
         Box::pin(async move { compaction::compact(&raft, &state, keep_entries, &followers, deadline).await })
     }
 
-    /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds.
+    /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds. A
+    /// snapshot that keeps files which the data no longer use is taken again, also when nothing was applied since.
     ///
     /// # Errors
     /// As there.
     pub fn give_back(&self) -> BoxFuture<'static, Result<()>> {
+        let (raft, before) = (self.raft.clone(), self.state.snapshots.current());
         let (taken, snapshots, started) = (self.snapshot(), self.state.snapshots.clone(), self.started);
         Box::pin(async move {
             // Without room for a new snapshot the older ones are removed all the same: that frees some.
             let taken = taken.await;
             let unix = unix_ms(R::wall_clock());
-            R::blocking(move || snapshots.sweep_soon(started.elapsed(), unix)).await?;
+            let swept = move || {
+                snapshots.sweep_soon(started.elapsed(), unix)?;
+                Ok::<_, Error>(snapshots.current() == before && snapshots.keeps_old_files())
+            };
+            if R::blocking(swept).await? {
+                raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
+            }
             taken
         })
     }

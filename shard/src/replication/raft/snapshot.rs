@@ -136,6 +136,8 @@ struct State {
     current: Option<HeldSnapshot>,
     /// With the moment of the last read, or of being superseded.
     superseded: Vec<(HeldSnapshot, Duration)>,
+    /// The size of the data when the last checkpoint was taken; not known after a start.
+    checkpoint_bytes: Option<u64>,
 }
 
 /// The snapshots of one replica.
@@ -190,7 +192,7 @@ impl SnapshotSet {
         let current = found.pop();
         set.restorable.set(current.as_ref().and_then(|held| held.meta.position));
         let superseded = found.into_iter().map(|held| (held, Duration::ZERO)).collect();
-        *set.state.lock().unpoisoned() = State { current, superseded };
+        *set.state.lock().unpoisoned() = State { current, superseded, checkpoint_bytes: None };
         Ok(set)
     }
 
@@ -212,13 +214,23 @@ impl SnapshotSet {
         self.state.lock().unpoisoned().current.as_ref().map(|held| held.meta.clone())
     }
 
+    /// Whether the files of the data have changed since the current checkpoint, as by a merge of tables. It keeps the old ones.
+    pub(crate) fn keeps_old_files(&self) -> bool {
+        let bytes = self.data().size_bytes();
+        let state = self.state.lock().unpoisoned();
+        state.current.as_ref().is_some_and(|held| held.checkpoint.is_some())
+            && state.checkpoint_bytes != Some(bytes)
+    }
+
     /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
     /// [`Frozen::finish`] does the work.
     pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
         match &self.data {
             ReplicaData::Checkpointed(data) => {
                 let target = checkpoints::path(&self.dir, meta.id);
+                let before = data.size_bytes();
                 data.checkpoint(&target)?;
+                self.state.lock().unpoisoned().checkpoint_bytes = Some(before);
                 checkpoints::write_note(&self.dir, &meta)?;
                 Ok(Frozen { set: self.clone(), meta, data: FrozenData::Checkpoint(target) })
             }
