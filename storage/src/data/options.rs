@@ -14,8 +14,9 @@ pub struct DataStoreOptions {
     /// 8 MiB; default 256 MiB.
     pub write_buffer_bytes: u64,
     /// Threads of each Fjall shard that flush and compact; shards below 8 MiB share theirs.
-    /// 2 to 64; default 2. With one, a flush that
-    /// asks for a compaction can wait for itself: Fjall then never writes its memtables again.
+    /// 2 to 64; default 3. With one, a flush that
+    /// asks for a compaction can wait for itself: Fjall then never writes its memtables again. Fjall's first worker only
+    /// flushes, and hands on compactions without a pause until another one is free: with two that is for a whole compaction.
     pub worker_threads: usize,
     /// What one shard may hold in the memory store, rows with their overhead; writes beyond it are
     /// refused. At least 1 MiB; default 512 MiB.
@@ -27,7 +28,7 @@ impl Default for DataStoreOptions {
         DataStoreOptions {
             cache_bytes: 64 << 20,
             write_buffer_bytes: 256 << 20,
-            worker_threads: 2,
+            worker_threads: 3,
             max_bytes: 512 << 20,
         }
     }
