@@ -1,7 +1,7 @@
 //! The clock of a replica's openraft, by which it sends heartbeats and stands for election.
 //!
-//! It is off while the replica does not need it: while it hibernates, leads a group without others, or waits for its turn
-//! to stand for election ([`ElectionTurns`]).
+//! It is off while the replica does not need it: while it hibernates, leads a group without others, can't stand for election
+//! yet, or waits for its turn to do so ([`ElectionTurns`]).
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -24,13 +24,19 @@ pub(crate) struct ElectionClock<R: Runtime> {
 
 #[derive(Default)]
 struct State {
-    /// The replica leads a group without others.
-    alone: bool,
+    /// Neither a heartbeat nor an election is due.
+    needless: bool,
     /// It looks for a leader.
     seeks: bool,
     /// It waits for its turn to stand for election.
     waits: bool,
     hibernates: bool,
+}
+
+impl State {
+    fn runs(&self) -> bool {
+        !self.needless && !self.waits && !self.hibernates
+    }
 }
 
 impl<R: Runtime> ElectionClock<R> {
@@ -53,14 +59,16 @@ impl<R: Runtime> ElectionClock<R> {
 
     fn switch(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.lock();
+        let ran = state.runs();
         change(&mut state);
-        self.raft.runtime_config().tick(!state.alone && !state.waits && !state.hibernates);
+        if state.runs() != ran {
+            self.raft.runtime_config().tick(!ran);
+        }
     }
 
-    /// Whether this replica leads a group without others: nobody waits for its heartbeats, and it for nobody's, and
-    /// openraft need not look at the clock fifty times a second.
-    pub(crate) fn set_alone(&self, alone: bool) {
-        self.switch(|state| state.alone = alone);
+    /// Whether neither a heartbeat nor an election is due: then openraft need not look at the clock fifty times a second.
+    pub(crate) fn set_needless(&self, needless: bool) {
+        self.switch(|state| state.needless = needless);
     }
 
     pub(crate) fn set_hibernating(&self, hibernates: bool) {

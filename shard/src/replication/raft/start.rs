@@ -211,7 +211,8 @@ impl<R: Runtime> Work<R> {
                 contact,
                 clock,
                 hibernation.clone(),
-                options.patience(),
+                options.clone(),
+                votes_from,
                 status,
             )),
         ];

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::election_clock::ElectionClock;
 use super::hibernation::Hibernation;
+use super::options::RaftShardOptions;
 use super::state_machine::Raft;
 use super::types::{Types, position};
 use crate::object::{NodeId, ReplicaId};
@@ -44,17 +45,20 @@ impl<R: Runtime> LeaderContact<R> {
     }
 }
 
-/// Publishes the status as it changes, until openraft stops. A follower that has not heard from its leader for `patience`,
-/// and a leader without its quorum, is leaderless; openraft still names the last leader then.
+/// Publishes the status as it changes, until openraft stops. A follower that has not heard from its leader for a while,
+/// and a leader without its quorum, is leaderless; openraft still names the last leader then. The replica stands for no
+/// election before `votes_from`.
 pub(crate) async fn publish<R: Runtime>(
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
     clock: Arc<ElectionClock<R>>,
     hibernation: Arc<Hibernation<R>>,
-    patience: Duration,
+    options: RaftShardOptions,
+    votes_from: Option<R::Instant>,
     status: watch::Sender<ShardStatus>,
 ) {
     let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
+    let patience = options.patience();
     loop {
         drop(roles.borrow_and_update());
         let (mut next, acknowledged, alone, votes) = {
@@ -68,7 +72,6 @@ pub(crate) async fn publish<R: Runtime>(
                 votes,
             )
         };
-        clock.set_alone(alone);
         let stopped = next.role == Role::Stopped;
         let silence = match next.role {
             // Only the nodes send signs of life then.
@@ -88,7 +91,16 @@ pub(crate) async fn publish<R: Runtime>(
             // A leader that is heard again is followed again, soon.
             left.max(patience / 4)
         });
-        clock.set_seeking(next.role == Role::Leaderless && votes && !hibernation.is_asleep());
+        // For how long this replica will not stand for election, at least.
+        let follows = next.role == Role::Following && !hibernation.is_asleep();
+        let trusts = follows.then(|| options.election_min.saturating_sub(contact.silence()));
+        let delayed = votes_from.map(|start| start.saturating_duration_since(R::Instant::now()));
+        let calm = trusts.max(delayed).filter(|left| votes && !left.is_zero());
+        clock.set_needless(alone || calm.is_some());
+        clock.set_seeking(
+            next.role == Role::Leaderless && votes && calm.is_none() && !hibernation.is_asleep(),
+        );
+        let check_after = check_after.into_iter().chain(calm).min();
         let is_steady = matches!(next.role, Role::Serving | Role::Following) && next.applied.is_some();
         status.send_if_modified(|present| {
             let changed = *present != next;
