@@ -1,6 +1,7 @@
 //! The one runtime trait that all async code of this crate takes: [`CoreRuntime`] in a node, a simulated one
 //! under test, so that everything runs from one seed.
 
+mod channel;
 mod core;
 
 use std::future::Future;

@@ -13,6 +13,7 @@ use odgm_transport::timer::{BoxFuture, Timer};
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use tokio::sync::oneshot;
 
+use super::channel::BoxedChannel;
 use super::{Runtime, TokioRuntime};
 
 /// Runs tasks on the [`Cores`] once they are started; until then it does what [`TokioRuntime`] does.
@@ -123,7 +124,7 @@ impl AsyncRuntime for CoreRuntime {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
-    type Mpsc = openraft_rt_tokio::TokioMpsc;
+    type Mpsc = BoxedChannel;
     type Watch = openraft_rt_tokio::TokioWatch;
     type Oneshot = openraft_rt_tokio::TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = openraft_rt_tokio::TokioMutex<T>;

@@ -45,7 +45,7 @@ impl<R: Runtime> Worker<R> {
     }
 
     async fn drive(mut self) {
-        let mut drained = Vec::with_capacity(DRAIN);
+        let mut drained = Vec::new();
         let mut open = true;
         while open || !self.under_way.is_empty() {
             if self.under_way.is_empty() {

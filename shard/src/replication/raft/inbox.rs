@@ -38,7 +38,7 @@ const MAX_PULL: u32 = 4 << 20;
 struct AppendStream<R: Runtime> {
     sender: u64,
     stream: u64,
-    requests: mpsc::Sender<AppendEntriesRequest<Types<R>>>,
+    requests: mpsc::Sender<Box<AppendEntriesRequest<Types<R>>>>,
     /// In the order of the requests.
     replies: mpsc::Sender<ReplyToken>,
     answering: R::JoinHandle<()>,
@@ -49,9 +49,10 @@ impl<R: Runtime> AppendStream<R> {
         let (requests, receiver) = mpsc::channel(STREAM_QUEUE);
         // More than the requests that openraft has taken and not answered, so that it never waits for this.
         let (replies, mut tokens) = mpsc::channel::<ReplyToken>(4 * STREAM_QUEUE);
-        let input = futures_util::stream::unfold(receiver, |mut receiver: mpsc::Receiver<_>| async move {
-            receiver.recv().await.map(|request| (request, receiver))
-        });
+        let input =
+            futures_util::stream::unfold(receiver, |mut receiver: mpsc::Receiver<Box<_>>| async move {
+                receiver.recv().await.map(|request| (*request, receiver))
+            });
         let results = raft.stream_append(input);
         let answering = R::spawn(async move {
             let mut results = std::pin::pin!(results);
@@ -77,7 +78,7 @@ impl<R: Runtime> AppendStream<R> {
 
     async fn push(&mut self, request: AppendEntriesRequest<Types<R>>, reply: ReplyToken) -> bool {
         // The token first: its answer may come as soon as the request is in.
-        self.replies.send(reply).await.is_ok() && self.requests.send(request).await.is_ok()
+        self.replies.send(reply).await.is_ok() && self.requests.send(Box::new(request)).await.is_ok()
     }
 }
 
@@ -87,7 +88,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
     contact: Arc<LeaderContact<R>>,
     hibernation: Arc<Hibernation<R>>,
     mut admission: Admission<R>,
-    mut mailbox: mpsc::Receiver<Request>,
+    mut mailbox: mpsc::Receiver<Box<Request>>,
 ) {
     let mut current: Option<AppendStream<R>> = None;
     while let Some(request) = mailbox.recv().await {
@@ -141,7 +142,10 @@ pub(crate) struct RpcHandler<R: Runtime> {
 }
 
 /// Handles everything but appends until the mailbox is closed.
-pub(crate) async fn serve_requests<R: Runtime>(handler: RpcHandler<R>, mut mailbox: mpsc::Receiver<Request>) {
+pub(crate) async fn serve_requests<R: Runtime>(
+    handler: RpcHandler<R>,
+    mut mailbox: mpsc::Receiver<Box<Request>>,
+) {
     let handler = &handler;
     let mut answering_requests = FuturesUnordered::new();
     loop {
@@ -158,7 +162,7 @@ pub(crate) async fn serve_requests<R: Runtime>(handler: RpcHandler<R>, mut mailb
             }
         };
         let Some(request) = request else { break };
-        answering_requests.push(handler.handle(request));
+        answering_requests.push(handler.handle(*request));
     }
     while answering_requests.next().await.is_some() {}
     handler.puller.stop().await;

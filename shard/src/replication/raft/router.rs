@@ -31,16 +31,16 @@ pub(crate) struct Request {
     pub(crate) reply: ReplyToken,
 }
 
-/// Where the requests for a replica come out.
+/// Where the requests for a replica come out. In boxes, since a channel keeps room for dozens.
 pub(crate) struct Mailbox {
-    pub(crate) appends: mpsc::Receiver<Request>,
-    pub(crate) others: mpsc::Receiver<Request>,
+    pub(crate) appends: mpsc::Receiver<Box<Request>>,
+    pub(crate) others: mpsc::Receiver<Box<Request>>,
 }
 
 struct Slot {
     replica: u64,
-    appends: mpsc::Sender<Request>,
-    others: mpsc::Sender<Request>,
+    appends: mpsc::Sender<Box<Request>>,
+    others: mpsc::Sender<Box<Request>>,
 }
 
 /// Demultiplexes the Raft messages of a node by group. One per node.
@@ -132,7 +132,7 @@ impl<R: Runtime> RaftRouter<R> {
             return reply.refuse(format!("replica {present} of the group is here, not {}", header.target));
         }
         let queue = if header.kind == Kind::Append { &slot.appends } else { &slot.others };
-        let request = Request { header, body, from: incoming.from, reply };
+        let request = Box::new(Request { header, body, from: incoming.from, reply });
         if let Err(refused) = queue.try_send(request) {
             refused.into_inner().reply.refuse("the replica is busy".to_owned());
         }
