@@ -17,6 +17,9 @@ pub const STREAMS: usize = 16;
 /// How many it streams with those that take long: each has a thread, and holds what it has read ahead.
 pub const OPEN_STREAMS: usize = 96;
 
+/// How many replicas that have just started may begin to refuse requests in a second.
+const REFUSERS_PER_SECOND: u32 = 16;
+
 /// What one request may take.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
@@ -54,6 +57,8 @@ pub struct Budget {
     lacked: AtomicBool,
     /// The reason that a refused command is given.
     full: Mutex<Arc<str>>,
+    /// A second of the machine, and how many replicas began to refuse in it.
+    refusers: Mutex<(u64, u32)>,
 }
 
 impl Budget {
@@ -68,6 +73,7 @@ impl Budget {
             room: AtomicU64::new(u64::MAX),
             lacked: AtomicBool::new(false),
             full: Mutex::new("".into()),
+            refusers: Mutex::default(),
         })
     }
 
@@ -117,6 +123,17 @@ impl Budget {
         take(&self.free_bytes, bytes).then(|| Reservation { budget: self.clone(), bytes })
     }
 
+    /// Whether one more replica that has had no leader since its start may declare its keys to say so. When thousands start,
+    /// those declarations would take longer than the elections.
+    pub(crate) fn admits_refuser(&self, uptime: Duration) -> bool {
+        let (second, count) = &mut *self.refusers.lock().unpoisoned();
+        if std::mem::replace(second, uptime.as_secs()) != uptime.as_secs() {
+            *count = 0;
+        }
+        *count = count.saturating_add(1);
+        *count <= REFUSERS_PER_SECOND
+    }
+
     /// Waits until one more list may be streamed.
     pub(crate) async fn stream_permit(&self) -> StreamPermit {
         let open = self.open.clone().acquire_owned().await;
@@ -161,9 +178,19 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use futures_util::FutureExt;
 
-    use super::{Budget, OPEN_STREAMS, STREAMS};
+    use super::{Budget, OPEN_STREAMS, REFUSERS_PER_SECOND, STREAMS};
+
+    #[test]
+    fn each_second_some_more_replicas_may_begin_to_refuse() {
+        let budget = Budget::new(100);
+        let admitted =
+            |ms| (0..100).filter(|_| budget.admits_refuser(Duration::from_millis(ms))).count() as u32;
+        assert_eq!([5_000, 5_999, 6_000].map(admitted), [REFUSERS_PER_SECOND, 0, REFUSERS_PER_SECOND]);
+    }
 
     #[test]
     fn what_does_not_fit_is_refused_until_something_is_given_back() {

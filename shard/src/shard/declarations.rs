@@ -18,6 +18,7 @@ use odgm_transport::{KeyExpr, Session};
 use openraft_rt::Instant as _;
 use tokio_util::sync::CancellationToken;
 
+use super::budget::Budget;
 use super::events::EventManager;
 use super::intake::Intake;
 use super::metrics::ShardMetrics;
@@ -45,6 +46,7 @@ pub(super) struct KeyDeclarations {
     pub(super) session: Arc<dyn Session>,
     pub(super) state: Arc<dyn ShardState>,
     pub(super) intake: Arc<Intake>,
+    pub(super) budget: Arc<Budget>,
     pub(super) events: Arc<EventManager>,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) election_timeout: Duration,
@@ -59,6 +61,7 @@ impl KeyDeclarations {
         let mut status = self.state.status();
         let (mut near, mut answering, mut serving) = (Declared::new(), Declared::new(), Declared::new());
         let mut leaderless_since: Option<R::Instant> = None;
+        let mut may_refuse = false;
         loop {
             let role = status.borrow_and_update().role;
             if role == Role::Leaderless {
@@ -67,9 +70,13 @@ impl KeyDeclarations {
                 leaderless_since = None;
             }
             let waited = leaderless_since.map(|since| since.elapsed());
+            let is_overdue = waited >= Some(patience);
+            may_refuse = may_refuse
+                || role != Role::Leaderless
+                || (is_overdue && self.budget.admits_refuser(R::uptime()));
             let wanted = match role {
                 Role::Serving => DeclaredKeys::Serving,
-                Role::Leaderless if waited >= Some(patience) => DeclaredKeys::Refusing,
+                Role::Leaderless if is_overdue && may_refuse => DeclaredKeys::Refusing,
                 Role::Following | Role::Leaderless => DeclaredKeys::None,
                 Role::Stopped => break,
             };
@@ -97,7 +104,7 @@ impl KeyDeclarations {
             let failed = near.is_empty()
                 || (wanted != DeclaredKeys::None && answering.is_empty())
                 || (wanted == DeclaredKeys::Serving && serving.is_empty());
-            let retry_after = if failed {
+            let retry_after = if failed || (is_overdue && !may_refuse) {
                 Some(self.election_timeout)
             } else {
                 waited.and_then(|waited| patience.checked_sub(waited)).filter(|left| !left.is_zero())

@@ -185,7 +185,7 @@ impl EventManager {
             declared: None,
             has_subscribers: true,
         };
-        let mut batches = Vec::with_capacity(BATCHES);
+        let mut batches = Vec::new();
         loop {
             let arrived = R::select2(receiver.recv_many(&mut batches, BATCHES), self.wake.notified());
             match stop.run_until_cancelled(arrived).await {
@@ -244,7 +244,8 @@ impl Publisher {
 
     /// Publishes changes, and first those that are missing before them. May wait for disk and network.
     fn publish_all(&mut self, changes: Vec<Change>) {
-        if self.declared.is_none() {
+        // Not before the first change: a declaration costs every node more, the more partitions there are.
+        if self.declared.is_none() && !changes.is_empty() {
             let PublisherParts { encoder, session, .. } = &self.parts;
             let shard = encoder.shard();
             let key = encoder.keys().shard(Plane::Event, &shard.collection, shard.partition);
