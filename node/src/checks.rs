@@ -47,7 +47,7 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
             name: "log",
             failures: one(context.stores.log.poisoned().map(|error| format!("the log failed: {error}"))),
         },
-        Check { name: "disk", failures: hangs.into_iter().chain(behind_for_lack_of_room(context)).collect() },
+        Check { name: "disk", failures: hangs.into_iter().chain(left_behind(context)).collect() },
     ];
     let links = context.links.stats();
     let refused = (links.unauthentic > 0 && links.frames_received == 0).then(|| {
@@ -93,19 +93,18 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
 
 /// The voters here that their groups go on without. Where most disks are short of room the nodes stay ready: clients
 /// must reach them to delete.
-fn behind_for_lack_of_room(context: &NodeContext) -> Vec<String> {
+fn left_behind(context: &NodeContext) -> Vec<String> {
     let room = context.factory.raft_router.room();
     let failure = |group| {
         let running = context.shards.get(group)?;
         let status = running.replica.state.status().borrow().clone();
         let voters = || status.voters.iter().map(|(_, node)| *node);
-        let is_left_behind = status.role != Role::Serving
-            && voters().any(|node| node == context.node)
-            && room.has_majority_elsewhere(voters());
+        let is_left_behind =
+            voters().any(|node| node == context.node) && room.has_majority_elsewhere(voters());
         let (name, partition) = (&running.collection, running.partition);
         is_left_behind.then(|| format!("shard {name}/{partition} is behind: the disk has no room for it"))
     };
-    room.behind().into_iter().filter_map(failure).collect()
+    context.behind_for_lack_of_room().into_iter().filter_map(failure).collect()
 }
 
 /// Why a replica is not a full member of its group yet. After it has caught up once, elections and the loss of other

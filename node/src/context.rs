@@ -5,6 +5,7 @@ pub(crate) mod disks;
 pub(crate) mod other_clusters;
 pub(crate) mod shards;
 
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -13,9 +14,9 @@ use odgm_shard::cluster::ClusterMap;
 use odgm_shard::cluster::limits::LimitsSpec;
 use odgm_shard::object::{GroupId, NodeId};
 use odgm_shard::quantity::Size;
-use odgm_shard::replication::ShardFactory;
 use odgm_shard::replication::mst::MstRouter;
 use odgm_shard::replication::raft::{RaftRouter, RaftShard};
+use odgm_shard::replication::{Role, ShardFactory, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Budget, Limits, Quota};
 use odgm_transport::Session;
@@ -153,6 +154,15 @@ impl NodeContext {
             SYSTEM_GROUP => self.system().map(|system| system.raft.clone()),
             _ => self.shards.get(group).and_then(|running| running.replica.raft.clone()),
         }
+    }
+
+    /// The groups whose replica here is behind for lack of room. One that left out an entry may have been elected since.
+    pub(crate) fn behind_for_lack_of_room(&self) -> BTreeSet<GroupId> {
+        let mut groups = self.factory.raft_router.room().behind();
+        groups.retain(|group| {
+            self.raft(*group).is_some_and(|raft| raft.status().borrow().role != Role::Serving)
+        });
+        groups
     }
 
     /// The replicas of this node, with the voters of the groups that it leads.

@@ -97,7 +97,7 @@ fn others_with_room(context: &NodeContext) -> BTreeSet<NodeId> {
 }
 
 fn behind(context: &NodeContext) -> Option<Behind> {
-    let groups = context.factory.raft_router.room().behind();
+    let groups = context.behind_for_lack_of_room();
     let snapshot_bytes = context.stores.storage.room_for_snapshots();
     (!groups.is_empty()).then_some(Behind { groups, snapshot_bytes })
 }
