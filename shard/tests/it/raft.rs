@@ -5,6 +5,7 @@ mod disk;
 mod grid;
 mod hibernation;
 mod incomplete;
+mod room;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

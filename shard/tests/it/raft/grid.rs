@@ -51,11 +51,22 @@ struct Stores {
 
 pub(crate) struct Node {
     pub(crate) links: Arc<Links>,
+    pub(crate) router: Arc<RaftRouter<TokioRuntime>>,
     pub(crate) shard: Arc<Shard>,
     stores: Stores,
     pub(crate) changes: Arc<Mutex<Vec<u64>>>,
     /// Under its log.
     pub(crate) disk: Arc<HeldDisk>,
+}
+
+impl Node {
+    pub(crate) fn data(&self) -> &ReplicaData {
+        self.stores.data.as_ref().expect("those of a replica that runs")
+    }
+
+    pub(crate) fn checkpoints(&self) -> PathBuf {
+        self.stores.dir.path().join("checkpoints")
+    }
 }
 
 pub(crate) struct Grid {
@@ -141,8 +152,8 @@ impl Grid {
             }),
             tombstones: Duration::ZERO,
         };
-        let shard = RaftShard::start(parts, router, self.options.clone()).await.unwrap();
-        self.nodes.insert(node, Node { links, shard, stores, changes, disk });
+        let shard = RaftShard::start(parts, router.clone(), self.options.clone()).await.unwrap();
+        self.nodes.insert(node, Node { links, router, shard, stores, changes, disk });
     }
 
     /// Ends a node for the others, and stops what ran on it.
