@@ -55,12 +55,11 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
             refused = refuse_adds(&context);
         }
         // A large value may have been refused while there is still space for small ones.
-        let is_low =
-            room.state != DiskSpaceState::Ample || refused || is_behind || context.budget.lacked_room();
+        let is_low = room.state != DiskSpaceState::Ample || is_behind || context.budget.lacked_room();
         if is_low {
             context.low_disks.reclaim_wanted.store(true, Ordering::Relaxed);
         }
-        let trims = context.low_disks.trim_wanted.swap(false, Ordering::Relaxed) || is_low;
+        let trims = context.low_disks.trim_wanted.swap(false, Ordering::Relaxed) || is_low || refused;
         if trims && trimmed.replace(Instant::now()).is_none() {
             context.shards.trim_history(&context.records(), true);
         } else if trimmed.take_if(|last| last.elapsed() > TRIM_FOR_AT_LEAST).is_some() {

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use odgm_shard::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard::object::{NodeId, ReplicaId};
 use odgm_shard::replication::{Role, ShardState};
 use odgm_storage::data::{DataView, Direction, Keyspace};
 
 use crate::context::NodeContext;
+use crate::context::shards::RunningReplica;
 
 /// The least time between two rounds.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -32,44 +33,58 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
     while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
+        let mut without_room = BTreeSet::new();
         for (node, behind) in context.low_disks.behind(context.now()) {
             for group in behind.groups {
-                known.insert((node, group));
+                let Some(running) = context.shards.get(group).filter(|running| is_served(running)) else {
+                    continue;
+                };
+                let fit = measure(&running, behind.snapshot_bytes).await;
+                known.insert((group, node));
+                without_room.extend((fit != Fit::Whole).then_some((group, node)));
                 // One that has just fallen behind often goes on by itself, when its node has reclaimed space.
-                if before.contains(&(node, group)) {
-                    let bringing = bring_back(&context, group, node, behind.snapshot_bytes);
-                    context.stop.run_until_cancelled(bringing).await;
+                if before.contains(&(group, node)) {
+                    context.stop.run_until_cancelled(bring_back(&context, &running, node, fit)).await;
                 }
             }
         }
+        context.factory.raft_router.room().set_without_room(without_room);
         pause = INTERVAL.max(begun.elapsed() * SHARE);
     }
 }
 
-async fn bring_back(context: &NodeContext, group: GroupId, node: NodeId, room_bytes: u64) {
-    let Some(running) = context.shards.get(group) else { return };
-    let Some(raft) = &running.replica.raft else { return };
-    let status = raft.status().borrow().clone();
-    if status.role != Role::Serving {
-        return;
-    }
-    let data = running.data.clone();
-    match tokio::task::spawn_blocking(move || fit(&*data.view(), room_bytes)).await {
-        Ok(Ok(Fit::Whole)) => {
+fn is_served(running: &RunningReplica) -> bool {
+    running.replica.state.status().borrow().role == Role::Serving
+}
+
+async fn bring_back(context: &NodeContext, running: &RunningReplica, node: NodeId, fit: Fit) {
+    match (fit, &running.replica.raft) {
+        (Fit::Whole, Some(raft)) => {
+            let status = raft.status().borrow().clone();
             let members = status.voters.iter().chain(&status.learners);
             let there: Vec<ReplicaId> = members.filter(|(_, at)| *at == node).map(|(id, _)| *id).collect();
             if let Err(error) = raft.snapshot_for(&there).await {
-                tracing::warn!(%group, %error, "no snapshot was taken for a follower without room");
+                tracing::warn!(group = %running.group, %error, "no snapshot was taken for a follower without room");
             }
         }
-        Ok(Ok(Fit::WithoutHistory)) => context.low_disks.trim_wanted.store(true, Ordering::Relaxed),
-        Ok(Ok(Fit::TooLarge)) => {}
-        Ok(Err(error)) => tracing::warn!(%group, %error, "the data of a shard could not be measured"),
-        Err(error) => tracing::error!(%group, %error, "measuring a shard failed"),
+        (Fit::WithoutHistory, _) => context.low_disks.trim_wanted.store(true, Ordering::Relaxed),
+        (Fit::Whole | Fit::TooLarge, _) => {}
     }
 }
 
-/// Counts the rows, since files keep what was deleted; no further than the room goes.
+/// The files are smaller than the rows when these compress well, and larger after deletes.
+async fn measure(running: &RunningReplica, room_bytes: u64) -> Fit {
+    let data = running.data.clone();
+    let measuring =
+        move || if data.size_bytes() <= room_bytes { Ok(Fit::Whole) } else { fit(&*data.view(), room_bytes) };
+    let measured = async { anyhow::Ok(tokio::task::spawn_blocking(measuring).await??) };
+    measured.await.unwrap_or_else(|error| {
+        tracing::warn!(group = %running.group, %error, "the data of a shard could not be measured");
+        Fit::TooLarge
+    })
+}
+
+/// Counts the rows, no further than the room goes.
 fn fit(view: &dyn DataView, mut room_bytes: u64) -> odgm_storage::Result<Fit> {
     for keyspace in [Keyspace::Data, Keyspace::Index, Keyspace::Meta, Keyspace::History] {
         for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {

@@ -37,6 +37,7 @@ struct State {
     /// For the snapshots that are under way.
     reserved_bytes: u64,
     behind: BTreeSet<GroupId>,
+    without_room: BTreeSet<(GroupId, NodeId)>,
 }
 
 /// Room for a snapshot; given back when dropped.
@@ -55,6 +56,16 @@ impl Room {
     /// The groups whose replica here is behind, because the last entries or the last snapshot did not fit.
     pub fn behind(&self) -> BTreeSet<GroupId> {
         self.lock().behind.clone()
+    }
+
+    /// From now on these followers of groups that are served here have no room for a snapshot, and no others. None is written
+    /// for them: it would take the room here.
+    pub fn set_without_room(&self, followers: BTreeSet<(GroupId, NodeId)>) {
+        self.lock().without_room = followers;
+    }
+
+    pub(super) fn is_without_room(&self, group: GroupId, node: NodeId) -> bool {
+        self.lock().without_room.contains(&(group, node))
     }
 
     /// Whether a majority of these voters is on other nodes with room.

@@ -34,7 +34,7 @@ use super::quorum_loss::QuorumLoss;
 use super::router::RaftRouter;
 use super::snapshot::SnapshotHandle;
 use super::types::{Member, Snapshot, Types};
-use crate::object::GroupId;
+use crate::object::{GroupId, NodeId};
 use crate::runtime::{Runtime, unix_ms};
 
 /// How long a follower may take to answer an append, beside the time for its bytes: a disk may be slow, and a peer that
@@ -291,6 +291,11 @@ impl<R: Runtime> Peer<R> {
         snapshot: Snapshot,
         idle: Duration,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
+        if self.router.room().is_without_room(self.group, NodeId(self.to.0)) {
+            return Err(StreamingError::Unreachable(Unreachable::from_string(
+                "it has no room for a snapshot",
+            )));
+        }
         let (set, id) = (snapshot.snapshot.set.clone(), snapshot.snapshot.meta.id);
         let created = unix_ms(R::wall_clock());
         let portable = R::blocking(move || set.portable(id, created)).await;

@@ -118,8 +118,8 @@ impl<R: Runtime> RaftShard<R> {
         Box::pin(async move { compaction::compact(&raft, &state, keep_entries, &followers, deadline).await })
     }
 
-    /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds. A
-    /// snapshot that keeps files which the data no longer use is taken again, also when nothing was applied since.
+    /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds, also
+    /// those that are to be retained. A snapshot that takes room of its own is taken again, also when nothing was applied.
     ///
     /// # Errors
     /// As there.
@@ -129,10 +129,9 @@ impl<R: Runtime> RaftShard<R> {
         Box::pin(async move {
             // Without room for a new snapshot the older ones are removed all the same: that frees some.
             let taken = taken.await;
-            let unix = unix_ms(R::wall_clock());
             let swept = move || {
-                snapshots.sweep_soon(started.elapsed(), unix)?;
-                Ok::<_, Error>(snapshots.current() == before && snapshots.keeps_old_files())
+                snapshots.sweep_soon(started.elapsed())?;
+                Ok::<_, Error>(snapshots.current() == before && snapshots.takes_room()?)
             };
             if R::blocking(swept).await? {
                 raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;

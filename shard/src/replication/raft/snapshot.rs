@@ -3,7 +3,7 @@
 //! The current snapshot is a checkpoint on disk with a manifest beside it, or a complete file of the snapshot
 //! store; after a restart the newest one is found again. A superseded checkpoint is removed once nobody has read
 //! from it for a minute: it pins what compactions dropped since. A superseded file stays as long as the
-//! [`RetainPolicy`] says, at least as long. All calls may wait for the disk: they belong off the runtime's threads.
+//! [`RetainPolicy`] says, at least as long; on a disk without room not at all. All calls may wait for the disk: they belong off the runtime's threads.
 
 use std::fmt;
 use std::io::Read;
@@ -214,12 +214,15 @@ impl SnapshotSet {
         self.state.lock().unpoisoned().current.as_ref().map(|held| held.meta.clone())
     }
 
-    /// Whether the files of the data have changed since the current checkpoint, as by a merge of tables. It keeps the old ones.
-    pub(crate) fn keeps_old_files(&self) -> bool {
-        let bytes = self.data().size_bytes();
-        let state = self.state.lock().unpoisoned();
-        state.current.as_ref().is_some_and(|held| held.checkpoint.is_some())
-            && state.checkpoint_bytes != Some(bytes)
+    /// Whether a new checkpoint would take less room than the current snapshot: that has a portable file, or keeps files
+    /// that the data no longer use, as after a merge of tables.
+    pub(crate) fn takes_room(&self) -> Result<bool> {
+        let (ReplicaData::Checkpointed(data), Some(current)) = (&self.data, self.current()) else {
+            return Ok(false);
+        };
+        let bytes = data.size_bytes();
+        let has_file = self.store.list()?.iter().any(|info| info.meta.id == current.id);
+        Ok(has_file || self.state.lock().unpoisoned().checkpoint_bytes != Some(bytes))
     }
 
     /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
@@ -288,15 +291,20 @@ impl SnapshotSet {
     /// Removes superseded snapshots that nobody reads any more: their checkpoints, and the files that are not to be
     /// retained.
     pub(crate) fn sweep(&self, now: Duration, now_unix_ms: u64) -> Result<()> {
-        self.sweep_after(LINGER, now, now_unix_ms)
+        self.forget_superseded(LINGER, now)?;
+        self.delete_files(self.retain.surplus(&self.store.list()?, now_unix_ms))
     }
 
-    /// As [`SnapshotSet::sweep`], for a disk without room.
-    pub(crate) fn sweep_soon(&self, now: Duration, now_unix_ms: u64) -> Result<()> {
-        self.sweep_after(SHORT_LINGER, now, now_unix_ms)
+    /// As [`SnapshotSet::sweep`], for a disk without room: no file is retained. A newer one than the current snapshot stays,
+    /// since it is being installed.
+    pub(crate) fn sweep_soon(&self, now: Duration) -> Result<()> {
+        self.forget_superseded(SHORT_LINGER, now)?;
+        let Some(current) = self.current() else { return Ok(()) };
+        let older = self.store.list()?.into_iter().filter(|info| info.meta.position <= current.position);
+        self.delete_files(older.map(|info| info.meta.id))
     }
 
-    fn sweep_after(&self, linger: Duration, now: Duration, now_unix_ms: u64) -> Result<()> {
+    fn forget_superseded(&self, linger: Duration, now: Duration) -> Result<()> {
         let mut expired = Vec::new();
         self.state.lock().unpoisoned().superseded.retain(|(held, read)| {
             let keep = now.saturating_sub(*read) < linger;
@@ -305,17 +313,11 @@ impl SnapshotSet {
             }
             keep
         });
-        for held in expired {
-            if let Some(checkpoint) = &held.checkpoint {
-                checkpoints::remove(checkpoint)?;
-            }
-        }
-        for id in self.retain.surplus(&self.store.list()?, now_unix_ms) {
-            if self.held(id).is_none() {
-                self.store.delete(id)?;
-            }
-        }
-        Ok(())
+        expired.iter().filter_map(|held| held.checkpoint.as_deref()).try_for_each(checkpoints::remove)
+    }
+
+    fn delete_files(&self, ids: impl IntoIterator<Item = Uuid>) -> Result<()> {
+        ids.into_iter().filter(|id| self.held(*id).is_none()).try_for_each(|id| self.store.delete(id))
     }
 
     fn held(&self, id: Uuid) -> Option<HeldSnapshot> {
@@ -411,6 +413,8 @@ mod tests {
         assert_eq!(kept(), [taken[0], taken[2], taken[3]]);
         set.sweep(Duration::from_secs(200), 200).unwrap();
         assert_eq!(kept(), taken[2..]);
+        set.sweep_soon(Duration::from_secs(200)).unwrap();
+        assert_eq!(kept(), taken[3..], "a disk without room retains none");
         assert_eq!(set.current().unwrap().id, taken[3]);
     }
 }

@@ -80,6 +80,19 @@ async fn a_follower_with_room_for_a_snapshot_alone_gets_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_file_of_the_newest_snapshot_is_given_back_too() {
+    let grid = Grid::bootstrap(Layers::Disk, 1, options()).await;
+    let shard = grid.shard(1);
+    write(shard, "alice", "1").await;
+    shard.export().await.unwrap();
+    until("no file is left", async || {
+        shard.give_back().await.unwrap();
+        shard.snapshots().await.unwrap().is_empty()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_checkpoint_of_tables_that_were_merged_is_taken_again_though_nothing_was_applied() {
     let grid = Grid::bootstrap(Layers::Disk, 1, options()).await;
     let (node, shard) = (&grid.nodes[&1], grid.shard(1));

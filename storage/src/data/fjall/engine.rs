@@ -51,7 +51,8 @@ impl FjallEngine {
     pub fn new(options: &DataStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
         let shared_workers = SharedWorkers::start()?;
-        let buffers = WriteBuffers::new(options.write_buffer_bytes);
+        let room = Arc::<SharedSpace>::default();
+        let buffers = WriteBuffers::new(options.write_buffer_bytes, room.clone());
         let thread = std::thread::Builder::new()
             .name("write-buffers".to_owned())
             .spawn({
@@ -62,7 +63,7 @@ impl FjallEngine {
         Ok(Arc::new(FjallEngine {
             cache: SharedCache::new(options.cache_bytes),
             buffers,
-            room: Arc::default(),
+            room,
             checkpoints: Mutex::default(),
             workers: options.worker_threads,
             shared_workers,

@@ -74,8 +74,8 @@ impl Generation {
         drop(old);
     }
 
-    /// Frees the memtables that were flushed and that no view needs; not while someone writes, which it
-    /// tells. It never waits for the gate: who holds that may wait for the thread that calls this.
+    /// Frees the memtables that were flushed and the tables that were merged, as far as no view needs them; not while
+    /// someone writes, which it tells. It never waits for the gate: who holds that may wait for the thread that calls this.
     pub(super) fn release_memtables(&self) -> bool {
         self.gate.try_lock().map(|gate| self.forget_versions(&gate)).is_ok()
     }

@@ -11,6 +11,7 @@ use super::dirs::remove_dir;
 use super::generation::Generation;
 use super::inbox::{Calls, Inbox};
 use super::memtable_tracker::{MemtableTracker, TrackedMemtable};
+use super::shared_space::SharedSpace;
 use crate::data::Keyspace;
 use crate::unpoisoned::Unpoisoned;
 
@@ -42,6 +43,7 @@ pub(super) struct WriteBuffers {
     most: u64,
     generations: Mutex<Vec<Weak<Generation>>>,
     inbox: Arc<Inbox>,
+    room: Arc<SharedSpace>,
     /// Memory of all memtables: as last measured, and what was written since.
     held: AtomicU64,
     /// The part of it that a flush frees: what an open view holds on to stops no writer.
@@ -54,11 +56,12 @@ pub(super) struct WriteBuffers {
 
 impl WriteBuffers {
     /// For memtables of so many bytes: there writers wait for the disk.
-    pub(super) fn new(most: u64) -> Arc<Self> {
+    pub(super) fn new(most: u64, room: Arc<SharedSpace>) -> Arc<Self> {
         Arc::new(WriteBuffers {
             most,
             generations: Mutex::default(),
             inbox: Arc::default(),
+            room,
             held: AtomicU64::new(0),
             pending: AtomicU64::new(0),
             unseen: AtomicU64::new(0),
@@ -168,9 +171,13 @@ impl WriteBuffers {
         let least_kept = KEPT_BYTES.min(self.most / 16 / (generations.len() as u64 + 1));
         let (mut held, mut pending, mut merge) = (0, 0, 0);
         let mut candidates = Vec::new();
-        let now = Instant::now();
+        let (now, lacks_room) = (Instant::now(), self.room.was_wanted());
         for generation in &generations {
             let db = generation.db();
+            if lacks_room && !db.is_small() {
+                // The tables that a merge has replaced go with the memtables, and else at the next flush only.
+                generation.release_memtables();
+            }
             merge = merge.max(db.merge_bytes());
             let journals = db.journals() >= MANY_JOURNALS;
             let fits = LazyCell::new(|| db.has_room_to_flush());

@@ -40,6 +40,8 @@ pub(super) struct SharedSpace {
     holds_back: AtomicBool,
     /// Bytes that are needed for what is stored already.
     kept: AtomicU64,
+    /// Somebody waits for room.
+    wanted: AtomicBool,
     merges: Mutex<Merges>,
     changed: Condvar,
 }
@@ -82,6 +84,11 @@ impl SharedSpace {
         self.changed.notify_all();
     }
 
+    /// Whether somebody has waited for room since this was asked last.
+    pub(super) fn was_wanted(&self) -> bool {
+        self.wanted.swap(false, Ordering::Relaxed)
+    }
+
     fn merges(&self) -> MutexGuard<'_, Merges> {
         self.merges.lock().unpoisoned()
     }
@@ -111,6 +118,7 @@ impl SharedSpace {
         tracing::warn!(path = %path.display(), bytes, "a write waits: there is no room on the disk");
         let mut merges = self.merges();
         while !merges.stopped {
+            self.wanted.store(true, Ordering::Relaxed);
             merges = self.changed.wait_timeout(merges, PAUSE).unpoisoned().0;
             if self.fits(path, bytes) {
                 tracing::info!(path = %path.display(), "there is room again: the write goes on");

@@ -225,6 +225,7 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn give_back(&self) -> Result<()> {
+        self.inner.writable()?.release_memtables();
         let _one = self.inner.checkpointing.lock().unpoisoned();
         renew::renew(&self.inner)
     }
