@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, key, until};
+use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, key, until, within};
 use odgm_shard::client::{ClientError, Consistency, GridClient, Put};
 use odgm_shard::object::{CollectionName, ObjectKey};
 use odgm_shard::protocol::Code;
@@ -149,7 +149,9 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
 
     delete_all_but_one(&client).await;
     let last = revision(&nodes[nodes.await_serving("default")], "default");
-    until("the third node has caught up", || revision(&nodes[2], "default") == last && nodes[2].is_ready());
+    // The leader measures its data twice for that, and pauses ten times as long as each takes.
+    let has_caught_up = || revision(&nodes[2], "default") == last && nodes[2].is_ready();
+    within(4 * DEADLINE, "the third node has caught up", has_caught_up);
     nodes[1].kill();
     put(&client, &collection("default"), 1).await.unwrap();
     let found = client.get(&collection("default"), &object(0), Consistency::Linearizable).await.unwrap();
