@@ -16,7 +16,7 @@ use crate::cut::are_equal;
 const VALUE_BYTES: usize = 1 << 20;
 /// So that small disks have room for values.
 const SMALL_BUFFERS: [&str; 2] = ["storage.log.segment_bytes=4MiB", "storage.data.write_buffer_bytes=16MiB"];
-/// The disk of the third node, and the values that are too many for it.
+/// The disk of the third node. It has room for about a quarter as many values.
 const THIRD_DISK_MIB: usize = 120;
 
 /// A small file system, unmounted when dropped.
@@ -107,8 +107,8 @@ async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes
     assert!(nodes[0].ended().is_none());
 }
 
-/// Three nodes with one partition of this kind, and more objects than the disk of the third has room for.
-async fn overfilled(replication: &str, disk: &SmallDisk) -> (Cluster, GridClient) {
+/// Three nodes with one partition of this kind, and so many objects, for which the disk of the third has no room.
+async fn overfilled(replication: &str, disk: &SmallDisk, count: usize) -> (Cluster, GridClient) {
     let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push(format!(
         "collections=[{{name: default, partitions: 1, replicas: 3, replication: {replication}}}]"
@@ -117,14 +117,14 @@ async fn overfilled(replication: &str, disk: &SmallDisk) -> (Cluster, GridClient
     nodes[2].set(&format!("node.data_dir={}", disk.data().display()));
     nodes.restart();
     let client = nodes[0].client().await;
-    for number in 0..THIRD_DISK_MIB {
+    for number in 0..count {
         put(&client, &collection("default"), number).await.unwrap();
     }
     (nodes, client)
 }
 
-async fn delete_all_but_one(client: &GridClient) {
-    for number in 1..THIRD_DISK_MIB {
+async fn delete_all_but_one(client: &GridClient, count: usize) {
+    for number in 1..count {
         client.delete(&collection("default"), &object(number), None, None).await.unwrap();
     }
 }
@@ -139,7 +139,8 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
         return println!("skipped, no small file system can be mounted");
     };
-    let (mut nodes, client) = overfilled("raft", &disk).await;
+    let count = THIRD_DISK_MIB / 2;
+    let (mut nodes, client) = overfilled("raft", &disk, count).await;
     let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: the disk has no room");
     until("the third node says that it is behind", says_so);
     assert!(!nodes[2].is_ready() && nodes[0].is_ready() && nodes[1].is_ready());
@@ -147,7 +148,7 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
     nodes[0].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
     until("the cluster's records reach the third node", || nodes[2].shard("later").is_some());
 
-    delete_all_but_one(&client).await;
+    delete_all_but_one(&client, count).await;
     let last = revision(&nodes[nodes.await_serving("default")], "default");
     // The leader measures its data twice for that, and pauses ten times as long as each takes.
     let has_caught_up = || revision(&nodes[2], "default") == last && nodes[2].is_ready();
@@ -164,9 +165,9 @@ async fn a_divergent_replica_with_less_room_takes_the_deletes_and_then_the_rest(
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
         return println!("skipped, no small file system can be mounted");
     };
-    let (nodes, client) = overfilled("eventual", &disk).await;
+    let (nodes, client) = overfilled("eventual", &disk, THIRD_DISK_MIB).await;
     client.put(&collection("default"), &key("last"), Put::value(value(0)), None).await.unwrap();
-    delete_all_but_one(&client).await;
+    delete_all_but_one(&client, THIRD_DISK_MIB).await;
     until("equal replicas", || are_equal(&nodes));
 }
 

@@ -6,7 +6,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use odgm_storage::data::fjall::FjallData;
-use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
+use odgm_storage::data::{
+    ApplicationDataStorage, DataStoreOptions, DataView, Durability, Keyspace, WriteBatch,
+};
 use rand::{RngCore, SeedableRng};
 
 use crate::child;
@@ -77,7 +79,7 @@ fn only_a_store_that_has_grown_has_threads_of_its_own() {
     assert_eq!(own_workers(), 0);
     let before = stores[0].view();
     (1..2 * GROWN).for_each(|number| write(&stores[0], number));
-    wait_until("one store has its workers", || own_workers() == 2);
+    wait_until("one store has its workers", || own_workers() == DataStoreOptions::default().worker_threads);
     assert_eq!((count(&*before), count(&*stores[0].view())), (1, 2 * GROWN));
 }
 
