@@ -15,7 +15,7 @@ use odgm_shard::cluster::limits::LimitsSpec;
 use odgm_shard::object::{GroupId, NodeId};
 use odgm_shard::quantity::Size;
 use odgm_shard::replication::mst::MstRouter;
-use odgm_shard::replication::raft::{RaftRouter, RaftShard};
+use odgm_shard::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
 use odgm_shard::replication::{Role, ShardFactory, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Budget, Limits, Quota};
@@ -92,6 +92,7 @@ impl NodeContext {
         identity: Identity,
         clients: Arc<ClientSession>,
         links: Arc<Links>,
+        earlier_election_max: Duration,
     ) -> anyhow::Result<Self> {
         let (node, client) = (identity.node, clients.clone() as Arc<dyn Session>);
         Ok(NodeContext {
@@ -100,7 +101,7 @@ impl NodeContext {
                 node,
                 raft_router: RaftRouter::new(links.clone()),
                 mst_router: MstRouter::new(links.clone()),
-                raft: config.raft_options(),
+                raft: RaftShardOptions { earlier_election_max, ..config.raft_options() },
                 writes: config.write_options(),
             },
             enrolment: Enrolment::new(stores.disk.clone(), stores.dir.clone(), identity),

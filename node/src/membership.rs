@@ -8,3 +8,4 @@ pub(crate) mod names;
 pub(crate) mod presence;
 pub(crate) mod serving;
 pub(crate) mod system;
+pub(crate) mod vote_promise;

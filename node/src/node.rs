@@ -30,6 +30,7 @@ use crate::context::NodeContext;
 use crate::membership::identity::{Identity, Membership};
 use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{
     disk_probe, disk_space, full_followers, other_clusters, readiness, reclaim, storage_health, watchdog,
@@ -71,6 +72,7 @@ impl Node {
             installation::note(&stores.disk, &stores.dir, &config.node.installation)?;
         }
         let node = identity.node;
+        let promise = VotePromise::open(&stores.disk, &stores.dir, config.raft.election.max.duration())?;
 
         tracing::info!("opening the cluster's session");
         let options = match &access {
@@ -107,11 +109,18 @@ impl Node {
             None => Arc::new(TokioTimer::current()?),
         };
         let links = Links::open(cluster.clone(), timer, options)?;
-        let context =
-            Arc::new(NodeContext::new(config, stores, identity, ClientSession::new(client), links)?);
+        let context = Arc::new(NodeContext::new(
+            config,
+            stores,
+            identity,
+            ClientSession::new(client),
+            links,
+            promise.earlier(),
+        )?);
         let tasks = Tasks::default();
         tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
         spawn_monitors(&context, &tasks, presence);
+        tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
         if let Some(guarded) = guarded {
             let (stop, names) = (context.stop.clone(), context.links.watch());
             let dialing = guarded.dial_new_nodes(context.config.clone(), names);

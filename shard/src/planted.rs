@@ -27,11 +27,19 @@ pub enum Bug {
     SkipUnpublishedTail,
     /// Log time stands still until the wall clock has reached it.
     StandingLogTime,
+    /// An answer counts as one to a message that was sent when the answer arrived.
+    CreditLateAnswers,
+    /// A leader derives its lease from its own election timeout, whatever its followers promise.
+    LeaseByOwnSetting,
+    /// A voter that restarts with a lower election timeout forgets the longer promise that it made.
+    ForgetEarlierPromise,
+    /// A lease is measured with a clock that stops while the machine is suspended.
+    LeaseClockStops,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 11] = [
+    pub const ALL: [Bug; 15] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -43,6 +51,10 @@ impl Bug {
         Bug::ForgetTombstone,
         Bug::SkipUnpublishedTail,
         Bug::StandingLogTime,
+        Bug::CreditLateAnswers,
+        Bug::LeaseByOwnSetting,
+        Bug::ForgetEarlierPromise,
+        Bug::LeaseClockStops,
     ];
 
     /// Its name on a command line.
@@ -59,6 +71,10 @@ impl Bug {
             Bug::ForgetTombstone => "forget-tombstone",
             Bug::SkipUnpublishedTail => "skip-unpublished-tail",
             Bug::StandingLogTime => "standing-log-time",
+            Bug::CreditLateAnswers => "credit-late-answers",
+            Bug::LeaseByOwnSetting => "lease-by-own-setting",
+            Bug::ForgetEarlierPromise => "forget-earlier-promise",
+            Bug::LeaseClockStops => "lease-clock-stops",
         }
     }
 

@@ -15,6 +15,7 @@ mod golden;
 mod heartbeat;
 mod hibernation;
 mod inbox;
+mod lease;
 mod log;
 mod membership;
 mod message;

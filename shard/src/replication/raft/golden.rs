@@ -146,6 +146,16 @@ fn the_messages_of_groups_that_hibernate_have_these_bytes() {
     }
 }
 
+#[test]
+fn the_promise_of_a_follower_follows_its_answer_and_may_be_absent() {
+    let answer = message::encode_append_result::<Rt>(&Ok(None));
+    let promise = std::time::Duration::from_millis(600);
+    let promised = message::with_promise(&answer, promise);
+    assert_eq!(promised[..], [0, 0, 0x58, 0x02, 0, 0]);
+    assert_eq!(message::decode_append_result::<Rt>(promised).unwrap().1, Some(promise));
+    assert_eq!(message::decode_append_result::<Rt>(answer).unwrap().1, None);
+}
+
 proptest! {
     #[test]
     fn no_bytes_make_a_decoder_panic(kind in 1u8..11, body in proptest::collection::vec(any::<u8>(), 0..200)) {

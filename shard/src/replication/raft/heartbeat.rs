@@ -30,6 +30,8 @@ pub(crate) struct Heartbeats<R: Runtime> {
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
     hibernation: Arc<Hibernation<R>>,
+    /// For how long openraft gives no vote after it has accepted a heartbeat.
+    promise: Duration,
     /// The last vote that is known to be on disk.
     durable: Mutex<Option<Vote>>,
 }
@@ -39,12 +41,17 @@ impl<R: Runtime> Heartbeats<R> {
         raft: Raft<R>,
         contact: Arc<LeaderContact<R>>,
         hibernation: Arc<Hibernation<R>>,
+        promise: Duration,
     ) -> Self {
-        Heartbeats { raft, contact, hibernation, durable: Mutex::default() }
+        Heartbeats { raft, contact, hibernation, promise, durable: Mutex::default() }
     }
 
     /// The answer, without a clock.
-    pub(crate) async fn answer(&self, request: AppendEntriesRequest<Types<R>>) -> Result<Bytes, String> {
+    pub(crate) async fn answer(
+        &self,
+        stream: u64,
+        request: AppendEntriesRequest<Types<R>>,
+    ) -> Result<Bytes, String> {
         let (matched, vote, came) = (request.prev_log_id, request.vote, R::Instant::now());
         let answer = std::pin::pin!(self.raft.append_entries(request));
         let response = match select(answer, std::pin::pin!(self.has_renewed(vote, came))).await {
@@ -66,7 +73,12 @@ impl<R: Runtime> Heartbeats<R> {
         };
         self.contact.note();
         self.hibernation.wake();
-        Ok(message::encode_append_result::<R>(&result))
+        let answer = message::encode_append_result::<R>(&result);
+        Ok(if stream == message::ASKS_FOR_PROMISE {
+            message::with_promise(&answer, self.promise)
+        } else {
+            answer
+        })
     }
 
     /// Whether the replica, [`DISK_TIMEOUT`] later, has renewed the lease of this leader since the heartbeat came, and has its

@@ -174,8 +174,8 @@ impl<R: Runtime> RpcHandler<R> {
         let answer = match header.kind {
             Kind::Append => Err("an append beside its stream".to_owned()),
             Kind::Heartbeat => match message::decode_append(body) {
-                Ok((_, request)) => {
-                    self.heartbeats.answer(request).await.map(|answer| with_own_clock::<R>(&answer))
+                Ok((stream, request)) => {
+                    self.heartbeats.answer(stream, request).await.map(|answer| with_own_clock::<R>(&answer))
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },

@@ -111,7 +111,14 @@ impl<R: Runtime> RaftLogReader<Types<R>> for Log<R> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, READ_BYTES).await
+        let entries = self.read(start, end, READ_BYTES).await?;
+        // openraft may purge entries that a stream is about to read, and would then send an append with a gap. Without
+        // entries it sends a heartbeat and tries again.
+        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) {
+            entries
+        } else {
+            Vec::new()
+        })
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend

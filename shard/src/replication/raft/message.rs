@@ -3,6 +3,8 @@
 //! A message is a header (what it is, for which replica of which group, from which) and a body. The payload
 //! of an entry is copied into a frame and sliced out of it, never encoded again.
 
+use std::time::Duration;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -24,6 +26,10 @@ pub const RAFT_MESSAGE: u8 = 1;
 const VERSION: u8 = 1;
 /// Bytes of a header.
 const HEADER_BYTES: usize = 27;
+
+/// The stream number of a heartbeat whose answer is to include the follower's promise. Leaders that can't read one give
+/// their heartbeats random numbers.
+pub(crate) const ASKS_FOR_PROMISE: u64 = 0;
 
 /// What a message asks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -173,9 +179,18 @@ pub(crate) fn split_clock(bytes: Bytes) -> Result<(u64, Bytes), Malformed> {
     Ok((reader.u64()?, reader.0))
 }
 
+/// An append result, followed by the time for which the follower gives no vote.
+pub(crate) fn with_promise(result: &Bytes, promise: Duration) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(result.len() + 4);
+    bytes.put_slice(result);
+    bytes.put_u32_le(u32::try_from(promise.as_millis()).unwrap_or(u32::MAX));
+    bytes.freeze()
+}
+
+/// An append result, and the promise if the follower made one.
 pub(crate) fn decode_append_result<R: Runtime>(
     bytes: Bytes,
-) -> Result<StreamAppendResult<Types<R>>, Malformed> {
+) -> Result<(StreamAppendResult<Types<R>>, Option<Duration>), Malformed> {
     let mut reader = Reader(bytes);
     let result = match reader.u8()? {
         0 => Ok(reader.optional_log_id()?),
@@ -183,8 +198,9 @@ pub(crate) fn decode_append_result<R: Runtime>(
         2 => Err(StreamAppendError::HigherVote(reader.vote()?)),
         _ => return Err(Malformed("answer to an append")),
     };
+    let promise = if reader.0.is_empty() { None } else { Some(Duration::from_millis(reader.u32()?.into())) };
     reader.finish()?;
-    Ok(result)
+    Ok((result, promise))
 }
 
 pub(crate) fn encode_vote_request<R: Runtime>(header: Header, request: &VoteRequest<Types<R>>) -> Bytes {

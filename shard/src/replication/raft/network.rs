@@ -23,11 +23,12 @@ use openraft::network::{
     RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::clocks::VoterClocks;
+use super::lease::Acknowledgements;
 use super::message::{self, Header, Install, InstallState, Kind};
 use super::pipeline::{Committed, Pipeline, PipelineOptions, Sent};
 use super::quorum_loss::QuorumLoss;
@@ -59,8 +60,8 @@ pub(crate) struct Network<R: Runtime> {
     pub(crate) replica: u64,
     pub(crate) window_bytes: usize,
     pub(crate) committed: Committed,
-    /// From when on an answer is late.
-    pub(crate) late: Duration,
+    /// What the followers have answered, for reads.
+    pub(crate) acknowledgements: Arc<Acknowledgements<R>>,
     /// Tells the append streams of this process apart.
     pub(crate) streams: Arc<AtomicU64>,
     /// What the others' clocks show.
@@ -80,7 +81,7 @@ impl<R: Runtime> Network<R> {
             kind,
             committed: self.committed.clone(),
             window_bytes: self.window_bytes,
-            late: self.late,
+            acknowledgements: self.acknowledgements.clone(),
             streams: self.streams.clone(),
             clocks: self.clocks.clone(),
             quorum_loss: self.quorum_loss.clone(),
@@ -111,7 +112,7 @@ pub(crate) struct Peer<R: Runtime> {
     kind: Kind,
     window_bytes: usize,
     committed: Committed,
-    late: Duration,
+    acknowledgements: Arc<Acknowledgements<R>>,
     streams: Arc<AtomicU64>,
     clocks: Arc<VoterClocks<R>>,
     quorum_loss: Arc<OnceLock<QuorumLoss<R>>>,
@@ -194,16 +195,18 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             hold,
             commit_interval: COMMIT_INTERVAL,
             longest_delay: LONGEST_DELAY,
-            late: self.late,
         };
-        let stream = self.streams.fetch_add(1, Ordering::Relaxed);
+        let stream =
+            if beats { message::ASKS_FOR_PROMISE } else { self.streams.fetch_add(1, Ordering::Relaxed) };
         let peer = &*self;
-        let transmit = move |request| {
+        let transmit = move |request: AppendEntriesRequest<Types<R>>| {
             if beats && peer.quorum_loss.get().is_some_and(QuorumLoss::keeps_quiet) {
                 let unreachable = odgm_transport::Error::Unreachable(peer.to.0);
                 let error = peer.error(RPCTypes::AppendEntries, &unreachable);
                 return Sent { bytes: 0, answer: Box::pin(std::future::ready(Err(error))) };
             }
+            let acknowledgements = peer.acknowledgements.clone();
+            let (term, stamp) = (request.vote.leader_id.term, acknowledgements.stamp());
             let message = message::encode_append(peer.header(peer.kind), stream, request);
             let bytes = message.len();
             // A node with a slow link may have a disk that is no faster.
@@ -216,7 +219,12 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
                 // A heartbeat comes back with the follower's clock.
                 let result = if beats { clocks.take_clock(target, bytes) } else { Ok(bytes) };
                 let result = result.and_then(message::decode_append_result);
-                result.map_err(|error| RPCError::Network(NetworkError::new(&error)))
+                let (result, promise) =
+                    result.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
+                if matches!(result, Ok(_) | Err(StreamAppendError::Conflict(_))) {
+                    acknowledgements.record(target, term, stamp, promise);
+                }
+                Ok(result)
             };
             Sent { bytes, answer: Box::pin(answer) }
         };

@@ -4,19 +4,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::planted::{Bug, planted};
 use crate::{Error, Result};
 
 /// How a leader makes sure that it still leads before it reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadMode {
-    /// By its lease: a quorum answered within three quarters of `election_max`, for all of which no other can be
-    /// elected. Needs clocks that run at the same rate within a tenth, and that do not stand still while
-    /// the machine is paused. Without a lease, as `Index`.
+    /// By its lease: a majority has recently promised to give no vote. Needs clocks whose rates differ by less than a
+    /// tenth, and that keep running while the machine is paused. Without a lease, as `Index`.
     #[default]
     Lease,
     /// By a round to a quorum for each batch of reads (Raft §6.4, ReadIndex): needs no clock.
     Index,
+}
+
+/// The part of a follower's promise that its leader relies on.
+pub(super) fn lease_of(promise: Duration) -> Duration {
+    promise * 3 / 4
 }
 
 /// How a Raft shard behaves.
@@ -27,14 +32,13 @@ pub struct RaftShardOptions {
     pub heartbeat: Duration,
     /// The shortest time without a leader after which a replica campaigns.
     pub election_min: Duration,
-    /// The longest; also for how long a follower trusts a leader it has heard.
+    /// The longest. A follower also promises its leader to give no vote for this long after each message.
     pub election_max: Duration,
     /// After how long without a write or a linearizable read a group hibernates.
     pub hibernate_after: Duration,
     /// How many replicas of a node stand for election at a time; the others wait. The same for all replicas of a node.
     pub seekers: usize,
-    /// How linearizable reads are confirmed. The same on all replicas: a replica that reads by `Index` still
-    /// honours the leases of the others.
+    /// How linearizable reads are confirmed. A replica that reads by `Index` still honours the leases of the others.
     pub reads: ReadMode,
     /// After how long a change of membership gives up; its outcome is unknown then.
     pub deadline: Duration,
@@ -63,6 +67,10 @@ pub struct RaftShardOptions {
     /// [`super::RaftShard::vote_incomplete`]. A single replica continues at once.
     #[serde(skip)]
     pub incomplete: bool,
+    /// The longest `election_max` that this replica ran with shortly before its start. It keeps the promises that it made
+    /// then, also when `election_max` is lower now.
+    #[serde(skip)]
+    pub earlier_election_max: Duration,
 }
 
 impl Default for RaftShardOptions {
@@ -86,21 +94,15 @@ impl Default for RaftShardOptions {
             keep_entries: 5_000,
             window_bytes: 4 << 20,
             incomplete: false,
+            earlier_election_max: Duration::ZERO,
         }
     }
 }
 
 impl RaftShardOptions {
-    /// How old the last answer of a quorum may be for a read by lease. Voters give no vote for `election_max` after they
-    /// heard from their leader: the difference allows for clocks that run at different rates.
+    /// The longest lease that this replica uses as a leader. A follower that promises less shortens it.
     pub(super) fn lease(&self) -> Duration {
-        self.election_max * 3 / 4
-    }
-
-    /// After how long an answer of a follower is late: half of the difference between the followers' lease and
-    /// [`RaftShardOptions::lease`]. The other half is left for clocks.
-    pub(super) fn late(&self) -> Duration {
-        (self.election_max - self.lease()) / 2
+        lease_of(self.election_max)
     }
 
     /// After how long without a message from its leader a replica calls itself leaderless: by then the others could elect
@@ -112,7 +114,9 @@ impl RaftShardOptions {
     /// How long after its start a replica takes no part in elections: the lease that it may have granted before is not on
     /// disk.
     pub(super) fn vote_delay(&self) -> Duration {
-        self.election_max * 11 / 10
+        let earlier =
+            if planted(Bug::ForgetEarlierPromise) { Duration::ZERO } else { self.earlier_election_max };
+        self.election_max.max(earlier) * 11 / 10
     }
 
     /// Refuses values that cannot work together.

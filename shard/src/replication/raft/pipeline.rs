@@ -1,16 +1,13 @@
 //! The appends under way to one follower: sent as they come, answered in order.
 //!
-//! It changes the appends of openraft in four ways:
+//! It changes the appends of openraft in three ways:
 //!
 //! 1. openraft tells its followers of each commit by an append without entries. Under load that costs as much as one with
 //!    entries. So it waits a moment for the next entries, which carry the same commit.
 //! 2. No client waits until a follower has applied an entry, and many entries applied at once cost less than one at a time.
 //!    So while entries follow each other, only some of them carry a new commit. The last commit comes with an append
 //!    without entries, or with a heartbeat.
-//! 3. openraft takes an answer as a sign of life from the time at which the *last* append up to the same position was
-//!    sent, even if that was after the follower answered. The leader's lease would be too long, by up to the time that the
-//!    answer took. So a late answer is dropped while such an append is under way: its answer says the same, and is newer.
-//! 4. A commit needs only a majority. A follower whose answer comes after the commit gets its next entries after a pause,
+//! 3. A commit needs only a majority. A follower whose answer comes after the commit gets its next entries after a pause,
 //!    many in one append and one sync. As soon as one of its answers is needed, it gets them at once again.
 
 use std::collections::VecDeque;
@@ -59,8 +56,6 @@ pub(crate) struct PipelineOptions {
     pub(crate) commit_interval: Duration,
     /// The most that [`ROUND_TRIPS`] count for.
     pub(crate) longest_delay: Duration,
-    /// From when on an answer is late: less than what a leader's lease is shorter than its followers' trust.
-    pub(crate) late: Duration,
 }
 
 /// An append that waits for its answer.
@@ -149,12 +144,6 @@ where
                         && !done.is_empty
                     {
                         self.pace(&done, matched.index);
-                    }
-                    if matches!(answer, Ok(Ok(_))) && done.at.elapsed() > self.options.late {
-                        self.release();
-                        if self.waiting.iter().any(|later| later.is_empty) {
-                            continue;
-                        }
                     }
                     return Some(answer);
                 }

@@ -1,18 +1,23 @@
 //! Read barriers: by the leader's lease while it has one, else by ReadIndex (Raft §6.4), with one round for all barriers
-//! that were queued before it began.
+//! that were queued before it began. openraft supplies the read index and sends the heartbeats; whether their answers
+//! confirm a read is decided in [`lease`](super::lease).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
-use openraft::LinearizerOption;
 use openraft::errors::{LinearizableReadError, RaftError};
+use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 
+use super::lease::{Acknowledgements, Claim};
+use super::metrics::wait_until;
 use super::options::{RaftShardOptions, ReadMode};
 use super::state_machine::Raft;
+use super::types::{LogId, Types};
 use super::writes::forward_error;
 use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;
@@ -53,11 +58,13 @@ impl Reads {
 }
 
 /// Confirms leadership for the queued barriers, until the queue is closed.
-pub(crate) async fn confirm<R: Runtime>(raft: Raft<R>, options: RaftShardOptions, barriers: Barriers) {
-    let freshness = match options.reads {
-        ReadMode::Lease => options.lease(),
-        ReadMode::Index => Duration::ZERO,
-    };
+pub(crate) async fn confirm<R: Runtime>(
+    raft: Raft<R>,
+    acknowledgements: Arc<Acknowledgements<R>>,
+    options: RaftShardOptions,
+    barriers: Barriers,
+) {
+    let (raft, acknowledgements, options) = (&raft, &*acknowledgements, &options);
     let mut queue = barriers.queue;
     let mut rounds = FuturesUnordered::new();
     loop {
@@ -77,9 +84,8 @@ pub(crate) async fn confirm<R: Runtime>(raft: Raft<R>, options: RaftShardOptions
         while let Ok(next) = queue.try_recv() {
             waiters.push(next);
         }
-        let raft = raft.clone();
         rounds.push(async move {
-            let outcome = round(&raft, freshness).await;
+            let outcome = round(raft, acknowledgements, options).await;
             for waiter in waiters {
                 // The caller may have stopped waiting.
                 let _ = waiter.send(outcome.clone());
@@ -89,16 +95,48 @@ pub(crate) async fn confirm<R: Runtime>(raft: Raft<R>, options: RaftShardOptions
     while rounds.next().await.is_some() {}
 }
 
-/// Waits until a quorum has answered within `freshness`; asks it when none has.
-async fn round<R: Runtime>(raft: &Raft<R>, freshness: Duration) -> Result<()> {
-    if planted(Bug::ReadBeforeCommit) {
-        let metrics = raft.metrics();
-        if metrics.borrow_watched().state == openraft::ServerState::Leader {
+/// Waits until a quorum confirms that this replica leads, and until it has applied all that was committed before the call.
+async fn round<R: Runtime>(
+    raft: &Raft<R>,
+    acknowledgements: &Acknowledgements<R>,
+    options: &RaftShardOptions,
+) -> Result<()> {
+    let metrics = raft.metrics();
+    if planted(Bug::ReadBeforeCommit) && metrics.borrow_watched().state == openraft::ServerState::Leader {
+        return Ok(());
+    }
+    let (arrived, mode) = (acknowledgements.sequence(), options.reads);
+    let mut max_age = match mode {
+        ReadMode::Lease => options.lease(),
+        ReadMode::Index => Duration::ZERO,
+    };
+    loop {
+        let read_index = read_index(raft, max_age).await?;
+        let is_applied = move |metrics: &RaftMetrics<Types<R>>| {
+            metrics.last_applied.is_some_and(|applied| applied.index >= read_index.index)
+        };
+        // From then on the metrics also show voters that are at least as new as the committed ones.
+        if !is_applied(&metrics.borrow_watched()) {
+            wait_until(raft, options.request_deadline, is_applied).await?;
+        }
+        let (leader, term, membership) = {
+            let metrics = metrics.borrow_watched();
+            (metrics.id, metrics.current_term, metrics.membership_config.clone())
+        };
+        let claim = Claim { leader, term: read_index.leader_id.term, arrived, mode };
+        if term == claim.term && acknowledgements.confirms(claim, membership.get_joint_config()) {
             return Ok(());
         }
+        // Makes openraft send heartbeats and wait for further answers.
+        max_age = Duration::ZERO;
     }
-    match raft.ensure_linearizable(LinearizerOption::new(Some(freshness), true)).await {
-        Ok(_) => Ok(()),
+}
+
+/// The last entry that a read must see. Fails when this replica does not lead or transfers its leadership. Asks the
+/// followers first when openraft knows of no quorum that answered within `max_age`.
+async fn read_index<R: Runtime>(raft: &Raft<R>, max_age: Duration) -> Result<LogId> {
+    match raft.get_read_linearizer(LinearizerOption::new(Some(max_age), true)).await {
+        Ok(linearizer) => Ok(*linearizer.read_log_id().log_id()),
         Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
             Err(forward_error(&forward))
         }

@@ -16,6 +16,7 @@ use super::election_clock::ElectionClock;
 use super::heartbeat::Heartbeats;
 use super::hibernation::Hibernation;
 use super::inbox::{self, RpcHandler};
+use super::lease::Acknowledgements;
 use super::log::Log;
 use super::network::Network;
 use super::pull::Puller;
@@ -78,6 +79,7 @@ async fn open<R: Runtime>(
         .register(group, replica.0)
         .ok_or_else(|| Error::Invalid(format!("group {group} has a replica on this node already")))?;
     let quorum_loss = Arc::new(OnceLock::new());
+    let acknowledgements = Arc::default();
     let own_log = log.clone();
     let network = Network {
         router: router.clone(),
@@ -85,7 +87,7 @@ async fn open<R: Runtime>(
         replica: replica.0,
         window_bytes: options.window_bytes,
         committed: Arc::new(move || own_log.committed().map(|at| at.index)),
-        late: options.late(),
+        acknowledgements: Arc::clone(&acknowledgements),
         streams: Arc::new(AtomicU64::new(R::random())),
         clocks: clocks.clone(),
         quorum_loss: Arc::clone(&quorum_loss),
@@ -118,7 +120,12 @@ async fn open<R: Runtime>(
     let _ = quorum_loss.set(QuorumLoss::new(Arc::downgrade(&hibernation), &options));
     let handler = RpcHandler {
         raft: raft.clone(),
-        heartbeats: Heartbeats::new(raft.clone(), Arc::clone(&contact), hibernation.clone()),
+        heartbeats: Heartbeats::new(
+            raft.clone(),
+            Arc::clone(&contact),
+            hibernation.clone(),
+            options.election_max,
+        ),
         hibernation: hibernation.clone(),
         snapshots: state.snapshots.clone(),
         puller: Puller::new(router.clone(), state.snapshots.clone(), group, replica.0),
@@ -136,6 +143,7 @@ async fn open<R: Runtime>(
         clocks: clocks.clone(),
         proposals,
         barriers,
+        acknowledgements,
     };
     let tasks = Arc::new(Mutex::new(work.begin(&state, &options, &stop)));
     let shard = RaftShard {
@@ -184,6 +192,7 @@ struct Work<R: Runtime> {
     clocks: Arc<VoterClocks<R>>,
     proposals: mpsc::UnboundedReceiver<Pending>,
     barriers: reads::Barriers,
+    acknowledgements: Arc<Acknowledgements<R>>,
 }
 
 impl<R: Runtime> Work<R> {
@@ -193,7 +202,18 @@ impl<R: Runtime> Work<R> {
         options: &RaftShardOptions,
         stop: &CancellationToken,
     ) -> Vec<R::JoinHandle<()>> {
-        let Work { mailbox, admission, handler, contact, clock, status, clocks, proposals, barriers } = self;
+        let Work {
+            mailbox,
+            admission,
+            handler,
+            contact,
+            clock,
+            status,
+            clocks,
+            proposals,
+            barriers,
+            acknowledgements,
+        } = self;
         let RpcHandler { started, votes_from, .. } = handler;
         let (recovery, hibernation) = (handler.recovery.clone(), handler.hibernation.clone());
         let raft = handler.raft.clone();
@@ -238,7 +258,7 @@ impl<R: Runtime> Work<R> {
             }));
         }
         spawn(Box::pin(writes::propose(hibernation.clone(), clocks, options.clone(), proposals)));
-        spawn(Box::pin(reads::confirm(raft.clone(), options.clone(), barriers)));
+        spawn(Box::pin(reads::confirm(raft.clone(), acknowledgements, options.clone(), barriers)));
         spawn(Box::pin(hibernation.clone().run()));
         spawn(Box::pin(compaction::run(raft, state.clone(), options.keep_entries, started)));
         spawn(Box::pin(waking::wake_until_caught_up(hibernation, recovery, options.patience())));

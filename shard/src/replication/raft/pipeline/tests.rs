@@ -77,19 +77,14 @@ impl Follower {
 type Piped =
     Pipeline<TokioRuntime, BoxStream<'static, Request>, Box<dyn FnMut(Request) -> Sent<TokioRuntime> + Send>>;
 
-fn pipeline(follower: &Follower, hold: Duration, late: Duration) -> (mpsc::UnboundedSender<Request>, Piped) {
+fn pipeline(follower: &Follower, hold: Duration) -> (mpsc::UnboundedSender<Request>, Piped) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let input = futures_util::stream::unfold(receiver, |mut receiver| async move {
         mpsc::UnboundedReceiver::recv(&mut receiver).await.map(|request| (request, receiver))
     });
     let follower = follower.clone();
-    let options = PipelineOptions {
-        window_bytes: 100,
-        hold,
-        commit_interval: NEVER,
-        longest_delay: LONGEST_DELAY,
-        late,
-    };
+    let options =
+        PipelineOptions { window_bytes: 100, hold, commit_interval: NEVER, longest_delay: LONGEST_DELAY };
     (
         sender,
         Pipeline::new(
@@ -114,7 +109,7 @@ async fn stir(pipeline: &mut Piped) {
 #[tokio::test]
 async fn an_append_without_entries_goes_with_the_next_entries() {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, NEVER);
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 0)).unwrap();
     input.send(append(5, 0)).unwrap();
     stir(&mut pipeline).await;
@@ -131,7 +126,7 @@ async fn an_append_without_entries_goes_with_the_next_entries() {
 #[tokio::test]
 async fn an_append_without_entries_goes_alone_after_a_while_and_at_the_end() {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, Duration::from_millis(1), NEVER);
+    let (input, mut pipeline) = pipeline(&follower, Duration::from_millis(1));
     input.send(append(5, 0)).unwrap();
     let answering = async {
         while follower.has().is_empty() {
@@ -141,7 +136,7 @@ async fn an_append_without_entries_goes_alone_after_a_while_and_at_the_end() {
     };
     assert_eq!(index(tokio::join!(pipeline.next(), answering).0), 5);
 
-    let (input, mut pipeline) = self::pipeline(&follower, NEVER, NEVER);
+    let (input, mut pipeline) = self::pipeline(&follower, NEVER);
     input.send(append(5, 0)).unwrap();
     drop(input);
     stir(&mut pipeline).await;
@@ -151,7 +146,7 @@ async fn an_append_without_entries_goes_alone_after_a_while_and_at_the_end() {
 #[tokio::test]
 async fn entries_that_follow_each_other_tell_of_the_first_commit_and_the_last_append_of_the_last() {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, NEVER);
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
     for prev in [5, 6, 7] {
         input.send(append(prev, 1)).unwrap();
     }
@@ -163,25 +158,9 @@ async fn entries_that_follow_each_other_tell_of_the_first_commit_and_the_last_ap
 }
 
 #[tokio::test]
-async fn a_late_answer_is_not_handed_on_before_that_of_an_append_to_the_same_position() {
+async fn an_answer_is_handed_on_whatever_is_behind_it() {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, Duration::ZERO);
-    input.send(append(5, 1)).unwrap();
-    input.send(append(6, 0)).unwrap();
-    stir(&mut pipeline).await;
-    assert_eq!(follower.has(), [1]);
-    follower.answer(matched(6));
-    // What was held goes at once, and its answer stands for both.
-    stir(&mut pipeline).await;
-    assert_eq!(follower.has(), [0]);
-    follower.answer(matched(6));
-    assert_eq!(index(pipeline.next().await), 6);
-}
-
-#[tokio::test]
-async fn an_answer_in_time_is_handed_on_whatever_is_behind_it() {
-    let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, NEVER);
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 1)).unwrap();
     input.send(append(6, 0)).unwrap();
     stir(&mut pipeline).await;
@@ -191,9 +170,9 @@ async fn an_answer_in_time_is_handed_on_whatever_is_behind_it() {
 }
 
 #[tokio::test]
-async fn an_error_is_handed_on_however_late() {
+async fn an_error_is_handed_on() {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, Duration::ZERO);
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 1)).unwrap();
     input.send(append(6, 0)).unwrap();
     stir(&mut pipeline).await;
@@ -204,7 +183,7 @@ async fn an_error_is_handed_on_however_late() {
 /// How long the next entry waits behind an append of so many entries, up to `last`, whose answer took `round_trip`.
 async fn pause_after(entries: u64, last: u64, round_trip: Duration) -> Duration {
     let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER, NEVER);
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(0, entries)).unwrap();
     stir(&mut pipeline).await;
     tokio::time::advance(round_trip).await;
