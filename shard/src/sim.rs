@@ -16,6 +16,7 @@ mod fault_kind;
 mod faults;
 pub mod history;
 mod invariant;
+mod lease_faults;
 mod life;
 pub mod linearize;
 mod log;

@@ -27,6 +27,7 @@ mod idle;
 mod input;
 mod kill;
 mod kinds;
+mod lease;
 mod machine_stop;
 mod other_clusters;
 mod plain_client;

@@ -49,11 +49,17 @@ pub enum Kind {
     ClockSet,
     /// Nobody asks for anything for a while: the groups hibernate.
     Idle,
+    /// The answers to a leader are held back, and arrive after it was cut off.
+    HeldAnswers,
+    /// The process is frozen, and its monotonic clock stops meanwhile.
+    Suspend,
+    /// Each process has its own heartbeat interval and election timeout.
+    MixedTiming,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Kind; 23] = [
+    pub const ALL: [Kind; 26] = [
         Kind::Latency,
         Kind::Loss,
         Kind::Duplication,
@@ -77,5 +83,8 @@ impl Kind {
         Kind::LeaderCutOff,
         Kind::ClockSet,
         Kind::Idle,
+        Kind::HeldAnswers,
+        Kind::Suspend,
+        Kind::MixedTiming,
     ];
 }

@@ -15,7 +15,7 @@ use super::fault_kind::Kind;
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
-use super::{life, world};
+use super::{lease_faults, life, world};
 use crate::object::{NodeId, ReplicaId};
 use crate::replication::Role;
 
@@ -77,6 +77,9 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
         Kind::LeaderCutOff => cut_off_leader(cluster, until),
         Kind::ClockSet => clock_set(cluster, node, until),
         Kind::Idle => idle(cluster, until),
+        Kind::HeldAnswers => lease_faults::hold_answers(cluster, until).await,
+        Kind::MixedTiming => lease_faults::mix_timing(cluster, until).await,
+        Kind::Suspend => lease_faults::suspend(cluster, until).await,
         Kind::Rebuild => {
             if let Some((old, new)) = cluster.begin_rebuild(node) {
                 cluster.fired(kind);

@@ -11,6 +11,7 @@ use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::timer::BoxFuture;
@@ -29,6 +30,39 @@ pub(crate) struct Life {
     /// How fast its clocks run, in millionths of the true rate.
     rate: u64,
     state: Mutex<State>,
+    stops: Mutex<Stops>,
+}
+
+/// Which clocks stop while a process is suspended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stopped {
+    /// As when a machine sleeps.
+    MonotonicClock,
+    /// The uptime too, as when a virtual machine is paused.
+    AllClocks,
+}
+
+/// The true time that the clocks of a process have not counted.
+#[derive(Debug, Default, Clone, Copy)]
+struct Stops {
+    monotonic: Duration,
+    uptime: Duration,
+    /// The suspension that is in progress, and since when.
+    present: Option<(Stopped, Duration)>,
+}
+
+impl Stops {
+    /// With the present suspension counted up to now.
+    fn until_now(mut self) -> Stops {
+        if let Some((stopped, since)) = self.present.take() {
+            let span = world::now() - since;
+            self.monotonic += span;
+            if stopped == Stopped::AllClocks {
+                self.uptime += span;
+            }
+        }
+        self
+    }
 }
 
 #[derive(Default)]
@@ -59,7 +93,11 @@ struct Slot {
 impl Life {
     /// A process whose clocks run at `rate` millionths of the true rate and whose wall clock is off.
     pub(crate) fn new(rate: u64, wall_offset: i64) -> Arc<Self> {
-        Arc::new(Life { rate, state: Mutex::new(State { wall_offset, ..State::default() }) })
+        Arc::new(Life {
+            rate,
+            state: Mutex::new(State { wall_offset, ..State::default() }),
+            stops: Mutex::default(),
+        })
     }
 
     /// The life of the task that runs; `None` in the world's.
@@ -99,7 +137,27 @@ impl Life {
         self.state.lock().unpoisoned().frozen = true;
     }
 
+    /// As [`Life::freeze`], and clocks stop. Timers keep the true time, so they may fire early by the process' clock.
+    pub(crate) fn suspend(&self, stopped: Stopped) {
+        self.freeze();
+        self.stops.lock().unpoisoned().present.get_or_insert_with(|| (stopped, world::now()));
+    }
+
+    /// The true time that its monotonic clock has not counted.
+    pub(crate) fn lost_monotonic_time(&self) -> Duration {
+        self.stops.lock().unpoisoned().until_now().monotonic
+    }
+
+    /// The true time that its uptime has not counted.
+    pub(crate) fn lost_uptime(&self) -> Duration {
+        self.stops.lock().unpoisoned().until_now().uptime
+    }
+
     pub(crate) fn thaw(&self) {
+        {
+            let mut stops = self.stops.lock().unpoisoned();
+            *stops = stops.until_now();
+        }
         let held = {
             let mut state = self.state.lock().unpoisoned();
             state.frozen = false;

@@ -30,7 +30,7 @@ use crate::object::NodeId;
 use crate::planted::{Bug, planted};
 use crate::replication::Role;
 use crate::replication::mst::{MST_MESSAGE, MstRouter};
-use crate::replication::raft::RaftRouter;
+use crate::replication::raft::{RaftRouter, RaftShardOptions};
 use crate::shard::Budget;
 
 /// How long the committer rests when nothing is queued.
@@ -101,6 +101,8 @@ pub(crate) struct Node {
     pub(crate) tainted: bool,
     /// Its disk cannot grow.
     pub(crate) full: bool,
+    /// The longest election timeout that it has run with, which a node keeps in its data directory.
+    longest_election: Duration,
 }
 
 impl Node {
@@ -115,6 +117,7 @@ impl Node {
             wall_offset: 0,
             tainted: false,
             full: false,
+            longest_election: Duration::ZERO,
         }
     }
 
@@ -171,7 +174,7 @@ impl Node {
             node: NodeId(self.id),
             raft_router: RaftRouter::new(links.clone()),
             mst_router: MstRouter::new(links.clone()),
-            raft: around.plan.raft.clone(),
+            raft: self.raft_options(&around.plan),
             writes: write_options(),
         });
         let (raft, mst) = (Arc::downgrade(&factory.raft_router), Arc::downgrade(&factory.mst_router));
@@ -222,6 +225,25 @@ impl Node {
             life::spawn(Life::current(), Box::pin(task));
         }
         Ok(())
+    }
+
+    /// The options of a process that starts.
+    fn raft_options(&mut self, plan: &Plan) -> RaftShardOptions {
+        let mut options =
+            RaftShardOptions { earlier_election_max: self.longest_election, ..plan.raft.clone() };
+        if plan.faults.contains(&Kind::MixedTiming) {
+            // A node with long timeouts seldom wins an election, so the first leader has them.
+            let is_first_leader = self.id == 1 && self.longest_election.is_zero();
+            let timing = match if is_first_leader { 2 } else { world::below(3) } {
+                0 => [50, 200, 300],
+                1 => [100, 400, 600],
+                _ => [200, 1_600, 2_400],
+            };
+            [options.heartbeat, options.election_min, options.election_max] =
+                timing.map(Duration::from_millis);
+        }
+        self.longest_election = self.longest_election.max(options.election_max);
+        options
     }
 
     /// Lets the disk grow by this much from now on, or by anything.

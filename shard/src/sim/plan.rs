@@ -44,7 +44,17 @@ impl Plan {
     pub fn of(seed: u64, bug: Option<Bug>) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x0051_4d00);
         // Some kinds came later, and leave the seeds as they were that others are recorded by.
-        let late = |kind: &Kind| matches!(kind, Kind::LeaderCutOff | Kind::ClockSet | Kind::Idle);
+        let late = |kind: &Kind| {
+            matches!(
+                kind,
+                Kind::LeaderCutOff
+                    | Kind::ClockSet
+                    | Kind::Idle
+                    | Kind::HeldAnswers
+                    | Kind::Suspend
+                    | Kind::MixedTiming
+            )
+        };
         let early = Kind::ALL.into_iter().filter(|kind| !late(kind));
         let mut faults: Vec<Kind> = early.filter(|_| random.random_bool(0.5)).collect();
         match seed % 8 {
@@ -52,6 +62,14 @@ impl Plan {
             7 => faults.extend(vec![Kind::LeaderCutOff; faults.len() + 1]),
             5 => faults.push(Kind::ClockSet),
             3 | 6 => faults.push(Kind::Idle),
+            _ => {}
+        }
+        let often = faults.len() + 1;
+        match seed % 16 {
+            2 => faults.extend(vec![Kind::HeldAnswers; often]),
+            4 => faults.extend(vec![Kind::MixedTiming; often]),
+            10 => faults.extend(vec![Kind::Suspend; often]),
+            12 => faults.extend([Kind::HeldAnswers, Kind::Suspend, Kind::MixedTiming, Kind::Idle]),
             _ => {}
         }
         let defaults = RaftShardOptions::default();
@@ -119,14 +137,20 @@ impl Plan {
             | Kind::Snapshot
             | Kind::Rebuild
             | Kind::LeaderCutOff
+            | Kind::HeldAnswers
+            | Kind::MixedTiming
             // Not drawn, as above.
             | Kind::ClockSet
+            | Kind::Suspend
             | Kind::Idle => false,
         };
         let mut faults: Vec<Kind> =
             Kind::ALL.into_iter().filter(meets).filter(|_| random.random_bool(0.6)).collect();
         if seed % 4 == 1 {
             faults.push(Kind::ClockSet);
+        }
+        if seed % 4 == 3 {
+            faults.push(Kind::Suspend);
         }
         let nodes = if alone { 1 } else { random.random_range(2..=4) };
         // One group: those who wait for a change of the same links are woken in an order of tokio's own.

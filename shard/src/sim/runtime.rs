@@ -61,7 +61,8 @@ pub struct LifeInstant(Duration);
 
 impl openraft_rt::Instant for LifeInstant {
     fn now() -> Self {
-        LifeInstant(scaled(world::now() + DAY, rate(), MILLION))
+        let lost = Life::current().map_or(Duration::ZERO, |life| life.lost_monotonic_time());
+        LifeInstant(scaled(world::now() + DAY - lost, rate(), MILLION))
     }
 }
 
@@ -201,7 +202,8 @@ impl Runtime for SimulatedRuntime {
     }
 
     fn uptime() -> Duration {
-        scaled(world::now() + DAY, rate(), MILLION)
+        let lost = Life::current().map_or(Duration::ZERO, |life| life.lost_uptime());
+        scaled(world::now() + DAY - lost, rate(), MILLION)
     }
 
     fn random() -> u64 {

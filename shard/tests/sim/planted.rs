@@ -2,7 +2,7 @@
 
 use odgm_shard::cluster::Replication;
 use odgm_shard::planted::Bug;
-use odgm_shard::sim::{Plan, run};
+use odgm_shard::sim::{Kind, Plan, run};
 
 /// How many seeds behind the recorded one are tried: a change of the code that runs changes what a seed does, and the
 /// rarest bug shows in one of a hundred.
@@ -17,7 +17,19 @@ fn finds(bug: Bug, seed: u64, invariant: &str) {
 
 #[track_caller]
 fn finds_in(kind: Replication, bug: Bug, seed: u64, invariant: &str) {
-    let mut tried = (seed..=seed + DRIFT).filter_map(|seed| {
+    finds_among(kind, bug, seed, invariant, |_| true);
+}
+
+/// For a bug that only one kind of fault shows: seeds without it are skipped.
+#[track_caller]
+fn finds_by(fault: Kind, bug: Bug, seed: u64) {
+    finds_among(Replication::Raft, bug, seed, "read barrier", |plan| plan.faults.contains(&fault));
+}
+
+#[track_caller]
+fn finds_among(kind: Replication, bug: Bug, seed: u64, invariant: &str, suits: impl Fn(&Plan) -> bool) {
+    let seeds = (seed..=seed + DRIFT).filter(|seed| suits(&Plan::of_kind(kind, *seed)));
+    let mut tried = seeds.filter_map(|seed| {
         let violation = run(&Plan { bug: Some(bug), ..Plan::of_kind(kind, seed) }, false).violation?;
         Some((seed, violation))
     });
@@ -83,4 +95,24 @@ fn a_log_time_that_stands_still_is_found() {
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_found() {
     finds(Bug::NoVoteDelay, 15, "read barrier");
+}
+
+#[test]
+fn a_lease_that_counts_from_a_late_answer_is_found() {
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 2);
+}
+
+#[test]
+fn a_lease_by_the_leaders_own_setting_is_found() {
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 4);
+}
+
+#[test]
+fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_found() {
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 4);
+}
+
+#[test]
+fn a_lease_on_a_clock_that_stops_is_found() {
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 10);
 }

@@ -49,6 +49,12 @@ pub(crate) enum Kind {
     ClockBack,
     /// 2,000 more clients connect and do nothing.
     IdleSessions,
+    /// The answers to a node are held back, and arrive after it was cut off.
+    HeldAnswers,
+    /// SIGSTOP for 1 to 8 s, which the node's monotonic clock does not count.
+    Suspend,
+    /// A node restarts with other Raft timeouts, and then a leader is cut off.
+    MixedTiming,
 }
 
 impl Kind {
@@ -63,6 +69,6 @@ impl Kind {
 
     /// Whether it needs clocks that can be set.
     pub(crate) fn needs_clocks(self) -> bool {
-        self == Kind::ClockBack
+        matches!(self, Kind::ClockBack | Kind::Suspend)
     }
 }

@@ -26,6 +26,8 @@ pub(crate) const PARTITIONS: u32 = 4;
 const BOOTSTRAP: Duration = Duration::from_secs(120);
 /// How long a node may take to stop in good order.
 const STOPPING: Duration = Duration::from_secs(90);
+/// How long a running thread may take to stop after SIGSTOP.
+const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -133,6 +135,26 @@ impl Grid {
         if let Some(clocks) = &self.clocks {
             clocks.set(node, ahead).expect("the directory of this run can be written");
         }
+    }
+
+    /// A further setting of a node, from its next start on.
+    pub(crate) fn set(&mut self, node: usize, setting: &str) {
+        self.nodes[node].set(setting);
+    }
+
+    /// Freezes a node until [`Grid::resume`]; returns since when.
+    pub(crate) fn suspend(&mut self, node: usize) -> Instant {
+        self.freeze(node);
+        // The signal takes effect a moment later, and the clock must not go back.
+        Instant::now() + SIGNAL_DELAY
+    }
+
+    /// Thaws a node whose monotonic clock has not counted the time since it was suspended.
+    pub(crate) fn resume(&mut self, node: usize, suspended: Instant) {
+        if let Some(clocks) = &self.clocks {
+            clocks.lose(node, suspended.elapsed()).expect("the directory of this run can be written");
+        }
+        self.thaw(node);
     }
 
     pub(crate) fn kill(&mut self, node: usize) {

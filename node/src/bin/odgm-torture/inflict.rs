@@ -24,7 +24,7 @@ impl Nemesis {
     /// Strikes; gives whose partitions were hit. What is left of it is healed by the caller.
     pub(crate) async fn inflict(&mut self, kind: Kind, leader: usize) -> Hit {
         let hit = match kind {
-            Kind::KillLeader => leader,
+            Kind::KillLeader | Kind::MixedTiming => leader,
             Kind::KillAll
             | Kind::Delay
             | Kind::Loss
@@ -44,6 +44,8 @@ impl Nemesis {
             | Kind::FlippedBytes
             | Kind::FullDisk
             | Kind::HangingDisk
+            | Kind::HeldAnswers
+            | Kind::Suspend
             | Kind::ClockBack => self.victim(leader),
         };
         match kind {
@@ -100,6 +102,12 @@ impl Nemesis {
             Kind::HangingDisk => self.hang_disk(hit).await,
             Kind::Resize => self.resize().await,
             Kind::ClockBack => self.set_clock_back(hit).await,
+            Kind::HeldAnswers => self.hold_answers(hit).await,
+            Kind::Suspend => self.suspend(hit).await,
+            Kind::MixedTiming => {
+                let node = self.victim(leader);
+                self.change_timing(node, leader).await;
+            }
             Kind::IdleSessions => {
                 let idle = IdleClients::connect(&self.grid.endpoints()).await;
                 if idle.count() < CLIENTS {

@@ -9,6 +9,7 @@ mod fault;
 mod grid;
 mod idle_clients;
 mod inflict;
+mod lease_faults;
 mod nemesis;
 mod report;
 mod run;

@@ -1,0 +1,98 @@
+//! Faults that a leader's lease must withstand: answers that arrive late, a machine whose clocks stop, and nodes with
+//! different timeouts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime;
+
+use super::cluster::Cluster;
+use super::fault_kind::Kind;
+use super::life::{self, Stopped};
+use super::node::Power;
+use super::runtime::SimulatedRuntime;
+use super::world;
+use crate::cluster::Replication;
+use crate::replication::raft::ReadMode;
+
+type Ways = Vec<(u64, u64)>;
+
+/// Sleeps for a drawn number of milliseconds, but not past `until`.
+async fn pass(low: u64, high: u64, until: Duration) {
+    let span = Duration::from_millis(world::between(low, high));
+    SimulatedRuntime::sleep(span.min(until.saturating_sub(world::now()))).await;
+}
+
+/// The node that serves some group, with the ways that lead to it and those that lead from it.
+fn leader(cluster: &Cluster) -> Option<(u64, Ways, Ways)> {
+    let (leader, _) = cluster.serving(world::between(1, cluster.around.plan.shards))?;
+    let others = (1..=cluster.around.plan.nodes).filter(|node| *node != leader);
+    let (inbound, outbound) = others.map(|other| ((other, leader), (leader, other))).unzip();
+    Some((leader, inbound, outbound))
+}
+
+fn block(cluster: &Cluster, ways: &[(u64, u64)]) {
+    ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
+}
+
+/// The answers to a leader are held back, and soon its own messages too. Shortly before the others elect a new leader, the
+/// held answers of one follower after the other arrive.
+pub(super) async fn hold_answers(cluster: &Arc<Cluster>, until: Duration) {
+    let Some((_, inbound, outbound)) = leader(cluster) else { return };
+    cluster.fired(Kind::HeldAnswers);
+    block(cluster, &inbound);
+    pass(20, 150, until).await;
+    block(cluster, &outbound);
+    pass(700, 950, until).await;
+    for way in inbound.chunks(1) {
+        cluster.unblock(way);
+        pass(1, 2, until).await;
+        block(cluster, way);
+        pass(1, 40, until).await;
+    }
+    pass(400, 800, until).await;
+    cluster.unblock(&inbound);
+    cluster.unblock(&outbound);
+}
+
+/// A leader's machine is suspended, and its network comes back some time after it has resumed. Where reads must not depend
+/// on any clock, it is paused like a virtual machine instead: its uptime stops too.
+pub(super) async fn suspend(cluster: &Arc<Cluster>, until: Duration) {
+    let Some((leader, inbound, outbound)) = leader(cluster) else { return };
+    block(cluster, &inbound);
+    // Some answers are in flight when it stops.
+    pass(0, 30, until).await;
+    let life = cluster.with_node(leader, |node| node.process.as_ref().map(|process| process.life.clone()));
+    let Some(life) = life.flatten() else { return cluster.unblock(&inbound) };
+    let plan = &cluster.around.plan;
+    let is_paused = plan.raft.reads == ReadMode::Index && plan.kind == Replication::Raft;
+    life.suspend(if is_paused { Stopped::AllClocks } else { Stopped::MonotonicClock });
+    cluster.fired(Kind::Suspend);
+    block(cluster, &outbound);
+    let cluster = cluster.clone();
+    let resume = async move {
+        pass(200, 2_500, until).await;
+        life.thaw();
+        pass(1, 300, until).await;
+        cluster.unblock(&inbound);
+        pass(1, 100, until).await;
+        cluster.unblock(&outbound);
+    };
+    life::spawn(None, Box::pin(resume));
+}
+
+/// A leader is cut off from followers that have other timeouts. In half of the cases they restart, and so draw new ones.
+pub(super) async fn mix_timing(cluster: &Arc<Cluster>, until: Duration) {
+    let Some((_, inbound, outbound)) = leader(cluster) else { return };
+    cluster.fired(Kind::MixedTiming);
+    block(cluster, &inbound);
+    block(cluster, &outbound);
+    if world::one_in(2) {
+        for (follower, _) in &inbound {
+            cluster.crash(*follower, Power::Kept, Duration::from_millis(world::between(1, 20)));
+        }
+    }
+    pass(1_000, 2_000, until).await;
+    cluster.unblock(&inbound);
+    cluster.unblock(&outbound);
+}
