@@ -4,6 +4,7 @@
 pub(crate) mod auto_join;
 mod collections;
 pub(crate) mod configured_collections;
+pub(crate) mod health;
 pub(crate) mod idempotent_request;
 pub(crate) mod meta;
 mod nodes;
@@ -46,7 +47,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
             changed = status.changed() => if changed.is_err() { return },
             query = queries.recv() => if let Some(query) = query {
                 let (context, system) = (context.clone(), system.clone());
-                if is_shard(&context, &system.map().borrow(), &query) {
+                if health::answers(&context, &query) || is_shard(&context, &system.map().borrow(), &query) {
                     continue;
                 }
                 tokio::spawn(async move {
@@ -117,7 +118,7 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))
         }
         _ => {
-            let allowed = "cluster, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION";
+            let allowed = "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION";
             Err(Refusal::new(Code::InvalidKey, format!("allowed behind @admin/ are {allowed}")))
         }
     }

@@ -5,6 +5,7 @@ mod administration;
 pub(crate) mod arguments;
 mod configuration;
 mod doctor;
+mod health;
 mod objects;
 mod session;
 mod snapshot;
@@ -95,6 +96,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
                 done = ask(&connected, &common, command) => done,
                 never = connected.report_wrong_root(&common) => match never {},
             };
+            let done = connected.explain(done).await;
             connected.close().await;
             done.map_err(|failure| if is_one { failure } else { failure.without_rid() })?;
         }

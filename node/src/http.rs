@@ -216,8 +216,11 @@ async fn readyz(State(views): State<Views>, RawQuery(query): RawQuery) -> Respon
         }
         lines.extend(check.failures.iter().map(|failure| format!("[-] {}: {failure}\n", check.name)));
     }
-    if let Some(full) = verbose.then(|| nearly_full(&(views.status)())).flatten() {
-        lines.push_str(&full);
+    if verbose {
+        let status = (views.status)();
+        lines.extend(nearly_full(&status));
+        let problems = status["health"]["cluster"]["problems"].as_array().into_iter().flatten();
+        lines.extend(problems.filter_map(|problem| Some(format!("[!] cluster: {}\n", problem.as_str()?))));
     }
     (status, format!("{lines}{word}\n")).into_response()
 }

@@ -21,6 +21,7 @@ mod monitor;
 mod shards;
 
 // What it says about itself.
+mod availability;
 mod checks;
 mod status;
 

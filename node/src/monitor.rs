@@ -5,6 +5,7 @@ pub(crate) mod disk_probe;
 pub(crate) mod disk_space;
 pub(crate) mod full_followers;
 pub(crate) mod other_clusters;
+pub(crate) mod outages;
 pub(crate) mod readiness;
 pub(crate) mod reclaim;
 mod removal;

@@ -266,6 +266,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(full_followers::follow(context.clone()));
     tasks.spawn(disk_probe::watch(context.clone()));
     tasks.spawn(readiness::follow(context.clone()));
+    tasks.spawn(admin::health::serve(context.clone()));
 }
 
 /// The second half of the start: from the membership of a cluster to running shards.
@@ -297,6 +298,7 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     tasks.spawn(auto_join::follow(context.clone()));
     tasks.spawn(meta::serve(context.clone()));
     tasks.spawn(readiness::report(context.clone()));
+    tasks.spawn(crate::monitor::outages::follow(context.clone()));
     spawn_membership(&context, &tasks, membership, &system);
 }
 

@@ -10,6 +10,7 @@ use odgm_storage::composite::{DiskSpace, DiskSpaceState, Status};
 use odgm_storage::snapshot::SnapshotInfo;
 use serde_json::{Map, Value, json};
 
+use crate::availability::Availability;
 use crate::checks;
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
@@ -147,8 +148,14 @@ pub(crate) fn status(context: &NodeContext) -> Value {
     let health = context.stores.storage.health();
     let mut log = layer(&health.log);
     log["bytes"] = json!(context.stores.log.disk_bytes());
+    let cluster = Availability::of(context);
+    let overall = match health.overall() {
+        Status::Healthy if !cluster.problems.is_empty() => "degraded",
+        overall => state(overall),
+    };
     let health = json!({
-        "state": state(health.overall()),
+        "state": overall,
+        "cluster": cluster,
         "log": log,
         "snapshot": layer(&health.snapshot),
         "data": layer(&health.data),

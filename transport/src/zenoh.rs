@@ -16,6 +16,7 @@ mod presence;
 mod publisher;
 mod replies;
 mod runtime;
+mod succession;
 
 use std::fmt;
 use std::sync::Arc;
@@ -172,6 +173,7 @@ async fn start(
 ) -> zenoh::Result<(Runtime, zenoh::Session)> {
     let mut runtime = RuntimeBuilder::new(config).build().await?;
     let shared = DynamicRuntime::from(runtime.clone());
+    links.attach(&runtime);
     shared.new_handler(links);
     // What listens and dials finds a session behind it.
     let session = zenoh::session::init(shared).await?;

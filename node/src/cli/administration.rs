@@ -14,7 +14,9 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
+use super::health::{self, ClusterStatus};
 use super::objects::read;
+use crate::availability::{Availability, listed};
 use crate::config::Document;
 use crate::output::{self, Failure, Format};
 use crate::terminal;
@@ -215,14 +217,52 @@ pub(super) async fn existing(client: &GridClient, shard: &ShardArgument) -> Resu
     Ok(())
 }
 
+/// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows what one node
+/// knows, and fails.
 pub(super) async fn cluster_status(client: &GridClient, format: Format) -> Result<(), Failure> {
+    let begun = Instant::now();
+    let agreed = tokio::select! {
+        agreed = agreed_status(client) => agreed,
+        local = health::status_without_majority(client) => return show_local_status(format, local, begun),
+    };
+    let is_unavailable = match &agreed {
+        // A leader that has just lost its majority answers until its lease expires.
+        Ok(status) => status.health.as_ref().is_some_and(Availability::lacks_majority),
+        Err(failure) => matches!(failure, Failure::Client(ClientError::Unknown { .. })),
+    };
+    if is_unavailable && let Some(local) = health::local_status(client).await {
+        return show_local_status(format, local, begun);
+    }
+    show_status(format, agreed?)
+}
+
+fn show_local_status(format: Format, status: ClusterStatus, begun: Instant) -> Result<(), Failure> {
+    let node = status.health.as_ref().map(|view| view.node.clone()).unwrap_or_default();
+    output::read_or_not(show_status(format, status))?;
+    let message = format!(
+        "the system shard is unavailable; this status is the local view of {node} and may be out of date"
+    );
+    let last = Some(Refusal::new(Code::Unavailable, message));
+    Err(ClientError::Unknown { waited: begun.elapsed(), last, rid: None }.into())
+}
+
+/// The status according to the leader of the system shard.
+async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
     let nodes = client.admin("nodes", None, &[], None).await?;
     let collections = client.admin("collections", None, &[], None).await?;
     // Nodes of earlier versions do not report it.
     let cluster = client.admin("cluster", None, &[], None).await.unwrap_or_default();
+    Ok(ClusterStatus { health: health::availability(client).await, cluster, nodes, collections })
+}
+
+fn show_status(format: Format, status: ClusterStatus) -> Result<(), Failure> {
     if format == Format::Json {
-        let status = json!({"cluster": cluster, "nodes": nodes, "collections": collections});
-        return Ok(output::line(status.to_string())?);
+        return Ok(output::line(json!(status).to_string())?);
+    }
+    let ClusterStatus { health, cluster, nodes, collections } = status;
+    let warnings = health.map(warnings).unwrap_or_default();
+    if !warnings.is_empty() {
+        output::line(format!("{}\n", warnings.join("\n")))?;
     }
     show_list(format, &nodes, &NODE_COLUMNS, "no nodes")?;
     output::line("")?;
@@ -253,6 +293,14 @@ pub(super) async fn cluster_status(client: &GridClient, format: Format) -> Resul
         ))?;
     }
     Ok(())
+}
+
+/// The problems of the cluster, and its absent nodes even if all shards have a majority.
+fn warnings(mut view: Availability) -> Vec<String> {
+    if view.without_majority.is_empty() && !view.absent.is_empty() {
+        view.problems.push(format!("absent nodes: {}", listed(&view.absent)));
+    }
+    view.problems
 }
 
 /// Which nodes keep the others from using newer formats. Nodes of earlier versions do not report it.

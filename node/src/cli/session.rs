@@ -13,6 +13,7 @@ use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 
 use super::arguments::Common;
+use super::health;
 use crate::output::{Failure, Format, say};
 
 /// How long a connection may take, when no session could be opened and the reason is looked for.
@@ -111,8 +112,8 @@ impl Connected {
         }
     }
 
-    /// Runs beside a command. When that takes long, and all nodes in sight have another root, says so. The command goes on:
-    /// the right nodes may be starting.
+    /// Runs beside a command. When that takes long, and all nodes in sight have another root or shards have no majority,
+    /// says so. The command continues: the missing nodes may be starting.
     pub(super) async fn report_wrong_root(&self, common: &Common) -> Infallible {
         if common.output == Format::Text {
             tokio::time::sleep(SILENCE).await;
@@ -122,9 +123,21 @@ impl Connected {
                 say(&format!(
                     "no node has the root {wanted:?}; those in sight have {found:?}. --root chooses one"
                 ));
+            } else if let Some(view) = health::availability(&self.client).await
+                && !view.without_majority.is_empty()
+            {
+                say(&format!("warning: {}", view.problems.join("; ")));
             }
         }
         std::future::pending().await
+    }
+
+    /// Adds the problems of the cluster to the failure of a command that got no answer.
+    pub(super) async fn explain(&self, outcome: Result<(), Failure>) -> Result<(), Failure> {
+        match outcome {
+            Ok(()) => Ok(()),
+            Err(failure) => Err(health::explain(&self.client, failure).await),
+        }
     }
 
     /// The roots of the nodes, from their liveliness tokens. Waits until one is in sight.

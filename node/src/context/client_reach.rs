@@ -68,6 +68,15 @@ impl ClientReach {
         self.was_ready.load(Ordering::Relaxed)
     }
 
+    /// The names of the nodes that are present and ready, but not visible on the clients' session.
+    pub(crate) fn unreachable(&self, present: &BTreeMap<PeerId, String>) -> Vec<String> {
+        let ready = present.iter().filter(|(peer, _)| self.is_ready(NodeId(peer.0)));
+        let mut names: Vec<String> = ready.map(|(_, name)| name.clone()).collect();
+        let seen = self.seen.lock().unpoisoned();
+        names.retain(|name| !seen.contains(name));
+        names
+    }
+
     /// Why clients of this node can't be served, if it was never ready yet.
     pub(crate) fn failure(&self, present: &BTreeMap<PeerId, String>, uptime: Duration) -> Option<String> {
         if self.was_ready() {

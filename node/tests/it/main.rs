@@ -30,6 +30,7 @@ mod kinds;
 mod lease;
 mod machine_stop;
 mod other_clusters;
+mod outage;
 mod plain_client;
 mod quota;
 mod ready;

@@ -1,6 +1,7 @@
 //! Groups of Raft replicas over the links of a simulated network: what a node relies on.
 
 mod compaction;
+mod cuts;
 mod disk;
 mod grid;
 mod hibernation;

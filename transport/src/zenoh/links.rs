@@ -16,9 +16,11 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
 use zenoh::Result as ZResult;
+use zenoh::internal::runtime::Runtime;
 use zenoh_link::Link;
-use zenoh_protocol::core::ZenohIdProto;
+use zenoh_protocol::core::{WhatAmI, ZenohIdProto};
 use zenoh_protocol::network::NetworkMessageMut;
 use zenoh_transport::multicast::TransportMulticast;
 use zenoh_transport::unicast::TransportUnicast;
@@ -26,6 +28,7 @@ use zenoh_transport::{
     TransportEventHandler, TransportMulticastEventHandler, TransportPeer, TransportPeerEventHandler,
 };
 
+use super::succession::{self, Succession, Tenure};
 use crate::unpoisoned::Unpoisoned;
 
 /// How long after its first link others may join a transport: peers dial each other at about the same time. Less than
@@ -52,6 +55,7 @@ pub(super) struct Opened {
 #[derive(Default)]
 pub(super) struct AllOrNone {
     last: Arc<Last>,
+    succession: Arc<Succession>,
     /// The names in the certificates that peers must show; empty is any.
     certified: Arc<[String]>,
     /// Who hears of the links that transports begin with.
@@ -97,9 +101,8 @@ fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, In
     Some((*peer, transport.clone(), *opened))
 }
 
-/// Ends a transport link by link: it ends with the last one, once. zenoh's own `close` may end it a second time while it
-/// ends by itself. That would take the next transport with the peer out of zenoh's tables, and of those that follow one is
-/// forgotten or loses what the peer declares: from then on nothing is answered over it.
+/// Closes a transport link by link. zenoh's own `close` can block on a stalled link, and deletes a transport a second time
+/// if it is closing already, which costs its successor the connection (see [`succession`]).
 pub(super) async fn end(transport: &TransportUnicast) {
     for link in transport.get_links().unwrap_or_default() {
         // An error: it closed by itself.
@@ -114,6 +117,11 @@ fn number(peer: &ZenohIdProto) -> u128 {
 impl AllOrNone {
     pub(super) fn new(opened: Option<UnboundedSender<Opened>>, certified: Vec<String>) -> Self {
         AllOrNone { opened, certified: certified.into(), ..AllOrNone::default() }
+    }
+
+    /// See [`Succession::attach`].
+    pub(super) fn attach(&self, runtime: &Runtime) {
+        self.succession.attach(runtime);
     }
 
     /// Those that live, or did lately.
@@ -173,7 +181,14 @@ impl TransportEventHandler for AllOrNone {
         peer: TransportPeer,
         transport: TransportUnicast,
     ) -> ZResult<Arc<dyn TransportPeerEventHandler>> {
+        if let Some((_, unregistered, _)) = standing(&self.last, number(&peer.zid)) {
+            // zenoh opens a second transport with a peer only if the first one is not registered.
+            tokio::spawn(async move { end(&unregistered).await });
+        }
         let watched = Watched {
+            tenure: self.succession.begin(&peer),
+            is_supervised: self.opened.is_some() && peer.whatami != WhatAmI::Client,
+            closed: CancellationToken::new(),
             id: number(&peer.zid),
             last: self.last.clone(),
             followers: self.followers.clone(),
@@ -188,14 +203,7 @@ impl TransportEventHandler for AllOrNone {
         };
         let mut last = self.last.lock().unpoisoned();
         last.retain(|_, (transport, _)| transport.get_links().is_ok());
-        if let Some((forgotten, _)) = last.insert(peer.zid, (transport, watched.opened))
-            && let Ok(links) = forgotten.get_links()
-        {
-            // Two would serve one peer: zenoh forgets a transport that begins while the one before is ended twice.
-            links
-                .into_iter()
-                .for_each(|link| drop(watched.close(&forgotten, link, "its transport was forgotten")));
-        }
+        last.insert(peer.zid, (transport, watched.opened));
         Ok(Arc::new(watched))
     }
 
@@ -205,6 +213,10 @@ impl TransportEventHandler for AllOrNone {
 }
 
 struct Watched {
+    tenure: Tenure,
+    /// Neither end is a client: see [`succession::supervise`].
+    is_supervised: bool,
+    closed: CancellationToken,
     id: u128,
     last: Arc<Last>,
     followers: Arc<Followers>,
@@ -264,21 +276,16 @@ impl Watched {
         }
     }
 
-    fn close(
-        &self,
-        transport: &TransportUnicast,
-        link: Link,
-        reason: &'static str,
-    ) -> JoinHandle<ZResult<()>> {
+    fn close(&self, link: Link, reason: &'static str) -> JoinHandle<ZResult<()>> {
         tracing::info!(peer = self.peer, %link, reason, "a link is closed");
-        let transport = transport.clone();
+        let transport = self.transport.clone();
         // Apart, since dropping it half way would leave the transport so.
         tokio::spawn(async move { transport.close_link(link).await })
     }
 
     fn close_all(&self, links: Vec<Link>) {
         let lost = "another link of its transport was lost";
-        let closing = links.into_iter().map(|link| self.close(&self.transport, link, lost));
+        let closing = links.into_iter().map(|link| self.close(link, lost));
         // An error: it closed by itself.
         let closed = tokio::time::timeout(CLOSING, join_all(closing));
         let _ = tokio::runtime::Handle::current().block_on(closed);
@@ -293,11 +300,17 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn new_link(&self, new: Link) {
+        let first = !self.has_begun.swap(true, Ordering::Relaxed);
+        if first && self.is_supervised {
+            succession::supervise(self.transport.clone(), self.peer.clone(), self.closed.clone());
+        }
+        if let Some(reason) = self.tenure.refusal {
+            return self.refuse(new, reason);
+        }
         let name = new.auth_identifier.get_cert_common_name();
         if !self.certified.is_empty() && !self.certified.iter().any(|known| Some(known.as_str()) == name) {
             return self.refuse(new, "its certificate is none of a node");
         }
-        let first = !self.has_begun.swap(true, Ordering::Relaxed);
         let stands = self.standing(|known| known.push(new.clone())).is_some();
         let in_time = stands && self.opened.elapsed() <= JOIN_TIME;
         // The loss of a link that another one stands beside closes that one, too. Where none stands, the transport has
@@ -317,6 +330,11 @@ impl TransportPeerEventHandler for Watched {
     }
 
     fn closed(&self) {
+        // A repeated call must not close a connection that the followers have opened since.
+        if self.closed.is_cancelled() {
+            return;
+        }
+        self.closed.cancel();
         let followers = self.followers.lock().unpoisoned().clone();
         for (peers, followers) in followers {
             let (last, id) = (self.last.clone(), self.id);

@@ -1,0 +1,104 @@
+//! `ROOT/@admin/health`: the [`Availability`] of the cluster. Every node answers from its own state, so this key works
+//! when the rest of `@admin` does not.
+
+use std::sync::Arc;
+
+use odgm_shard::cluster::ClusterMap;
+use odgm_shard::cluster::formats::{common_formats, held_back_by};
+use odgm_shard::protocol::Refusal;
+use odgm_transport::KeyExpr;
+use odgm_transport::session::Query;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use super::collections;
+use super::request::{self, AdminRequest, respond};
+use crate::availability::Availability;
+use crate::context::NodeContext;
+
+/// Requests that may wait. More are refused as busy.
+const QUEUE: usize = 64;
+
+fn key(context: &NodeContext) -> String {
+    format!("{}/@admin/health", context.config.cluster.root)
+}
+
+/// Whether [`serve`] answers this query.
+pub(super) fn answers(context: &NodeContext, query: &Query) -> bool {
+    query.key.as_str() == key(context)
+}
+
+/// Serves until the node stops.
+pub(crate) async fn serve(context: Arc<NodeContext>) {
+    let (sender, mut queries) = mpsc::channel(QUEUE);
+    let handler = request::queueing(sender);
+    let declared = KeyExpr::try_from(key(&context))
+        .map_err(|error| error.to_string())
+        .and_then(|key| context.client.serve(&key, true, handler).map_err(|error| error.to_string()));
+    if let Err(error) = &declared {
+        return tracing::error!(error, "failed to serve @admin/health");
+    }
+    while let Some(Some(query)) = context.stop.run_until_cancelled(queries.recv()).await {
+        // The node that serves the system shard refuses wildcards.
+        if answers(&context, &query) {
+            let outcome = answer(&context, &query);
+            respond(query, outcome);
+        }
+    }
+}
+
+fn answer(context: &NodeContext, query: &Query) -> Result<Value, Refusal> {
+    let request = AdminRequest::parse(&context.config.cluster.root, query)?;
+    match request.op.as_deref() {
+        None => Ok(json!(Availability::of(context))),
+        Some("status") => Ok(status(context)),
+        Some(op) => Err(request::unknown_op(op, "status")),
+    }
+}
+
+/// The answers of `cluster`, `nodes` and `collections`, from the local copy of the records, which may be out of date.
+fn status(context: &NodeContext) -> Value {
+    let (health, map, config) = (Availability::of(context), context.records(), &context.config.cluster);
+    json!({
+        "cluster": {
+            "id": context.enrolment.cluster(), "name": config.name, "root": config.root,
+            "others_met": context.other_clusters.met(context.now()),
+            "formats": common_formats(&map), "formats_wait_for": held_back_by(&map),
+        },
+        "nodes": nodes(&map, &health),
+        "collections": collections(context, &map, &health),
+        "health": health,
+    })
+}
+
+fn nodes(map: &ClusterMap, health: &Availability) -> Value {
+    let nodes = map.nodes.values().map(|node| &node.record).map(|node| {
+        let state = match (health.absent.contains(&node.name), node.drained) {
+            (true, _) => "absent",
+            (false, true) => "drained",
+            (false, false) => "present",
+        };
+        json!({
+            "name": node.name, "id": node.id, "zone": node.zone, "state": state,
+            "replicas": map.replicas_on(node.id),
+            // Unknown without asking the other nodes.
+            "moving": null,
+            "version": Some(&node.program.version).filter(|version| !version.is_empty()),
+        })
+    });
+    nodes.collect()
+}
+
+/// The collections, without the last known servers of shards that are unavailable.
+fn collections(context: &NodeContext, map: &ClusterMap, health: &Availability) -> Value {
+    let mut listed = collections::list(context, map);
+    for shard in health.without_majority.iter().chain(&health.without_leader) {
+        let Some((name, partition)) = shard.split_once('/') else { continue };
+        let index = map.collections.keys().position(|known| known.as_str() == name);
+        let path = index.map(|index| format!("/{index}/shards/{partition}/serving"));
+        if let Some(serving) = path.and_then(|path| listed.pointer_mut(&path)) {
+            *serving = Value::Null;
+        }
+    }
+    listed
+}

@@ -1,0 +1,239 @@
+//! The availability of the cluster as this node sees it: absent nodes, and shards that nobody serves.
+//!
+//! Computed from local state alone, so it is known without a majority. It does not affect readiness: a node without a
+//! majority still serves reads at the nearest replica, and restarting it does not help.
+
+use std::collections::BTreeSet;
+
+use odgm_shard::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard::object::{GroupId, NodeId};
+use odgm_shard::replication::{Role, ShardState};
+use serde::{Deserialize, Serialize};
+
+use crate::context::NodeContext;
+use crate::membership::system::SYSTEM_GROUP;
+
+/// The name of the system shard in lists of shards.
+const SYSTEM_SHARD: &str = "@system/0";
+/// The most names that one sentence lists.
+const MAX_NAMES: usize = 8;
+
+/// What a node knows about the availability of its cluster. Shards are named `collection/partition`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Availability {
+    /// The node whose view this is.
+    pub(crate) node: String,
+    /// The members that it is connected to, and itself. Empty until it is a member.
+    pub(crate) present: Vec<String>,
+    /// The other members.
+    pub(crate) absent: Vec<String>,
+    /// Shards with too few replicas on present nodes: a Raft shard needs a majority, any other shard one replica.
+    pub(crate) without_majority: Vec<String>,
+    /// Shards that have enough replicas on present nodes, but none that serves.
+    pub(crate) without_leader: Vec<String>,
+    /// Present nodes that the clients of this node can't reach.
+    pub(crate) unreachable_for_clients: Vec<String>,
+    /// One sentence for each condition that affects clients, the most severe first.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Whether a shard is available.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Served,
+    NoLeader,
+    NoMajority,
+}
+
+/// What is known about the serving replica of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Server {
+    /// Another node, which is present, reports that it serves.
+    Reported,
+    /// The local replica serves, or follows a present node.
+    Assumed,
+    Unknown,
+}
+
+/// A leader that reports itself has its majority, even if this node does not reach it. The local replica may be out of
+/// date: it hibernates, or follows a leader that has lost its majority.
+fn condition(has_enough_replicas: bool, server: Server) -> Condition {
+    match (server, has_enough_replicas) {
+        (Server::Reported, _) | (Server::Assumed, true) => Condition::Served,
+        (Server::Unknown, true) => Condition::NoLeader,
+        (Server::Assumed | Server::Unknown, false) => Condition::NoMajority,
+    }
+}
+
+impl Availability {
+    /// The current view of this node. Never waits.
+    pub(crate) fn of(context: &NodeContext) -> Self {
+        let mut view = Availability { node: context.config.node.name.clone(), ..Availability::default() };
+        let Some(system) = context.system() else {
+            let reason = context.enrolment.waiting_reason();
+            let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
+            view.problems.push(format!("{} has not joined a cluster yet{reason}", view.node));
+            return view;
+        };
+        let (map, peers) = (context.records(), context.links.peers());
+        let present: BTreeSet<NodeId> =
+            peers.keys().map(|peer| NodeId(peer.0)).chain([context.node]).collect();
+        // Voters count too: the records may not be known yet, or no longer list a node that is being removed.
+        let mut members: BTreeSet<NodeId> = map.nodes.keys().copied().chain([context.node]).collect();
+        members.extend(system.raft.status().borrow().voters.iter().map(|(_, node)| *node));
+        view.present = names(&map, members.intersection(&present));
+        view.absent = names(&map, members.difference(&present));
+
+        let mut check =
+            |name: &dyn Fn() -> String, group, kind, placed: &[ReplicaRecord]| match shard_condition(
+                context, &present, group, kind, placed,
+            ) {
+                Condition::Served => {}
+                Condition::NoLeader => view.without_leader.push(name()),
+                Condition::NoMajority => view.without_majority.push(name()),
+            };
+        check(&|| SYSTEM_SHARD.to_owned(), SYSTEM_GROUP, Replication::Raft, &map.system_replicas());
+        for (name, collection, partition, shard) in map.shards() {
+            check(
+                &|| format!("{name}/{partition}"),
+                shard.group,
+                collection.spec.replication,
+                &shard.replicas,
+            );
+        }
+        if context.clients.closed().is_none() {
+            view.unreachable_for_clients = context.client_reach.unreachable(&peers);
+        }
+        view.problems = view.describe();
+        view
+    }
+
+    /// Whether the node is a member, and the system shard has no majority: the cluster can't be administered.
+    pub(crate) fn lacks_majority(&self) -> bool {
+        self.without_majority.iter().any(|shard| shard == SYSTEM_SHARD)
+    }
+
+    fn describe(&self) -> Vec<String> {
+        let (node, mut problems) = (&self.node, Vec::new());
+        let absent = format!("absent nodes: {}", listed(&self.absent));
+        let mut shards = self.without_majority.clone();
+        shards.retain(|shard| shard != SYSTEM_SHARD);
+        if self.lacks_majority() {
+            let (present, all) = (self.present.len(), self.present.len() + self.absent.len());
+            problems.push(format!(
+                "the cluster has no majority: {node} reaches {present} of {all} nodes; {absent}"
+            ));
+        }
+        if !shards.is_empty() {
+            let cause = if self.lacks_majority() { String::new() } else { format!("; {absent}") };
+            problems.push(format!("shards without a majority of their replicas: {}{cause}", listed(&shards)));
+        }
+        if !self.without_leader.is_empty() {
+            problems.push(format!("shards without a leader: {}", listed(&self.without_leader)));
+        }
+        if !self.unreachable_for_clients.is_empty() {
+            let others = listed(&self.unreachable_for_clients);
+            problems.push(format!(
+                "clients of {node} can't reach {others}: check the connections between the client ports"
+            ));
+        }
+        problems
+    }
+}
+
+fn shard_condition(
+    context: &NodeContext,
+    present: &BTreeSet<NodeId>,
+    group: GroupId,
+    kind: Replication,
+    placed: &[ReplicaRecord],
+) -> Condition {
+    let status = match group {
+        SYSTEM_GROUP => context.system().map(|system| system.raft.status()),
+        _ => context.shards.get(group).map(|running| running.replica.state.status()),
+    };
+    let (mut nodes, mut followed) = (Vec::new(), None);
+    if let Some(status) = &status {
+        let status = status.borrow();
+        followed = if status.role == Role::Serving { Some(context.node) } else { status.serving };
+        // While replicas move, the voters differ from the placement.
+        nodes.extend(status.voters.iter().map(|(_, node)| *node).filter(|_| kind == Replication::Raft));
+    }
+    if nodes.is_empty() {
+        nodes.extend(placed.iter().map(|replica| replica.node));
+    }
+    let needed = if kind == Replication::Raft { nodes.len() / 2 + 1 } else { 1 };
+    // A replica that has just joined knows no members yet.
+    let has_enough = nodes.is_empty() || nodes.iter().filter(|node| present.contains(node)).count() >= needed;
+    let reported = context.serving.of(group, context.now());
+    let server = if reported.is_some_and(|node| node != context.node && present.contains(&node)) {
+        Server::Reported
+    } else if followed.is_some_and(|node| present.contains(&node)) {
+        Server::Assumed
+    } else {
+        Server::Unknown
+    };
+    condition(has_enough, server)
+}
+
+fn names<'a>(map: &ClusterMap, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<String> {
+    let mut names: Vec<String> = nodes.map(|node| map.name_of(*node)).collect();
+    names.sort();
+    names
+}
+
+/// `a, b, c`, shortened if there are many.
+pub(crate) fn listed(names: &[String]) -> String {
+    match names.split_at_checked(MAX_NAMES) {
+        Some((shown, rest)) if !rest.is_empty() => format!("{} and {} more", shown.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn strings(names: &[&str]) -> Vec<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn without_enough_replicas_only_the_report_of_a_leader_counts() {
+        assert_eq!(condition(false, Server::Reported), Condition::Served);
+        assert_eq!(condition(false, Server::Assumed), Condition::NoMajority);
+        assert_eq!(condition(true, Server::Assumed), Condition::Served);
+        assert_eq!(condition(true, Server::Unknown), Condition::NoLeader);
+    }
+
+    #[test]
+    fn the_first_problem_names_the_absent_nodes() {
+        let view = |without_majority| Availability {
+            node: "a".into(),
+            present: strings(&["a"]),
+            absent: strings(&["b", "c"]),
+            without_majority: strings(without_majority),
+            ..Availability::default()
+        };
+        assert_eq!(
+            view(&[SYSTEM_SHARD, "x/0"]).describe(),
+            [
+                "the cluster has no majority: a reaches 1 of 3 nodes; absent nodes: b, c",
+                "shards without a majority of their replicas: x/0"
+            ]
+        );
+        assert_eq!(
+            view(&["x/0"]).describe(),
+            ["shards without a majority of their replicas: x/0; absent nodes: b, c"]
+        );
+        assert!(view(&[]).describe().is_empty());
+    }
+
+    #[test]
+    fn a_long_list_is_shortened() {
+        let names: Vec<String> = (0..10).map(|number| number.to_string()).collect();
+        assert_eq!(listed(&names), "0, 1, 2, 3, 4, 5, 6, 7 and 2 more");
+        assert_eq!(listed(&names[..8]), "0, 1, 2, 3, 4, 5, 6, 7");
+    }
+}

@@ -1,0 +1,93 @@
+//! Asks the nodes for their own view of the cluster (`@admin/health`), to explain why a command gets no answer.
+//!
+//! Nodes of earlier versions do not answer, nor does any node without the permission to administer the cluster. Commands
+//! then report the timeout alone.
+
+use std::time::{Duration, Instant};
+
+use odgm_shard::client::{ClientError, GridClient};
+use odgm_shard::protocol::{Code, Refusal};
+use odgm_transport::session::Call;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::availability::Availability;
+use crate::output::Failure;
+
+/// How long the first node may take to answer.
+const FIRST_ANSWER: Duration = Duration::from_secs(2);
+/// How much longer the other nodes may take: one may be frozen.
+const OTHER_ANSWERS: Duration = Duration::from_millis(300);
+/// How long to wait before each check for a lost majority.
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// What `odgm cluster status` shows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ClusterStatus {
+    /// `None` if no node reports it.
+    pub(super) health: Option<Availability>,
+    pub(super) cluster: Value,
+    pub(super) nodes: Value,
+    pub(super) collections: Value,
+}
+
+/// The view of the best connected node that answers.
+pub(super) async fn availability(client: &GridClient) -> Option<Availability> {
+    ask_all(client, "").await.into_iter().max_by_key(rank)
+}
+
+/// The status that the best connected node knows locally.
+pub(super) async fn local_status(client: &GridClient) -> Option<ClusterStatus> {
+    let answers: Vec<ClusterStatus> = ask_all(client, "op=status").await;
+    answers.into_iter().max_by_key(|status| status.health.as_ref().map(rank))
+}
+
+/// Completes with [`local_status`] as soon as no node that answers has a majority.
+pub(super) async fn status_without_majority(client: &GridClient) -> ClusterStatus {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if let Some(status) = local_status(client).await
+            && status.health.as_ref().is_some_and(Availability::lacks_majority)
+        {
+            return status;
+        }
+    }
+}
+
+/// Adds the problems of the cluster to a failure that only says that no decisive answer came.
+pub(super) async fn explain(client: &GridClient, failure: Failure) -> Failure {
+    let Failure::Client(ClientError::Unknown { waited, mut last, rid }) = failure else { return failure };
+    // A command that ended early has its own explanation.
+    let has_timed_out = last.is_none() || waited >= client.options().deadline;
+    if has_timed_out && let Some(view) = availability(client).await.filter(|view| !view.problems.is_empty()) {
+        let problems = view.problems.join("; ");
+        match &mut last {
+            Some(last) => last.message = format!("{}; {problems}", last.message),
+            None => last = Some(Refusal::new(Code::Unavailable, problems)),
+        }
+    }
+    Failure::Client(ClientError::Unknown { waited, last, rid })
+}
+
+/// Members come before other nodes, and a majority before a minority. Among equal views, the one with more problems wins.
+fn rank(view: &Availability) -> (bool, bool, usize, usize) {
+    (!view.present.is_empty(), !view.lacks_majority(), view.present.len(), view.problems.len())
+}
+
+/// One attempt; refusals and malformed replies are ignored.
+async fn ask_all<T: DeserializeOwned>(client: &GridClient, parameters: &str) -> Vec<T> {
+    let mut answers = Vec::new();
+    let Ok(key) = client.options().keys.admin(&["health"]) else { return answers };
+    let call = Call { parameters: parameters.to_owned(), all: true, ..Call::new(key, FIRST_ANSWER) };
+    let Ok(mut replies) = client.session().call(call) else { return answers };
+    let mut deadline = Instant::now() + FIRST_ANSWER;
+    while let Ok(Some(reply)) = tokio::time::timeout_at(deadline.into(), replies.next()).await {
+        let payload = reply.ok().and_then(|sample| sample.payload);
+        if let Some(answer) = payload.and_then(|payload| serde_json::from_slice(&payload).ok()) {
+            answers.push(answer);
+            deadline = deadline.min(Instant::now() + OTHER_ANSWERS);
+        }
+    }
+    answers
+}

@@ -1,0 +1,112 @@
+//! Logs when the cluster, or a part of it, becomes unavailable as this node sees it, and when it has recovered.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::availability::Availability;
+use crate::checks;
+use crate::context::NodeContext;
+
+/// How often availability is checked, and also whenever a node connects or disconnects.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Elections, reconnects and the start of a cluster are not logged if they take less than this.
+const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// The shortest interval between two warnings about different problems.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often an unchanged warning is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What to log after a check.
+#[derive(Debug, PartialEq, Eq)]
+enum Entry {
+    Warning,
+    /// The outage is over, and lasted this long.
+    Recovery(Duration),
+}
+
+/// Decides what to log.
+#[derive(Debug, Default)]
+struct OutageLog {
+    /// When the current outage began.
+    since: Option<Duration>,
+    /// The time and the problems of its last warning.
+    warned: Option<(Duration, Vec<String>)>,
+}
+
+impl OutageLog {
+    /// `grace`: how long an outage may last before its first warning.
+    fn note(&mut self, problems: &[String], grace: Duration, now: Duration) -> Option<Entry> {
+        if problems.is_empty() {
+            let (since, warned) = (self.since.take(), self.warned.take());
+            return warned.and(since).map(|since| Entry::Recovery(now.saturating_sub(since)));
+        }
+        let since = *self.since.get_or_insert(now);
+        let due = match &self.warned {
+            None => since + grace,
+            Some((at, known)) if known == problems => *at + REPEAT_INTERVAL,
+            Some((at, _)) => *at + CHANGE_INTERVAL,
+        };
+        if now < due {
+            return None;
+        }
+        self.warned = Some((now, problems.to_vec()));
+        Some(Entry::Warning)
+    }
+}
+
+/// Checks and logs until the node stops.
+pub(crate) async fn follow(context: Arc<NodeContext>) {
+    let (mut log, mut peers) = (OutageLog::default(), context.links.watch());
+    loop {
+        let begun = Instant::now();
+        let view = Availability::of(&context);
+        let pause = checks::pause(begun, CHECK_INTERVAL);
+        let has_lost_majority = context.client_reach.was_ready() && !view.without_majority.is_empty();
+        let grace = if has_lost_majority { Duration::ZERO } else { GRACE_PERIOD };
+        match log.note(&view.problems, grace, context.now()) {
+            Some(Entry::Warning) => {
+                tracing::warn!(problems = view.problems.join("; "), "the cluster is degraded")
+            }
+            Some(Entry::Recovery(lasted)) => {
+                tracing::info!(
+                    seconds = lasted.as_secs(),
+                    "the cluster has recovered: all shards are available"
+                );
+            }
+            None => {}
+        }
+        tokio::select! {
+            () = context.stop.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+            Ok(()) = peers.changed() => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn note(log: &mut OutageLog, problem: Option<&str>, second: u64) -> Option<Entry> {
+        log.note(problem.map(str::to_owned).as_slice(), GRACE_PERIOD, Duration::from_secs(second))
+    }
+
+    #[test]
+    fn a_short_outage_is_not_logged() {
+        let mut log = OutageLog::default();
+        assert_eq!(note(&mut log, Some("election"), 10), None);
+        assert_eq!(note(&mut log, None, 12), None);
+        assert_eq!(note(&mut log, Some("election"), 16), None);
+    }
+
+    #[test]
+    fn a_long_outage_is_logged_when_it_begins_changes_lasts_and_ends() {
+        let mut log = OutageLog::default();
+        let checks = [(0, "a"), (5, "a"), (6, "b"), (10, "b"), (69, "b"), (70, "b")];
+        let warned =
+            checks.into_iter().filter(|(second, problem)| note(&mut log, Some(problem), *second).is_some());
+        assert_eq!(warned.map(|(second, _)| second).collect::<Vec<_>>(), [5, 10, 70]);
+        assert_eq!(note(&mut log, None, 80), Some(Entry::Recovery(Duration::from_secs(80))));
+        assert_eq!(note(&mut log, None, 81), None);
+    }
+}

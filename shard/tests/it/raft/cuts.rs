@@ -1,0 +1,155 @@
+//! A node that leads hibernating groups loses its links one after the other. Runs in virtual time.
+//!
+//! `ODGM_CUT_SEEDS` sets the number of schedules.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_shard::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard::replication::raft::{RaftRouter, RaftShard, RaftShardOptions, ReplicaData};
+use odgm_shard::replication::{ReplicaParts, Role, ShardState};
+use odgm_shard::runtime::TokioRuntime;
+use odgm_storage::data::memory::MemoryData;
+use odgm_storage::disk::RealDisk;
+use odgm_storage::log::{AppendOnlyLogStorage, MemoryLog};
+use odgm_storage::snapshot::file::FileSnapshots;
+use odgm_storage::snapshot::{RetainPolicy, SnapshotStoreOptions};
+use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
+use odgm_transport::sim::SimNetwork;
+use odgm_transport::timer::TokioTimer;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+use super::grid::{Shard, name, put, status};
+
+/// Several, because the pulses of one group reach the nodes of all.
+const GROUPS: u64 = 3;
+const NODES: [u64; 3] = [1, 2, 3];
+/// The longest time without a leader: a few election timeouts.
+const LIMIT: Duration = Duration::from_secs(8);
+
+/// The replicas of a group, by node.
+type Group = BTreeMap<u64, Arc<Shard>>;
+
+struct Cluster {
+    network: Arc<SimNetwork>,
+    links: Vec<Arc<Links>>,
+    groups: Vec<Group>,
+    _dir: TempDir,
+}
+
+impl Cluster {
+    async fn start(seed: u64) -> Self {
+        let timer = Arc::new(TokioTimer::current().unwrap());
+        let (network, dir) = (SimNetwork::new(seed, timer.clone()), tempfile::tempdir().unwrap());
+        let (mut all_links, mut groups) = (Vec::new(), vec![Group::new(); GROUPS as usize]);
+        for node in NODES {
+            let options = LinkOptions::new("test", PeerId(node), name(node), 1);
+            let links = Links::open(network.session(&name(node)), timer.clone(), options).unwrap();
+            let router = RaftRouter::<TokioRuntime>::new(links.clone());
+            let receiving = router.clone();
+            links.serve(Arc::new(move |incoming: Incoming| receiving.receive(incoming)));
+            all_links.push(links);
+            let log = MemoryLog::new(1 << 20);
+            for (number, group) in (1..).zip(&mut groups) {
+                let path = dir.path().join(format!("{node}-{number}"));
+                let snapshots =
+                    FileSnapshots::open(Arc::new(RealDisk), &path, SnapshotStoreOptions::default());
+                let parts = ReplicaParts {
+                    group: GroupId(number),
+                    replica: ReplicaId(node),
+                    log: log.group(odgm_storage::log::GroupId(number)).unwrap(),
+                    snapshots: snapshots.unwrap(),
+                    retain: RetainPolicy::Latest { count: 1 },
+                    data: ReplicaData::Exported(Arc::new(MemoryData::new(1 << 30))),
+                    dir: path.with_extension("checkpoints"),
+                    sink: Arc::new(|_| {}),
+                    tombstones: Duration::ZERO,
+                };
+                let shard = RaftShard::start(parts, router.clone(), RaftShardOptions::default());
+                group.insert(node, shard.await.unwrap());
+            }
+        }
+        for (group, founder) in groups.iter().zip([1, 1, 2]) {
+            let members = NODES.map(|node| (ReplicaId(node), NodeId(node))).into();
+            group[&founder].initialize(members).await.unwrap();
+        }
+        Cluster { network, links: all_links, groups, _dir: dir }
+    }
+
+    async fn stop(self) {
+        for shard in self.groups.iter().flat_map(Group::values) {
+            shard.close().await;
+        }
+        self.links.iter().for_each(|links| links.close());
+    }
+}
+
+fn leader<'a>(group: &'a Group, among: &[u64]) -> Option<&'a Arc<Shard>> {
+    let serving = among.iter().map(|node| &group[node]).filter(|shard| status(shard).role == Role::Serving);
+    serving.max_by_key(|shard| status(shard).term)
+}
+
+/// Waits until one of these nodes acknowledges a write; returns how long that took.
+async fn await_write(group: &Group, among: &[u64], seed: u64) -> Duration {
+    let start = Instant::now();
+    loop {
+        if let Some(leader) = leader(group, among)
+            && leader.write(put("alice", "1")).await.is_ok()
+        {
+            return start.elapsed();
+        }
+        let replicas = || group.values().map(|shard| (shard.hibernates(), status(shard))).collect::<Vec<_>>();
+        assert!(start.elapsed() < LIMIT, "seed {seed}: no leader among {among:?}: {:#?}", replicas());
+        sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Returns the longest time that a group needed after the second cut.
+async fn lose_both_links(seed: u64) -> Duration {
+    let (cluster, mut random) = (Cluster::start(seed).await, StdRng::seed_from_u64(seed));
+    for group in &cluster.groups {
+        await_write(group, &NODES, seed).await;
+    }
+    while !cluster.groups.iter().flat_map(Group::values).all(|shard| shard.hibernates()) {
+        sleep(Duration::from_millis(100)).await;
+    }
+    let isolated = leader(&cluster.groups[0], &NODES).unwrap().replica().0;
+    let mut others: Vec<u64> = NODES.into_iter().filter(|node| *node != isolated).collect();
+    others.rotate_left(random.random_range(0..2));
+    for other in &others {
+        // Short pauses hit the first election, long ones the next hibernation.
+        let longest = if random.random() { 3_000 } else { 14_000 };
+        for _ in 0..2 {
+            sleep(Duration::from_millis(random.random_range(0..longest / 2))).await;
+            // A write leaves the replica behind that was cut off first.
+            let group = &cluster.groups[random.random_range(0..cluster.groups.len())];
+            if let Some(leader) = leader(group, &NODES).filter(|_| random.random_ratio(1, 3)).cloned() {
+                tokio::spawn(async move { leader.write(put("bob", "1")).await });
+            }
+        }
+        let (isolated, other) = (name(isolated), name(*other));
+        match random.random_range(0..4) {
+            0 => cluster.network.block(&isolated, &other),
+            1 => cluster.network.block(&other, &isolated),
+            _ => cluster.network.partition(&[&isolated], &[&other]),
+        }
+    }
+    let writes = cluster.groups.iter().map(|group| await_write(group, &others, seed));
+    let longest = futures_util::future::join_all(writes).await.into_iter().max().unwrap();
+    cluster.stop().await;
+    longest
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_majority_elects_a_leader_after_a_hibernating_one_lost_its_links_one_by_one() {
+    let seeds = std::env::var("ODGM_CUT_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
+    let mut longest = Duration::ZERO;
+    for seed in 0..seeds {
+        longest = longest.max(lose_both_links(seed).await);
+    }
+    eprintln!("{seeds} schedules: writes were acknowledged at most {longest:?} after the second cut");
+}
