@@ -14,6 +14,7 @@ mod deadline;
 mod declarations;
 pub mod events;
 mod handler;
+mod horizon;
 mod intake;
 mod list;
 pub mod metrics;
@@ -24,6 +25,7 @@ mod reads;
 mod refusal;
 mod replay;
 mod request;
+mod share;
 mod upkeep;
 mod worker;
 mod write;
@@ -45,9 +47,11 @@ pub use quota::Quota;
 use self::declarations::KeyDeclarations;
 use self::events::PublisherParts;
 use self::handler::RequestHandler;
+use self::horizon::ReadHorizon;
 use self::intake::Intake;
 use self::metrics::ShardMetrics;
 use self::quota::WriteRate;
+use self::share::ShareProposer;
 use self::upkeep::UpkeepTask;
 use self::worker::Worker;
 use crate::object::{CollectionName, Partition};
@@ -133,6 +137,9 @@ impl<R: Runtime> ObjectShard<R> {
         let (stop, abort) = (CancellationToken::new(), CancellationToken::new());
         let (intake, queue) = Intake::new(encoder.clone(), parts.budget.clone(), metrics.clone());
         let adds_refused = Arc::default();
+        let formats = Arc::new(AtomicU32::new(1));
+        let share =
+            Arc::new(ShareProposer::new(state.clone(), parts.limits.clone(), partitions, formats.clone()));
         let handler = Arc::new(RequestHandler::<R> {
             encoder: encoder.clone(),
             state: state.clone(),
@@ -143,12 +150,20 @@ impl<R: Runtime> ObjectShard<R> {
             settings: parts.settings.clone(),
             adds_refused: Arc::clone(&adds_refused),
             write_rate: WriteRate::default(),
+            share: share.clone(),
+            deadlines: events.earliest_deadline(),
+            horizon: ReadHorizon::default(),
             stop: abort.clone(),
             runtime: std::marker::PhantomData,
         });
-        let formats = Arc::new(AtomicU32::new(1));
-        let upkeep =
-            UpkeepTask::new(state.clone(), events.clone(), encoder.clone(), parts.settings, formats.clone());
+        let upkeep = UpkeepTask::new(
+            state.clone(),
+            events.clone(),
+            encoder.clone(),
+            parts.settings,
+            formats.clone(),
+            share,
+        );
         let publisher = PublisherParts {
             encoder: encoder.clone(),
             session: session.clone(),

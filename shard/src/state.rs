@@ -5,6 +5,7 @@
 
 pub mod change;
 pub mod command;
+pub(crate) mod deletion;
 pub(crate) mod executor;
 mod expiry;
 pub(crate) mod history;
@@ -20,17 +21,19 @@ pub mod settings;
 pub mod table;
 pub mod usage;
 pub mod view;
+mod visibility;
 
 pub use change::{Change, ChangeKind};
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, Operation, Outcome, Refusal, Step, StepDone, TxnDone,
     Upkeep,
 };
-pub use expiry::Due;
+pub(crate) use expiry::EarlierClock;
+pub use expiry::{Due, Horizon};
 pub use history::HistoryBounds;
 pub use index::IndexQuery;
 pub use selection::Selection;
 pub use settings::{IndexSource, IndexSpec, Retain, Settings};
 pub use table::{Applied, Input, ObjectTable, Position};
-pub use usage::{Held, Usage};
+pub use usage::{Exceeded, Held, Resource, Share, Usage};
 pub use view::{Head, ObjectView, Record, ViewSource};

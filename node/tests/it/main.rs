@@ -28,6 +28,7 @@ mod input;
 mod kill;
 mod kinds;
 mod lease;
+mod large_object;
 mod machine_stop;
 mod other_clusters;
 mod outage;

@@ -2,9 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use odgm_harness::Node;
+use futures_util::future::join_all;
+use odgm_harness::{Cluster, DEADLINE, Node, Setup};
+use odgm_shard::cluster::program::FORMATS;
+use odgm_shard::state::usage::KEY_OVERHEAD_BYTES;
 
-fn describe(node: &Node, op: &str, name: &str, description: &str) {
+use crate::zenoh_client::{self, Answers, ask, session};
+
+pub(crate) fn describe(node: &Node, op: &str, name: &str, description: &str) {
     let file = node.data_dir().with_file_name("description.yaml");
     std::fs::write(&file, description).unwrap();
     node.done(&["collection", op, name, "--file", file.to_str().unwrap()]);
@@ -58,4 +63,51 @@ fn a_collection_takes_so_many_writes_in_a_second() {
     let refused = node.run(&["put", "slow/a", "6", "--timeout", "3s"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("limits.writes_per_second"), "{refused:?}");
     node.done(&["delete", "slow/a"]);
+}
+
+/// Sends 40 puts of empty values at once; returns how many were accepted.
+async fn race(node: &Node, collection: &str, prefix: &str) -> usize {
+    let session = session(node.endpoint()).await;
+    zenoh_client::until(&session, &format!("odgm/{collection}/0/*?count=1"), |answers| {
+        answers.codes() == ["END"]
+    })
+    .await;
+    let put = async |n: usize| {
+        let selector = format!("odgm/@cmd/{collection}/0/{prefix}{n:02}?op=put;rid={prefix}{n}");
+        let is_final = |answers: &Answers| !answers.samples.is_empty() || answers.codes() == ["QUOTA"];
+        while !is_final(&ask(&session, &selector, None).await) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, join_all((0..40).map(put))).await.unwrap();
+    let list = format!("odgm/{collection}/0/{prefix}$*?end=1");
+    zenoh_client::until(&session, &list, |answers| answers.codes() == ["END"]).await.samples.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_writers_of_empty_values_stay_within_the_share_also_under_another_leader() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let is_upgraded =
+        |node: &Node| node.status().is_some_and(|status| status["cluster"]["formats"] == FORMATS);
+    odgm_harness::until("all nodes know the formats", || cluster.iter().all(is_upgraded));
+    // Each key is charged its three letters and the overhead.
+    let bytes = 10 * (3 + KEY_OVERHEAD_BYTES);
+    for (kind, limits) in [
+        ("none", "objects: 10".to_owned()),
+        ("mst", "objects: 10".to_owned()),
+        ("raft", format!("bytes: {bytes}")),
+    ] {
+        describe(
+            &cluster[0],
+            "create",
+            kind,
+            &format!("partitions: 1\nreplication: {kind}\nlimits: {{{limits}}}\n"),
+        );
+        let has_all = |node: &Node| node.shard(kind).is_some();
+        odgm_harness::until("the replicas run", || kind == "none" || cluster.iter().all(has_all));
+        assert_eq!(race(&cluster[cluster.await_serving(kind)], kind, "a").await, 10, "{kind}");
+    }
+    let leader = cluster.await_serving("raft");
+    cluster[leader].kill();
+    assert_eq!(race(&cluster[cluster.await_serving("raft")], "raft", "b").await, 0);
 }

@@ -9,10 +9,14 @@ use serde::{Deserialize, Serialize};
 /// | 1 | version 0.1.0 |
 /// | 2 | [quotas](super::limits::LimitsSpec) in the records of collections |
 /// | 3 | combined rows in the data of partitions |
-pub const FORMATS: u32 = COMBINED_ROWS;
+/// | 4 | quotas that the state machine enforces, and deletes of large objects in steps |
+pub const FORMATS: u32 = BOUNDED_COMMANDS;
 
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
+
+/// The first [`FORMATS`] with [`Upkeep::Limit`](crate::state::Upkeep::Limit).
+pub const BOUNDED_COMMANDS: u32 = 4;
 
 /// The program that a node runs, as the node says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

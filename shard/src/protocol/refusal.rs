@@ -246,6 +246,10 @@ impl From<state::Refusal> for Refusal {
             }
             state::Refusal::BadIncrement { reason } => Refusal::parameter(reason),
             state::Refusal::RidReused => Refusal::parameter("this rid was used for another command"),
+            state::Refusal::Quota(state::Exceeded { share, used, .. }) => {
+                let message = format!("this partition has {used}, its share of the quota is {share}");
+                Refusal::new(Code::Quota, message).with("limit", share)
+            }
         }
     }
 }

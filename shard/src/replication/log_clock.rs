@@ -18,6 +18,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::planted::{Bug, planted};
 use crate::runtime::{ntp64, unix_ms};
+use crate::state::{EarlierClock, Horizon};
 
 /// What a wall clock is ahead by when it has stepped, NTP64; less is drift. A log entry takes less from replica to replica.
 const STEP: u64 = 1 << 32;
@@ -62,6 +63,20 @@ impl LogTime {
         clocks
     }
 
+    /// The moment so many milliseconds ago.
+    pub(crate) fn horizon(&self, lag_ms: u64) -> Horizon {
+        let now = self.unix_ms.saturating_sub(lag_ms);
+        if self.steps.is_empty() {
+            return Horizon::at(now);
+        }
+        let earlier = self.steps.iter().zip(self.clocks()).map(|(step, clock)| EarlierClock {
+            step_from: step.from,
+            step_to_unix_ms: unix_ms(step.to),
+            unix_ms: clock.saturating_sub(lag_ms),
+        });
+        Horizon::after_steps(now, earlier.collect())
+    }
+
     /// By which of the clocks a key ends, from when it was written (NTP64) and its deadline (Unix milliseconds).
     pub(crate) fn clock_of(&self, written: u64, deadline: u64) -> usize {
         // An increment keeps the deadline of what was written before it. No deadline is below the time that it was
@@ -76,6 +91,11 @@ impl LogTime {
 pub(crate) struct WallSteps(Option<(u64, Duration)>);
 
 impl WallSteps {
+    /// Whether the clock stepped since the last [`WallSteps::look`].
+    pub(crate) fn has_stepped(&self, wall: u64, uptime: Duration) -> bool {
+        WallSteps(self.0).look(wall, uptime) != 0
+    }
+
     /// By how many milliseconds the clock stepped since the last call; 0 when it followed real time, or nearly.
     pub(crate) fn look(&mut self, wall: u64, uptime: Duration) -> i64 {
         let Some((before, at)) = self.0.replace((wall, uptime)) else { return 0 };
@@ -138,6 +158,17 @@ impl LogClock {
         let ahead = Some(now.saturating_sub(wall)).filter(|ahead| *ahead >= STEP);
         let steps = self.lock().steps.iter().copied().collect();
         LogTime { unix_ms: unix_ms(now), ahead_ms: ahead.map_or(0, unix_ms), steps }
+    }
+
+    /// Log time of a replica that follows: what it applied last, and the time that has passed since.
+    pub(crate) fn followed(&self, wall: u64, uptime: Duration) -> LogTime {
+        let mut state = self.lock();
+        state.pass(wall, uptime, self.slower);
+        LogTime {
+            unix_ms: unix_ms(state.log_time),
+            ahead_ms: 0,
+            steps: state.steps.iter().copied().collect(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -229,6 +260,9 @@ mod tests {
         let since = NOW + HOUR + 11 * SECOND;
         assert_eq!(time.clock_of(since, unix_ms(since) + 7_200_000), 1);
         assert_eq!(time.clock_of(since, start + 30_000), 0, "an increment keeps the deadline");
+        let horizon = time.horizon(1000);
+        assert!(horizon.has_passed(NOW, start + 9_000) && !horizon.has_passed(NOW, start + 9_001));
+        assert!(!horizon.has_passed(since, start + 30_000), "an increment keeps the deadline");
     }
 
     #[test]

@@ -11,6 +11,7 @@ use openraft_rt::Instant as _;
 use super::budget::Reservation;
 use super::handler::{RequestHandler, Task};
 use super::intake::{Incoming, QueuedRequest};
+use super::quota::is_large_put;
 use super::refusal;
 use super::request::{AdmittedRead, AdmittedWrite, ListRead, PointRead, ReadKind};
 use crate::protocol::request::{self, Body};
@@ -215,7 +216,11 @@ impl<R: Runtime> RequestHandler<R> {
     fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
         let quota = self.limits.borrow().quota;
         let partitions = self.encoder.shard().partitions;
-        quota.check(partitions, &command.operation, &self.write_rate, || self.state.view())
+        // The state machine decides exactly. A large value is checked here too, to keep it out of the log when it can't fit.
+        if !self.share.is_enforced() || is_large_put(&command.operation) {
+            quota.check_share(partitions, &command.operation, || self.state.view())?;
+        }
+        quota.check_rate(partitions, &command.operation, &self.write_rate)
     }
 
     /// Refuses when this replica has no state yet: to one that is still being filled every key looks absent.

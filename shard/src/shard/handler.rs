@@ -11,8 +11,11 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::budget::{Budget, Limits};
+use super::deadline::EarliestDeadline;
+use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
 use super::quota::WriteRate;
+use super::share::ShareProposer;
 use crate::protocol::{Code, Plane, Refusal, ReplyEncoder};
 use crate::replication::{ShardState, ShardStatus};
 use crate::runtime::Runtime;
@@ -43,6 +46,9 @@ pub(super) struct RequestHandler<R: Runtime> {
     /// Why commands that add are refused, whatever this node has room for.
     pub(super) adds_refused: Arc<Mutex<Option<Arc<str>>>>,
     pub(super) write_rate: WriteRate<R::Instant>,
+    pub(super) share: Arc<ShareProposer>,
+    pub(super) deadlines: Arc<EarliestDeadline>,
+    pub(super) horizon: ReadHorizon,
     /// The shard closes: streams end.
     pub(super) stop: CancellationToken,
     pub(super) runtime: std::marker::PhantomData<fn() -> R>,

@@ -1,6 +1,7 @@
 //! Quotas: what a collection takes in all. Each partition has its equal share, so that none asks the others.
 //!
-//! A command is held against what was applied before it came: what is under way together may go beyond a share.
+//! The state machine enforces the [share](super::share) of objects and bytes. The check here sees only what was applied
+//! before a command came, so it is the only one just while some node runs a version without that.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,7 +11,13 @@ use openraft_rt::Instant;
 
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::protocol::{Code, Refusal};
-use crate::state::{Held, ObjectView, Operation, Step};
+use crate::state::usage::key_bytes;
+use crate::state::{Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
+
+/// A put of so many bytes is checked before it is proposed in any case.
+const LARGE_VALUE_BYTES: usize = 64 << 10;
+/// The longest text of an integer, with the encoding that an increment gives it.
+const COUNTER_BYTES: u64 = 30;
 
 /// The quotas of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -43,66 +50,90 @@ impl<I: Instant> WriteRate<I> {
         *left = Some((if fits { free - writes as f64 } else { free }, now));
         fits
     }
+
+    /// Gives back the writes of a command that the state machine refused for a quota.
+    pub(super) fn give_back(&self, writes: u64) {
+        if let Some((free, _)) = &mut *self.0.lock().unpoisoned() {
+            *free += writes as f64;
+        }
+    }
 }
 
 impl Quota {
-    /// Refuses an operation that adds more to one of so many partitions than is left of its share.
-    pub(super) fn check<I: Instant>(
+    /// The share of one of so many partitions.
+    pub(super) fn share(&self, partitions: u32) -> Share {
+        let share = |limit| share_of(limit, partitions);
+        Share { objects: self.objects.map(share), bytes: self.bytes.map(share) }
+    }
+
+    /// Refuses an operation that may add more to one of so many partitions than is left of its share.
+    pub(super) fn check_share(
+        &self,
+        partitions: u32,
+        operation: &Operation,
+        view: impl FnOnce() -> ObjectView,
+    ) -> Result<(), Refusal> {
+        let share = self.share(partitions);
+        if share == Share::default() || !operation.may_add() {
+            return Ok(());
+        }
+        let view = view();
+        let used = view.usage()?;
+        // What is there already is read only where it matters.
+        if share.exceeded(used, usage_after(used, None, operation)?).is_none() {
+            return Ok(());
+        }
+        let exceeded = share.exceeded(used, usage_after(used, Some(&view), operation)?);
+        exceeded.map_or(Ok(()), |exceeded| Err(self.refusal(exceeded)))
+    }
+
+    /// Refuses an operation that exceeds the rate of writes. Call it last: it uses up what it allows.
+    pub(super) fn check_rate<I: Instant>(
         &self,
         partitions: u32,
         operation: &Operation,
         rate: &WriteRate<I>,
-        view: impl FnOnce() -> ObjectView,
     ) -> Result<(), Refusal> {
-        if *self == Quota::default() || !operation.may_add() {
+        let Some(limit) = self.writes_per_second.filter(|_| operation.may_add()) else { return Ok(()) };
+        let share = share_of(limit, partitions);
+        if rate.take(writes(operation), share, I::now()) {
             return Ok(());
         }
-        let partitions = u64::from(partitions.max(1));
-        let refuse = |code, name: &str, limit: u64, what: &str| {
-            let share = limit.div_ceil(partitions);
-            let message = format!("limits.{name} of the collection is {limit}: {what}, its share is {share}");
-            Err(Refusal::new(code, message).with("limit", share))
-        };
-        if (self.objects.is_some() || self.bytes.is_some())
-            && let Some((name, limit, held)) = self.exceeded(partitions, operation, &view())?
-        {
-            return refuse(Code::Quota, name, limit, &format!("this partition has {held}"));
-        }
-        // Last: this check uses up what it allows.
-        if let Some(limit) = self.writes_per_second {
-            let writes = puts(operation).map(|puts| puts.len()).max().unwrap_or(0) as u64;
-            if !rate.take(writes, limit.div_ceil(partitions), I::now()) {
-                // There is room again in a moment.
-                return refuse(Code::Busy, "writes_per_second", limit, "this partition took as many");
-            }
-        }
-        Ok(())
+        Err(refusal(Code::Busy, "writes_per_second", limit, "this partition took as many", share))
     }
 
-    /// Which limit an operation goes beyond: its name, the limit, and what the partition has of it.
-    fn exceeded(
-        &self,
-        partitions: u64,
-        operation: &Operation,
-        view: &ObjectView,
-    ) -> crate::Result<Option<(&'static str, u64, u64)>> {
-        let Some(held) = view.held() else { return Ok(None) };
-        let exceeded = |added: Held| {
-            let each = [
-                ("objects", self.objects, held.objects, added.objects),
-                ("bytes", self.bytes, held.bytes, added.bytes),
-            ];
-            each.into_iter().find_map(|(name, limit, held, added)| {
-                let limit = limit.filter(|limit| added > 0 && held + added > limit.div_ceil(partitions))?;
-                Some((name, limit, held))
-            })
+    /// The refusal of a command that exceeds a share.
+    pub(super) fn refusal(&self, exceeded: Exceeded) -> Refusal {
+        let Exceeded { resource, share, used } = exceeded;
+        let (name, limit) = match resource {
+            Resource::Objects => ("objects", self.objects),
+            Resource::Bytes => ("bytes", self.bytes),
         };
-        // What is there already is read only where it matters.
-        match exceeded(added(None, operation)?) {
-            Some(_) => Ok(exceeded(added(Some(view), operation)?)),
-            None => Ok(None),
+        match limit {
+            Some(limit) => refusal(Code::Quota, name, limit, &format!("this partition has {used}"), share),
+            // The quota was removed just now.
+            None => crate::state::Refusal::Quota(exceeded).into(),
         }
     }
+}
+
+/// Whether an operation is worth a check before it is proposed, although the state machine checks it again.
+pub(super) fn is_large_put(operation: &Operation) -> bool {
+    matches!(operation, Operation::Put { value, .. } if value.size() >= LARGE_VALUE_BYTES)
+}
+
+/// How many values an operation writes at most.
+pub(super) fn writes(operation: &Operation) -> u64 {
+    puts(operation).map(|puts| puts.len()).max().unwrap_or(0) as u64
+}
+
+fn share_of(limit: u64, partitions: u32) -> u64 {
+    limit.div_ceil(u64::from(partitions.max(1)))
+}
+
+fn refusal(code: Code, name: &str, limit: u64, what: &str, share: u64) -> Refusal {
+    let message = format!("limits.{name} of the collection is {limit}: {what}, its share is {share}");
+    Refusal::new(code, message).with("limit", share)
 }
 
 /// The values that an operation sets: one list for each branch that it may take.
@@ -125,14 +156,14 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
     branches.into_iter()
 }
 
-/// What an operation adds at most; without a view as if nothing were there.
-fn added(view: Option<&ObjectView>, operation: &Operation) -> crate::Result<Held> {
-    let mut most = Held::default();
+/// The most objects and bytes that a partition holds after an operation; without a view as if none of its keys existed.
+fn usage_after(used: Usage, view: Option<&ObjectView>, operation: &Operation) -> crate::Result<Usage> {
+    let mut most = used;
     if matches!(operation, Operation::Touch { .. }) {
         return Ok(most);
     }
     for puts in puts(operation) {
-        let (mut objects, mut bytes): (BTreeSet<&ObjectId>, i64) = (BTreeSet::new(), 0);
+        let (mut objects, mut added, mut freed) = (BTreeSet::<&ObjectId>::new(), 0, 0);
         for (key, value) in puts {
             let (head, before) = match view {
                 Some(view) => (view.head(&key.object)?, view.get(key)?),
@@ -141,12 +172,14 @@ fn added(view: Option<&ObjectView>, operation: &Operation) -> crate::Result<Held
             if head.is_none() {
                 objects.insert(&key.object);
             }
-            if let Some(value) = value {
-                bytes += value.size() as i64 - before.map_or(0, |before| before.value.size() as i64);
-            }
+            let before = before.map(|before| before.value.size() as u64);
+            // An increment of an existing counter adds a few digits at most.
+            let after = value.map(|value| value.size() as u64).or(before).unwrap_or(COUNTER_BYTES);
+            added += key_bytes(key, after);
+            freed += before.map_or(0, |before| key_bytes(key, before));
         }
-        most.objects = most.objects.max(objects.len() as u64);
-        most.bytes = most.bytes.max(bytes.try_into().unwrap_or(0));
+        most.objects = most.objects.max(used.objects + objects.len() as u64);
+        most.bytes = most.bytes.max((used.bytes + added).saturating_sub(freed));
     }
     Ok(most)
 }
@@ -171,7 +204,8 @@ mod tests {
             let value = Value { payload: vec![0; bytes].into(), ..Value::default() };
             let key = "robots/7".parse().unwrap();
             let put = Operation::Put { key, value, ttl_ms: None, condition: Condition::default() };
-            quota.check(1, &put, &rate, || table.views().view()).map_err(|refused| refused.code)
+            let checked = quota.check_share(1, &put, || table.views().view());
+            checked.and_then(|()| quota.check_rate(1, &put, &rate)).map_err(|refused| refused.code)
         };
         assert_eq!([put(1000), put(1000), put(1)], [Err(Code::Quota), Err(Code::Quota), Ok(())]);
     }

@@ -1,5 +1,6 @@
 //! The way of a read: through the barrier, if it is linearizable, to a view, and there to the answer of its kind.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use super::request::{AdmittedRead, ListRead, ReadKind};
 use crate::protocol::Refusal;
 use crate::protocol::parameters::shown;
 use crate::runtime::Runtime;
+use crate::state::Horizon;
 use crate::{Error, Result};
 
 /// How often a read asks whether the index that it waits for is ready.
@@ -26,9 +28,13 @@ const SLOW_LIST: Duration = Duration::from_secs(1);
 impl<R: Runtime> RequestHandler<R> {
     /// Waits for a barrier, then serves the reads. A read whose deadline passes before is refused.
     pub(super) async fn after_barrier(self: Arc<Self>, mut reads: Vec<AdmittedRead<R>>) -> Finished {
-        let mut barrier = self.state.read_barrier();
-        let passed: Result<()> = loop {
-            let Some(first) = reads.iter().map(|read| read.deadline).min() else { break Ok(()) };
+        let (barrier, this) = (self.state.read_barrier(), self.clone());
+        let mut barrier = pin!(async move {
+            barrier.await?;
+            this.linearizable_horizon().await
+        });
+        let passed: Result<Option<Horizon>> = loop {
+            let Some(first) = reads.iter().map(|read| read.deadline).min() else { break Ok(None) };
             match R::select2(&mut barrier, R::sleep_until(first)).await {
                 Select2::First(passed) => break passed,
                 Select2::Second(()) => {
@@ -41,7 +47,7 @@ impl<R: Runtime> RequestHandler<R> {
             }
         };
         let next = match passed {
-            Ok(()) => self.serve(reads),
+            Ok(horizon) => self.serve(reads, horizon),
             Err(error) => {
                 for read in reads {
                     self.refuse(read.plane, read.query, refusal::of(error.clone()));
@@ -53,7 +59,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// Serves reads from views taken now, where waiting for the disk is allowed.
-    pub(super) fn serve(self: Arc<Self>, reads: Vec<AdmittedRead<R>>) -> Vec<Task> {
+    pub(super) fn serve(self: Arc<Self>, reads: Vec<AdmittedRead<R>>, horizon: Option<Horizon>) -> Vec<Task> {
         let mut tasks: Vec<Task> = Vec::new();
         let mut points = Vec::with_capacity(reads.len());
         for read in reads {
@@ -66,7 +72,7 @@ impl<R: Runtime> RequestHandler<R> {
                 }
                 streamed => streamed,
             };
-            let this = self.clone();
+            let (this, horizon) = (self.clone(), horizon.clone());
             tasks.push(Box::pin(async move {
                 if let ReadKind::List(ListRead { find: Some(find), .. }) = &kind
                     && let Err(refused) = this.await_index(&find.query.name, deadline).await
@@ -79,7 +85,7 @@ impl<R: Runtime> RequestHandler<R> {
                     return Finished::default();
                 };
                 let mut streamed = Box::pin(R::blocking(move || {
-                    let view = this.state.view();
+                    let view = this.state.view().hiding_expired(horizon);
                     match kind {
                         ReadKind::Point(point) => this.answer_point(&view, plane, &point, query),
                         ReadKind::List(list) => this.stream_list(&view, plane, &list, query, streamed_until),
@@ -99,7 +105,7 @@ impl<R: Runtime> RequestHandler<R> {
             let this = self;
             tasks.push(Box::pin(async move {
                 R::seldom_blocking(move || {
-                    let view = this.state.view();
+                    let view = this.state.view().hiding_expired(horizon);
                     for (plane, point, query, arrived, reservation) in points {
                         this.answer_point(&view, plane, &point, query);
                         this.metrics.read_seconds.record(arrived.elapsed());

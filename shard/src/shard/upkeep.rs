@@ -1,6 +1,6 @@
-//! The upkeep: the commands that a replica proposes because time passes. It deletes expired keys, trims the history,
-//! builds indexes and applies new settings. It looks at the clock and at a view, and proposes; whether a command still
-//! has anything to do is decided where it is applied.
+//! The upkeep: the commands that a replica proposes because time passes. It deletes expired keys, removes the entries of
+//! deleted objects, trims the history, builds indexes and applies new settings.
+//! It looks at the clock and at a view, and proposes; whether a command still has anything to do is decided where it is applied.
 //!
 //! Which replicas do the upkeep depends on the kind of replication ([`MaintainedBy`]).
 
@@ -11,12 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use openraft_rt::Instant as _;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::expiry::Expiry;
 use self::replica::Replica;
 use super::events::EventManager;
+use super::share::ShareProposer;
 use crate::Result;
 use crate::cluster::program::COMBINED_ROWS;
 use crate::protocol::ReplyEncoder;
@@ -55,6 +57,15 @@ pub(super) struct UpkeepTask {
     formats: Arc<AtomicU32>,
     /// Whether the state is known to combine rows.
     combines_rows: bool,
+    share: Arc<ShareProposer>,
+    /// Whether the state is known to delete large objects in steps.
+    is_limited: bool,
+    /// [`EventManager::changes`] when the state was last seen empty.
+    empty_at: Option<u64>,
+    /// [`EventManager::changes`] when the state was last seen without unfinished deletions.
+    no_deletions_at: Option<u64>,
+    /// Removing entries took the whole tick, so the next one begins at once.
+    is_removing: bool,
     /// Whether an index may still have to be built or dropped.
     indexes_pending: bool,
     /// The last value of [`EventManager::published`] that the state is known to have.
@@ -80,6 +91,7 @@ impl UpkeepTask {
         encoder: Arc<ReplyEncoder>,
         settings: watch::Receiver<Settings>,
         formats: Arc<AtomicU32>,
+        share: Arc<ShareProposer>,
     ) -> Self {
         let (status, serving) = (state.status(), events.watch_serving());
         let maintained_by = state.capabilities().maintained_by;
@@ -96,6 +108,11 @@ impl UpkeepTask {
             configured: None,
             formats,
             combines_rows: false,
+            share,
+            is_limited: false,
+            empty_at: None,
+            no_deletions_at: None,
+            is_removing: false,
             indexes_pending: false,
             recorded: 0,
             last_revision: None,
@@ -115,6 +132,7 @@ impl UpkeepTask {
             }
             // Others did the upkeep meanwhile: what was known of the state may be outdated.
             (self.configured, self.recorded) = (None, 0);
+            (self.empty_at, self.no_deletions_at) = (None, None);
             self.expiry.restart();
             let (mut tick, mut changed) = (0_u64, (0, 0));
             while self.is_responsible() {
@@ -127,9 +145,13 @@ impl UpkeepTask {
                     changed = (tick, published);
                 }
                 let is_idle = self.serves() && tick - changed.0 >= IDLE_AFTER_TICKS;
-                R::sleep(if is_idle { until_next_second::<R>() } else { TICK }).await;
+                if !std::mem::take(&mut self.is_removing) {
+                    R::sleep(if is_idle { until_next_second::<R>() } else { TICK }).await;
+                }
                 tick += 1;
             }
+            // A snapshot may bring deadlines that nobody notes.
+            self.expiry.retry();
         }
     }
 
@@ -164,11 +186,13 @@ impl UpkeepTask {
 
     async fn tick<R: Runtime>(&mut self, tick: u64) -> Result<()> {
         self.configure::<R>().await?;
+        self.limit::<R>().await?;
         if self.serves() {
             self.expiry.run::<R>().await?;
         }
         self.combine_rows::<R>().await?;
         self.build_indexes::<R>().await?;
+        self.remove_entries::<R>().await?;
         if self.serves() {
             self.last_revision = None;
             if tick.is_multiple_of(PUBLISHED_TICKS) {
@@ -208,6 +232,40 @@ impl UpkeepTask {
             }
             self.combines_rows = true;
         }
+        Ok(())
+    }
+
+    /// Enables deletes in steps where no client command has done so: objects also expire, and divergent replicas merge deletes.
+    async fn limit<R: Runtime>(&mut self) -> Result<()> {
+        let changes = Some(self.events.changes());
+        if self.is_limited || self.empty_at == changes || !self.share.is_enforced() {
+            return Ok(());
+        }
+        match self.replica.read::<R, _>(|view| Ok((view.is_limited()?, view.revision()))).await? {
+            (true, _) => self.is_limited = true,
+            // A partition that nobody uses stays asleep.
+            (false, 0) => self.empty_at = changes,
+            (false, _) => {
+                if let Some(proposal) = self.share.propose() {
+                    proposal.await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the entries of deleted objects, step by step, for one tick: the other work must not wait for all of them.
+    /// Only a delete leaves such entries, and it makes a change.
+    async fn remove_entries<R: Runtime>(&mut self) -> Result<()> {
+        let (changes, began) = (self.events.changes(), R::Instant::now());
+        while self.no_deletions_at != Some(changes) && began.elapsed() < TICK {
+            if self.replica.read::<R, _>(|view| Ok(view.has_deletions())).await? {
+                self.replica.propose::<R>(Upkeep::RemoveEntries).await?;
+            } else {
+                self.no_deletions_at = Some(changes);
+            }
+        }
+        self.is_removing = self.no_deletions_at != Some(changes);
         Ok(())
     }
 

@@ -79,7 +79,8 @@ impl<R: Runtime> Worker<R> {
             }
         }
         if !local.is_empty() {
-            self.under_way.extend(self.handler.clone().serve(local));
+            let horizon = self.handler.local_horizon();
+            self.under_way.extend(self.handler.clone().serve(local, horizon));
         }
         if !self.waiting.is_empty() && self.barriers < BARRIERS {
             self.barriers += 1;

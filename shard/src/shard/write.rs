@@ -1,27 +1,36 @@
 //! Writes: commands that are answered, and plain puts and deletes that have no answer.
+//!
+//! No command finds an expired key, however far the cleanup lags: the deletes of the expired keys that it names are
+//! proposed in front of it. Only the serving replica knows the steps of log time, so the state machine can't do that alone.
 
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant as _;
 
 use super::budget::Reservation;
 use super::handler::{Finished, RequestHandler};
-use super::refusal;
 use super::request::AdmittedWrite;
-use crate::Error;
+use super::{quota, refusal};
+use crate::object::{ObjectId, ObjectKey};
 use crate::protocol::{Plane, Refusal};
 use crate::runtime::Runtime;
-use crate::state::{Command, Outcome};
+use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Step, Upkeep};
+use crate::{Error, Result};
+
+/// The most entries that are deleted in front of a command that tests whether their objects exist.
+const EXPIRED_ENTRIES: usize = 10_000;
 
 impl<R: Runtime> RequestHandler<R> {
     /// Runs a command and answers it.
     pub(super) async fn run_command(self: Arc<Self>, write: AdmittedWrite<R>) -> Finished {
         let AdmittedWrite { target, command, query, arrived, deadline, reservation } = write;
-        let outcome = match R::timeout_at(deadline, self.state.write(command)).await {
+        let outcome = match R::timeout_at(deadline, self.write(command)).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(Error::Timeout(deadline - arrived)),
+            Err(_) => Err(refusal::of(Error::Timeout(deadline - arrived))),
         };
-        match outcome.map_err(refusal::of).and_then(|outcome| self.encoder.outcome(&target, outcome)) {
+        match outcome.and_then(|outcome| self.encoder.outcome(&target, outcome)) {
             Ok(sample) => {
                 self.metrics.commands_ok.increment(1);
                 self.metrics.command_seconds.record(arrived.elapsed());
@@ -40,10 +49,10 @@ impl<R: Runtime> RequestHandler<R> {
         deadline: R::Instant,
         reservation: Reservation,
     ) -> Finished {
-        let refused = match R::timeout_at(deadline, self.state.write(command)).await {
+        let refused = match R::timeout_at(deadline, self.write(command)).await {
             Ok(Ok(Outcome::Refused(refused))) => Some(Refusal::from(refused).code.name()),
             Ok(Ok(_)) => None,
-            Ok(Err(error)) => Some(refusal::of(error).code.name()),
+            Ok(Err(refused)) => Some(refused.code.name()),
             Err(_) => Some("TIMEOUT"),
         };
         match refused {
@@ -53,4 +62,92 @@ impl<R: Runtime> RequestHandler<R> {
         drop(reservation);
         Finished::default()
     }
+
+    /// The outcome of a command, unless it failed or exceeds a quota.
+    async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
+        let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
+        let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
+        match self.propose(command).await.map_err(refusal::of)? {
+            Outcome::Refused(state::Refusal::Quota(exceeded)) => {
+                self.write_rate.give_back(writes);
+                Err(self.limits.borrow().quota.refusal(exceeded))
+            }
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Proposes a command behind those that must precede it. It does not wait in between, so commands keep their order.
+    async fn propose(&self, command: Command) -> Result<Outcome> {
+        let due = self.expired_keys(&command.operation)?;
+        let share = pending(self.share.propose())?;
+        let expiry = pending((!due.is_empty()).then(|| {
+            self.state.write(Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(due)) })
+        }))?;
+        let outcome = self.state.write(command);
+        // These are awaited only because a command is not proposed once its caller has given up.
+        if let Some(share) = share {
+            let _ = share.await;
+        }
+        if let Some(expiry) = expiry {
+            let _ = expiry.await;
+        }
+        outcome.await
+    }
+
+    /// The expired keys that an operation would find. Reads nothing while no deadline has passed.
+    fn expired_keys(&self, operation: &Operation) -> Result<Vec<Due>> {
+        let Some(earliest) = self.deadlines.earliest() else { return Ok(Vec::new()) };
+        let now = self.state.log_time().horizon(0);
+        if now.unix_ms() < earliest {
+            return Ok(Vec::new());
+        }
+        expired_keys(&self.state.view().hiding_expired(Some(now)), operation)
+    }
+}
+
+/// Polls a proposal once, so that one which is rejected at once rejects the command behind it too.
+fn pending<T>(
+    proposal: Option<BoxFuture<'static, Result<T>>>,
+) -> Result<Option<BoxFuture<'static, Result<T>>>> {
+    let Some(mut proposal) = proposal else { return Ok(None) };
+    match proposal.as_mut().now_or_never() {
+        Some(outcome) => outcome.map(|_| None),
+        None => Ok(Some(proposal)),
+    }
+}
+
+fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
+    // The keys that it names, and the objects whose existence it tests.
+    let (keys, tested): (Vec<&ObjectKey>, Vec<&ObjectId>) = match operation {
+        Operation::Put { key, condition: Condition::Revision(_), .. }
+        | Operation::Delete { key, if_revision: Some(_) } => (vec![key], vec![&key.object]),
+        Operation::Put { key, .. }
+        | Operation::Delete { key, .. }
+        | Operation::Increment { key, .. }
+        | Operation::Touch { key, .. } => (vec![key], Vec::new()),
+        Operation::Txn { checks, then, otherwise } => {
+            let steps = then.iter().chain(otherwise).map(|step| match step {
+                Step::Put { key, .. } | Step::Delete { key } | Step::Increment { key, .. } => key,
+            });
+            let of_objects = checks.iter().filter(|check| match check.kind {
+                CheckKind::Revision(_) => true,
+                CheckKind::Absent | CheckKind::Present => check.key.entry.is_none(),
+                CheckKind::Value(_) => false,
+            });
+            let keys = checks.iter().map(|check| &check.key).chain(steps);
+            (keys.collect(), of_objects.map(|check| &check.key.object).collect())
+        }
+        Operation::Upkeep(_) => (Vec::new(), Vec::new()),
+    };
+    let mut due = Vec::new();
+    for object in tested {
+        due.extend(view.expired_entries(object)?);
+        if due.len() > EXPIRED_ENTRIES {
+            return Err(Error::Busy("the expired entries of the objects are being deleted"));
+        }
+    }
+    for key in keys {
+        due.extend(view.expired(key)?);
+    }
+    Ok(due)
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{Due, Settings};
+use crate::state::{Due, Exceeded, Settings, Share};
 
 /// What must hold for a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -134,6 +134,11 @@ pub enum Upkeep {
     /// From now on records that are written together share a row. Only when all nodes read
     /// [`COMBINED_ROWS`](crate::cluster::program::COMBINED_ROWS).
     CombineRows,
+    /// From now on a command that would exceed this share is refused, and a large object is deleted in steps. Only when all
+    /// nodes read [`BOUNDED_COMMANDS`](crate::cluster::program::BOUNDED_COMMANDS).
+    Limit(Share),
+    /// Remove the next entries of deleted objects.
+    RemoveEntries,
 }
 
 /// A command as a client gave it.
@@ -231,6 +236,8 @@ pub enum Refusal {
     },
     /// The request id was used for another command.
     RidReused,
+    /// The partition would exceed its share of a quota. Not remembered: a repeat may succeed.
+    Quota(Exceeded),
 }
 
 impl Operation {

@@ -1,18 +1,21 @@
 //! The executor: runs one operation over an overlay: checks its conditions, gives revisions, and collects the changes.
 
+mod removal;
+
 use bytes::Bytes;
 use odgm_storage::data::Keyspace;
 
-use super::expiry;
+use super::deletion::RemovalBudget;
 use super::index::StoredSettings;
 use super::layout::{self, Counters, Head, RowFormat, Stored};
 use super::overlay::Overlay;
+use super::{expiry, usage};
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::runtime::unix_ms;
 use crate::state::{
-    Change, ChangeKind, Check, CheckKind, Condition, Done, Due, Operation, Outcome, Refusal, Step, StepDone,
-    TxnDone, Upkeep,
+    Change, ChangeKind, Check, CheckKind, Condition, Done, Due, Operation, Outcome, Refusal, Share, Step,
+    StepDone, TxnDone, Upkeep,
 };
 
 /// Runs commands over an overlay, taking revisions and commit times from the counters.
@@ -29,8 +32,33 @@ pub(crate) struct Executor<'run, 'view> {
 type Tried<T> = Result<std::result::Result<T, Refusal>>;
 
 impl Executor<'_, '_> {
-    /// Runs one command.
+    /// Runs one command. A command that is refused changes nothing.
     pub(crate) fn command(&mut self, operation: Operation) -> Result<Outcome> {
+        let share = self.counters.limits.map(|limits| limits.share).unwrap_or_default();
+        let is_limited = share != Share::default() && operation.may_add();
+        // Any other command is refused before its first change.
+        if !is_limited && !matches!(operation, Operation::Txn { .. }) {
+            return self.operation(operation);
+        }
+        let (before, changes) = (*self.counters, self.changes.len());
+        self.overlay.begin();
+        let mut outcome = self.operation(operation)?;
+        if !matches!(outcome, Outcome::Refused(_))
+            && let Some(exceeded) = share.exceeded(before.usage, self.counters.usage)
+        {
+            outcome = Outcome::Refused(Refusal::Quota(exceeded));
+        }
+        if matches!(outcome, Outcome::Refused(_)) {
+            self.overlay.take_back();
+            self.changes.truncate(changes);
+            *self.counters = before;
+        } else {
+            self.overlay.keep();
+        }
+        Ok(outcome)
+    }
+
+    fn operation(&mut self, operation: Operation) -> Result<Outcome> {
         let tried = match operation {
             Operation::Put { key, value, ttl_ms, condition } => match self.refuse_put(&key, &condition)? {
                 Some(refusal) => Err(refusal),
@@ -131,6 +159,10 @@ impl Executor<'_, '_> {
                 self.store_settings();
             }
             Upkeep::CombineRows => self.counters.format = RowFormat::Combined,
+            Upkeep::Limit(share) => {
+                self.counters.limits.get_or_insert_default().share = share;
+            }
+            Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
                 if !self.settings.is_settled() {
                     self.settings.step(self.overlay)?;
@@ -143,6 +175,9 @@ impl Executor<'_, '_> {
                     let is_due = (1..=now_ms).contains(&expires_unix_ms);
                     if is_due && self.deadline(&key)? == expires_unix_ms {
                         self.delete(key)?;
+                    } else if is_due && key.entry.is_some() {
+                        // It may be an entry of a deleted object, whose deadline would stay first in the queue.
+                        self.remove_if_deleted(&key)?;
                     }
                 }
             }
@@ -168,10 +203,17 @@ impl Executor<'_, '_> {
     }
 
     pub(crate) fn set(&mut self, key: ObjectKey, value: Value, expires_unix_ms: u64) -> Result<Done> {
-        let is_new = !self.has_value(&key)?;
-        let deadline = self.deadline(&key)?;
+        self.settle_deletion(&key)?;
+        let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
+        let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
         let (revision, time) = self.next();
-        let mut head = next_head(self.overlay.head(&key.object)?, revision);
+        let before = self.overlay.head(&key.object)?;
+        let mut head = next_head(before, revision);
+        let freed = replaced.map_or(0, |value| usage::key_bytes(&key, value.bytes));
+        let usage = &mut self.counters.usage;
+        usage.objects += u64::from(before.is_none());
+        usage.keys += u64::from(is_new);
+        usage.bytes = usage.bytes.saturating_sub(freed) + usage::key_bytes(&key, value.size() as u64);
         match key.entry {
             None => (head.has_value, head.expires_unix_ms) = (true, expires_unix_ms),
             Some(_) => {
@@ -192,19 +234,24 @@ impl Executor<'_, '_> {
     fn delete(&mut self, key: ObjectKey) -> Result<Done> {
         let before = self.overlay.head(&key.object)?;
         let mut last = None;
-        match (before, &key.entry) {
-            (None, _) => {}
-            (Some(_), Some(_)) => {
+        match (before, &key.entry, self.overlay.removal_budget) {
+            (None, ..) => {}
+            (Some(_), Some(_), _) => {
                 if self.has_value(&key)? {
                     last = Some(self.remove(key)?);
                 }
             }
-            (Some(head), None) => {
+            (Some(head), None, Some(mut budget)) if head.entries > 0 && !self.overlay.leaves_entries => {
+                last = self.delete_in_steps(&key.object, head, &mut budget)?;
+                self.overlay.removal_budget = Some(budget);
+            }
+            (Some(head), None, budget) => {
                 if head.entries > 0 {
-                    for entry in self.overlay.entries(&key.object)? {
-                        let entry = ObjectKey { object: key.object.clone(), entry: Some(entry) };
+                    let mut left = budget.unwrap_or(RemovalBudget::UNLIMITED);
+                    for (entry, _) in self.overlay.entry_rows(&key.object, None, &mut left)?.0 {
                         last = Some(self.remove(entry)?);
                     }
+                    self.overlay.removal_budget = budget.and(Some(left));
                 }
                 if head.has_value {
                     last = Some(self.remove(key)?);
@@ -229,7 +276,8 @@ impl Executor<'_, '_> {
 
     /// Removes a key that has a value; the object's last one takes the object along.
     pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
-        let deadline = self.deadline(&key)?;
+        let removed = self.overlay.summary(&key)?;
+        let deadline = removed.map_or(0, |value| value.expires_unix_ms);
         let (revision, time) = self.next();
         let mut head = next_head(self.overlay.head(&key.object)?, revision);
         match key.entry {
@@ -241,6 +289,11 @@ impl Executor<'_, '_> {
         }
         expiry::change(self.overlay.derived(), &key, deadline, 0)?;
         let exists = head.has_value || head.entries > 0;
+        let freed = removed.map_or(0, |value| usage::key_bytes(&key, value.bytes));
+        let usage = &mut self.counters.usage;
+        usage.objects = usage.objects.saturating_sub(u64::from(!exists));
+        usage.keys = usage.keys.saturating_sub(1);
+        usage.bytes = usage.bytes.saturating_sub(freed);
         self.update_indexes(&key, None)?;
         self.overlay.set_head(&key.object, exists.then_some(head), self.counters.format)?;
         self.overlay.set_value(&key, None);
@@ -277,23 +330,15 @@ impl Executor<'_, '_> {
         for check in checks {
             holds = holds && self.check(check)?;
         }
-        let before = *self.counters;
-        let changes = self.changes.len();
-        self.overlay.begin();
+        let before = self.counters.revision;
         let mut results = Vec::new();
         for step in if holds { then } else { otherwise } {
             match self.step(step)? {
                 Ok(done) => results.push(done),
-                Err(refusal) => {
-                    self.overlay.take_back();
-                    self.changes.truncate(changes);
-                    *self.counters = before;
-                    return Ok(Err(refusal));
-                }
+                Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        self.overlay.keep();
-        let changed = self.counters.revision > before.revision;
+        let changed = self.counters.revision > before;
         let time = self.counters.commit_time;
         let time = if changed { time } else { time.max(self.counters.log_time) };
         Ok(Ok(TxnDone { then: holds, revision: self.counters.revision, time, results }))

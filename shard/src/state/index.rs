@@ -164,7 +164,8 @@ impl IndexSource {
         }
     }
 
-    fn key(&self, object: &ObjectId) -> ObjectKey {
+    /// The key of an object that is indexed.
+    pub(crate) fn key(&self, object: &ObjectId) -> ObjectKey {
         let entry = match self {
             IndexSource::Path(_) => None,
             IndexSource::Entry(name) => Some(name.clone()),

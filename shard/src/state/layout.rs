@@ -8,6 +8,8 @@
 //! | `Index` | `71` place (8, big-endian) | remembered answer: version byte 2, then bincode of [`Remembered`], in order of age |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Meta` | `counters` | version byte 2, then bincode of [`Counters`] |
+//! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [`Usage`] at that revision |
+//! | `Meta` | `deletion/` object | version byte 2, then bincode of a [deletion](super::deletion) |
 //! | `Meta` | `settings` | version byte 2, then bincode of [`Settings`](crate::state::Settings) |
 //! | `History`, `Meta` | | see [`history`](super::history) |
 //! | `Meta` | `membership` | the log's last membership, opaque |
@@ -21,19 +23,24 @@
 //! is the order of [`ObjectKey`], since UTF-8 sorts like its strings. Nothing of an object lies outside
 //! `object 00` ..= `object 00 02 …`, so `object 01` ends it.
 
+use std::ops::Bound;
+
 use bytes::{BufMut, Bytes, BytesMut};
+use odgm_storage::data::{DataView, Direction, Keyspace};
 use serde::{Deserialize, Serialize};
 
 use super::history::Bounds;
 use crate::codec;
 use crate::object::{EntryName, ObjectId, ObjectKey, Value};
-use crate::state::{Outcome, Position};
+use crate::state::{Outcome, Position, Share, Usage};
 use crate::{Error, Result};
 
 /// The format of every record written here.
 const VERSION: u8 = 2;
 /// The first byte of a row with several records, and of the counters of a partition that may have such rows.
 pub(super) const COMBINED: u8 = 3;
+/// The first byte of the counters of a partition that has [`Limits`].
+const LIMITED: u8 = 4;
 /// A larger value has a row of its own: each write reads its object's head.
 const COMBINED_VALUE_BYTES: usize = 2 << 10;
 const HEAD: u8 = 0;
@@ -42,6 +49,8 @@ const ENTRY: u8 = 2;
 
 /// `Meta`: the counters.
 pub(crate) const COUNTERS: &[u8] = b"counters";
+/// `Meta`: what the partition holds.
+pub(crate) const USAGE: &[u8] = b"usage";
 /// `Meta`: the settings.
 pub(crate) const SETTINGS: &[u8] = b"settings";
 /// `Meta`: the membership.
@@ -92,7 +101,20 @@ pub(crate) struct Stored {
     pub(crate) time: u64,
 }
 
+/// A [`Stored`] without its content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Summary {
+    /// Bytes of payload, encoding and attachment.
+    pub(crate) bytes: u64,
+    pub(crate) expires_unix_ms: u64,
+    pub(crate) time: u64,
+}
+
 impl Stored {
+    pub(crate) fn summary(&self) -> Summary {
+        Summary { bytes: self.value.size() as u64, expires_unix_ms: self.expires_unix_ms, time: self.time }
+    }
+
     /// Whether it is small enough for the row of a head.
     pub(crate) fn fits_head_row(&self) -> bool {
         let Value { payload, encoding, attachment } = &self.value;
@@ -145,6 +167,27 @@ pub(crate) struct Counters {
     /// Stored as the version byte, so that a program which can't read the rows refuses the partition.
     #[serde(skip)]
     pub(crate) format: RowFormat,
+    /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored behind the other fields.
+    #[serde(skip)]
+    pub(crate) limits: Option<Limits>,
+    /// Has a row of its own: only the writer of a partition loads it into this field.
+    #[serde(skip)]
+    pub(crate) usage: Usage,
+}
+
+impl Counters {
+    /// Whether entries of deleted objects are left to be removed.
+    pub(crate) fn has_deletions(&self) -> bool {
+        self.limits.is_some_and(|limits| limits.deletions > 0)
+    }
+}
+
+/// The state of a partition whose commands are bounded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    pub(crate) share: Share,
+    /// How many objects have a [deletion](super::deletion).
+    pub(crate) deletions: u64,
 }
 
 /// What a row of `Data` is.
@@ -163,11 +206,6 @@ pub(crate) fn value_key(key: &ObjectKey) -> Bytes {
         None => row_key(key.object.as_str(), OWN, ""),
         Some(entry) => row_key(key.object.as_str(), ENTRY, entry.as_str()),
     }
-}
-
-/// Whether a row of `Data` is an object's head.
-pub(crate) fn is_head(key: &[u8]) -> bool {
-    key.ends_with(&[0, HEAD])
 }
 
 /// Where the entries of an object with this head of their name begin.
@@ -218,6 +256,10 @@ fn parse_row_checked(key: &[u8]) -> Option<Row> {
 }
 
 pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
+    if let Some(limits) = &counters.limits {
+        let combines_rows = counters.format == RowFormat::Combined;
+        return codec::encode_versioned(LIMITED, &(counters, combines_rows, limits)).into();
+    }
     let version = match counters.format {
         RowFormat::Separate => VERSION,
         RowFormat::Combined => COMBINED,
@@ -226,6 +268,10 @@ pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
 }
 
 pub(crate) fn decode_counters(row: &[u8]) -> Result<Counters> {
+    if let Some((counters, combines_rows, limits)) = codec::decode_versioned(LIMITED, row) {
+        let format = if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
+        return Ok(Counters { format, limits: Some(limits), ..counters });
+    }
     match codec::decode_versioned(COMBINED, row) {
         Some(counters) => Ok(Counters { format: RowFormat::Combined, ..counters }),
         None => decode_record("counters", row),
@@ -277,6 +323,39 @@ pub(crate) fn decode_stored(bytes: &Bytes) -> Result<Stored> {
     let (header, payload): (StoredHeader<String, Bytes>, Bytes) = decode_with_payload("value", bytes)?;
     let value = Value { payload, encoding: header.encoding, attachment: header.attachment };
     Ok(Stored { value, expires_unix_ms: header.expires_unix_ms, time: header.time })
+}
+
+/// The value of a key whose head was read.
+pub(crate) fn read_value_beside(
+    view: &dyn DataView,
+    row: &HeadRow,
+    key: &ObjectKey,
+) -> Result<Option<Stored>> {
+    match (&key.entry, &row.value) {
+        (None, Some(record)) => decode_stored(record).map(Some),
+        _ => read_value_row(view, key),
+    }
+}
+
+pub(crate) fn read_value_row(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
+    let row = view.get(Keyspace::Data, &value_key(key))?;
+    row.map(|row| decode_stored(&row)).transpose()
+}
+
+/// The rows of values between two keys of `Data`, both excluded, lazily.
+pub(crate) fn summaries(
+    view: &dyn DataView,
+    after: Bytes,
+    before: Bytes,
+) -> impl Iterator<Item = Result<(ObjectKey, Summary)>> + '_ {
+    let rows = view.scan(Keyspace::Data, Bound::Excluded(after), Bound::Excluded(before), Direction::Forward);
+    rows.map(|row| {
+        let (key, record) = row?;
+        match parse_row(&key)? {
+            Row::Key(key) => Ok((key, decode_stored(&record)?.summary())),
+            Row::Head(object) => Err(Error::Internal(format!("the head of {object} lies among values"))),
+        }
+    })
 }
 
 fn unreadable(what: &'static str, bytes: &[u8]) -> Error {

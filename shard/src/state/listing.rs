@@ -8,8 +8,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow};
 
-use super::layout::{self, Head, HeadRow, Row};
-use super::view::{Record, read_head};
+use super::deletion::Deletion;
+use super::layout::{self, Head, Row};
+use super::view::Record;
+use super::visibility::{Remaining, Visibility};
 use crate::object::{ObjectId, ObjectKey};
 use crate::state::Selection;
 use crate::{Error, Result};
@@ -22,11 +24,16 @@ type Rows<'a> = Box<dyn Iterator<Item = odgm_storage::Result<DataRow>> + Send + 
 /// The selected keys of a view, lazily.
 pub(crate) struct Listing<'a> {
     view: &'a dyn DataView,
+    visibility: &'a Visibility,
     selection: &'a Selection,
     rows: Rows<'a>,
     end: Bound<Bytes>,
     /// The object that the rows are in.
     object: Option<(ObjectId, Head)>,
+    /// What is left of an earlier object of its id.
+    deletion: Option<Deletion>,
+    /// Its own value has expired, which hides all of it.
+    has_expired: bool,
     /// That object, when it has no value and is to be shown unless an entry of it is.
     valueless: Option<(ObjectKey, Record)>,
     /// The own value from the row of that head, which is looked at next.
@@ -36,19 +43,35 @@ pub(crate) struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    pub(crate) fn new(view: &'a dyn DataView, selection: &'a Selection, after: Option<&ObjectKey>) -> Self {
-        let empty: Rows<'a> = Box::new(std::iter::empty());
-        let mut listing = Listing {
+    fn empty(
+        view: &'a dyn DataView,
+        visibility: &'a Visibility,
+        selection: &'a Selection,
+        after: Option<&ObjectKey>,
+    ) -> Self {
+        Listing {
             view,
+            visibility,
             selection,
-            rows: empty,
+            rows: Box::new(std::iter::empty()),
             end: Bound::Unbounded,
             object: None,
+            deletion: None,
+            has_expired: false,
             valueless: None,
             own: None,
             after: after.cloned(),
             done: false,
-        };
+        }
+    }
+
+    pub(crate) fn new(
+        view: &'a dyn DataView,
+        visibility: &'a Visibility,
+        selection: &'a Selection,
+        after: Option<&ObjectKey>,
+    ) -> Self {
+        let mut listing = Listing::empty(view, visibility, selection, after);
         let Some(head) = selection.object_head() else { return listing };
         let from = match selection.object() {
             Some(object) => {
@@ -71,24 +94,13 @@ impl<'a> Listing<'a> {
     /// The selected keys of one object.
     pub(crate) fn of_object(
         view: &'a dyn DataView,
+        visibility: &'a Visibility,
         selection: &'a Selection,
         object: &ObjectId,
         after: Option<&ObjectKey>,
     ) -> Self {
-        let empty: Rows<'a> = Box::new(std::iter::empty());
-        let end = Bound::Excluded(layout::object_end(object));
-        let after = after.cloned();
-        let mut listing = Listing {
-            view,
-            selection,
-            rows: empty,
-            end,
-            object: None,
-            valueless: None,
-            own: None,
-            after,
-            done: false,
-        };
+        let mut listing = Listing::empty(view, visibility, selection, after);
+        listing.end = Bound::Excluded(layout::object_end(object));
         listing.seek(layout::head_key(object));
         listing
     }
@@ -99,9 +111,9 @@ impl<'a> Listing<'a> {
     }
 
     /// Notes the object whose rows follow, and jumps over them when none or few can match.
-    fn enter(&mut self, object: ObjectId, head: Head) {
-        let own = self.selection.contains_own(&object);
-        let entry_head = self.selection.entry_head(&object);
+    fn enter(&mut self, object: ObjectId, head: Head) -> Result<()> {
+        let own = !self.has_expired && self.selection.contains_own(&object);
+        let entry_head = self.selection.entry_head(&object).filter(|_| !self.has_expired);
         let mut first_entry = entry_head.unwrap_or("").to_owned();
         let mut skip_own = !own;
         if let Some(after) = self.after.as_ref().filter(|after| after.object == object) {
@@ -111,7 +123,7 @@ impl<'a> Listing<'a> {
                 name.clone_into(&mut first_entry);
             }
         }
-        if head.entries > JUMP_ROWS {
+        if self.has_many_rows(&head) {
             if entry_head.is_none() && skip_own {
                 self.seek(layout::object_end(&object));
             } else if skip_own && !first_entry.is_empty() {
@@ -119,17 +131,27 @@ impl<'a> Listing<'a> {
             }
         }
         let is_new = self.after.as_ref().is_none_or(|after| after.object != object);
-        if !head.has_value && is_new && own && !self.selection.is_one_key() {
+        if !head.has_value
+            && is_new
+            && own
+            && !self.selection.is_one_key()
+            && self.visibility.remaining(self.view, (&object, &head), usize::MAX, drop)? == Remaining::Some
+        {
             let record = Record::of_none(&head);
             self.valueless = Some((ObjectKey { object: object.clone(), entry: None }, record));
         }
         self.object = Some((object, head));
+        Ok(())
+    }
+
+    fn has_many_rows(&self, head: &Head) -> bool {
+        head.entries > JUMP_ROWS || self.deletion.is_some()
     }
 
     /// Leaves the object's remaining rows when no further entry of it can match.
     fn pass(&mut self, key: &ObjectKey) {
         let Some((object, head)) = &self.object else { return };
-        if head.entries <= JUMP_ROWS {
+        if !self.has_many_rows(head) {
             return;
         }
         let beyond = match (self.selection.entry_head(object), &key.entry) {
@@ -149,16 +171,19 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn head_of(&mut self, object: &ObjectId) -> Result<Head> {
+    /// The head of the object whose value was met; `None` when its values are hidden. A scan begins at a head, so each
+    /// object is entered before its values, unless it was deleted.
+    fn head_of(&mut self, object: &ObjectId) -> Result<Option<Head>> {
         if let Some((entered, head)) = &self.object
             && entered == object
         {
-            return Ok(*head);
+            return Ok((!self.has_expired).then_some(*head));
         }
-        let head = read_head(self.view, object)?
-            .ok_or_else(|| Error::Internal(format!("object {object} has a value but no head")))?;
-        self.object = Some((object.clone(), head));
-        Ok(head)
+        if self.visibility.deletion(self.view, object)?.is_none() {
+            return Err(Error::Internal(format!("object {object} has a value but no head")));
+        }
+        self.seek(layout::object_end(object));
+        Ok(None)
     }
 
     fn step(&mut self) -> Option<Result<(ObjectKey, Record)>> {
@@ -186,9 +211,12 @@ impl<'a> Listing<'a> {
         match layout::parse_row(key)? {
             Row::Head(object) => {
                 let before = self.valueless.take();
-                let HeadRow { head, value } = layout::decode_head_row(row)?;
-                self.own = value.map(|record| (ObjectKey { object: object.clone(), entry: None }, record));
-                self.enter(object, head);
+                let row = layout::decode_head_row(row)?;
+                self.has_expired = self.visibility.object_has_expired(self.view, &object, &row)?;
+                self.deletion = self.visibility.deletion(self.view, &object)?;
+                self.own =
+                    row.value.map(|record| (ObjectKey { object: object.clone(), entry: None }, record));
+                self.enter(object, row.head)?;
                 Ok(before)
             }
             Row::Key(key) => self.look_at_value(key, row),
@@ -196,17 +224,25 @@ impl<'a> Listing<'a> {
     }
 
     fn look_at_value(&mut self, key: ObjectKey, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
-        let head = self.head_of(&key.object)?;
+        let Some(head) = self.head_of(&key.object)? else { return Ok(None) };
         let passed = self.after.as_ref().is_some_and(|after| key <= *after);
-        let found = if !passed && self.selection.contains(&key) {
-            self.valueless = None;
-            Some(Record::new(&head, layout::decode_stored(row)?))
-        } else {
-            if let Some((_, record)) = &mut self.valueless {
-                record.time = record.time.max(layout::decode_stored(row)?.time);
-            }
-            None
-        };
+        let is_selected = !passed && self.selection.contains(&key);
+        let stored =
+            (is_selected || self.valueless.is_some()).then(|| layout::decode_stored(row)).transpose()?;
+        let found =
+            match stored.filter(|stored| !self.visibility.hides(self.deletion.as_ref(), stored.summary())) {
+                Some(stored) if is_selected => {
+                    self.valueless = None;
+                    Some(Record::new(&head, stored))
+                }
+                Some(stored) => {
+                    if let Some((_, record)) = &mut self.valueless {
+                        record.time = record.time.max(stored.time);
+                    }
+                    None
+                }
+                None => None,
+            };
         self.pass(&key);
         Ok(found.map(|record| (key, record)))
     }

@@ -1,19 +1,19 @@
 //! What one apply call has changed so far, over the state before it: every read goes through here, so
-//! commands of the call see each other's effects, and each row is read and written at most once.
+//! commands of the call see each other's effects, and each row is written at most once. Of the values that were only read,
+//! just the last is kept: a small command may name many large ones.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::Bound;
+mod ranges;
 
-use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use std::collections::{BTreeMap, HashMap};
 
-use super::layout::{self, Head, Row, RowFormat, Stored};
+use odgm_storage::data::{DataView, Keyspace, WriteBatch};
+
+use super::deletion::{self, Deletion, RemovalBudget};
+use super::layout::{self, Counters, Head, RowFormat, Stored, Summary};
 use super::recent::{RecentHeads, StoredHead};
 use super::view::{read_head_row, read_value};
 use crate::Result;
-use crate::object::{EntryName, ObjectId, ObjectKey};
-
-/// Entries that are read over rather than jumped, see [`super::listing`].
-const JUMP_ENTRIES: u64 = 32;
+use crate::object::{ObjectId, ObjectKey};
 
 /// An object's head as it is now.
 #[derive(Debug, Clone, Copy)]
@@ -25,17 +25,12 @@ struct HeadCell {
     changed: Option<RowFormat>,
 }
 
-/// A key's value as it is now, and whether it is still to be written.
-#[derive(Debug, Clone)]
-struct ValueCell {
-    record: Option<Stored>,
-    dirty: bool,
-}
-
 /// What a record was before a transaction changed it.
 enum Undo {
     Head(ObjectId, HeadCell),
-    Value(ObjectKey, Option<ValueCell>),
+    /// `None` when it was unchanged.
+    Value(ObjectKey, Option<Option<Stored>>),
+    Deletion(ObjectId, Option<Option<Deletion>>),
 }
 
 /// Uncommitted changes over a view.
@@ -43,8 +38,17 @@ pub(crate) struct Overlay<'a> {
     view: &'a dyn DataView,
     recent: RecentHeads,
     heads: HashMap<ObjectId, HeadCell>,
-    /// Ordered as the rows are, so that an object's entries are found.
-    values: BTreeMap<ObjectKey, ValueCell>,
+    /// The changed values, ordered as the rows are, so that an object's entries are found.
+    values: BTreeMap<ObjectKey, Option<Stored>>,
+    /// The value that was read from the view last.
+    last_read: Option<(ObjectKey, Option<Stored>)>,
+    /// The changed deletions.
+    deletions: BTreeMap<ObjectId, Option<Deletion>>,
+    view_has_deletions: bool,
+    /// What deletes may still remove; without a budget an object is deleted in one piece.
+    pub(crate) removal_budget: Option<RemovalBudget>,
+    /// A delete leaves the entries that exceed the budget to the caller, see [`Deletion::is_in_head`].
+    pub(crate) leaves_entries: bool,
     /// Rows that follow from the others, in the order in which they were changed.
     derived: WriteBatch,
     undo: Option<Undos>,
@@ -66,8 +70,25 @@ impl<'a> Overlay<'a> {
             recent,
             heads: HashMap::new(),
             values: BTreeMap::new(),
+            last_read: None,
+            deletions: BTreeMap::new(),
+            view_has_deletions: false,
+            removal_budget: None,
+            leaves_entries: false,
             derived: WriteBatch::default(),
             undo: None,
+        }
+    }
+
+    /// Tells it the counters of the view.
+    pub(crate) fn with_counters(self, counters: &Counters) -> Self {
+        Overlay { view_has_deletions: counters.has_deletions(), ..self }
+    }
+
+    /// Limits what deletes remove from now on, if the partition allows that and no budget is set.
+    pub(crate) fn limit_removals(&mut self, counters: &Counters) {
+        if counters.limits.is_some() {
+            self.removal_budget.get_or_insert(RemovalBudget::LOG_ENTRY);
         }
     }
 
@@ -86,7 +107,7 @@ impl<'a> Overlay<'a> {
         }
         let stored = match self.recent.get(object) {
             Some(stored) => stored,
-            None => read_head_row(self.view, object)?.map(StoredHead::from),
+            None => read_head_row(self.view, object)?.as_ref().map(StoredHead::of).transpose()?,
         };
         let cell = HeadCell { record: stored.map(|stored| stored.head), stored, changed: None };
         self.heads.insert(object.clone(), cell);
@@ -107,67 +128,58 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
+    /// The value of a key.
     pub(crate) fn value(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
-        if !self.values.contains_key(key) {
-            self.values.insert(key.clone(), ValueCell { record: read_value(self.view, key)?, dirty: false });
-        }
-        Ok(self.values.get(key).and_then(|cell| cell.record.as_ref()))
+        let deletion = if key.entry.is_some() { self.deletion(&key.object)? } else { None };
+        Ok(self
+            .row(key)?
+            .filter(|stored| deletion.is_none_or(|deletion| !deletion.has_detached(stored.time))))
     }
 
-    /// Only together with [`Overlay::set_head`] for its object.
+    /// The summary of [`Overlay::value`]. That of an object's own value is often known without a read.
+    pub(crate) fn summary(&mut self, key: &ObjectKey) -> Result<Option<Summary>> {
+        if key.entry.is_none()
+            && !self.values.contains_key(key)
+            && let Some(summary) = self.head_cell(&key.object)?.stored.and_then(|stored| stored.value)
+        {
+            return Ok(Some(summary));
+        }
+        Ok(self.value(key)?.map(Stored::summary))
+    }
+
+    /// What the row of a key holds, also when it is that of a deleted entry.
+    pub(crate) fn row(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
+        if let Some(changed) = self.values.get(key) {
+            return Ok(changed.as_ref());
+        }
+        if self.last_read.as_ref().is_none_or(|(read, _)| read != key) {
+            self.last_read = Some((key.clone(), read_value(self.view, key)?));
+        }
+        Ok(self.last_read.as_ref().and_then(|(_, record)| record.as_ref()))
+    }
+
+    /// An object's own value is set only together with [`Overlay::set_head`].
     pub(crate) fn set_value(&mut self, key: &ObjectKey, record: Option<Stored>) {
-        let before = self.values.insert(key.clone(), ValueCell { record, dirty: true });
+        let before = self.values.insert(key.clone(), record);
         if let Some(undo) = &mut self.undo {
             undo.rows.push(Undo::Value(key.clone(), before));
         }
     }
 
-    /// The names of an object's entries as they are now, in order.
-    pub(crate) fn entries(&self, object: &ObjectId) -> Result<Vec<EntryName>> {
-        let mut present = BTreeMap::new();
-        let from = Bound::Included(layout::entries_from(object, ""));
-        let to = Bound::Excluded(layout::object_end(object));
-        for row in self.view.scan(Keyspace::Data, from, to, Direction::Forward) {
-            if let Row::Key(ObjectKey { entry: Some(entry), .. }) = layout::parse_row(&row?.0)? {
-                present.insert(entry, true);
-            }
+    /// The unfinished deletion of an object.
+    pub(crate) fn deletion(&self, object: &ObjectId) -> Result<Option<Deletion>> {
+        match self.deletions.get(object) {
+            Some(changed) => Ok(changed.clone()),
+            None if self.view_has_deletions => deletion::read(self.view, object),
+            None => Ok(None),
         }
-        let own = ObjectKey { object: object.clone(), entry: None };
-        let changed = self.values.range((Bound::Excluded(own), Bound::Unbounded));
-        for (key, cell) in changed.take_while(|(key, _)| key.object == *object) {
-            if let Some(entry) = &key.entry {
-                present.insert(entry.clone(), cell.record.is_some());
-            }
-        }
-        Ok(present.into_iter().filter_map(|(entry, is_there)| is_there.then_some(entry)).collect())
     }
 
-    /// The first objects behind one, as they are now, in order.
-    pub(crate) fn objects_after(&self, after: Option<&ObjectId>, limit: usize) -> Result<Vec<ObjectId>> {
-        let mut present = BTreeSet::new();
-        let mut from = after.map_or(Bound::Unbounded, |after| Bound::Included(layout::object_end(after)));
-        'seek: loop {
-            for row in self.view.scan(Keyspace::Data, from, Bound::Unbounded, Direction::Forward) {
-                let (key, row) = row?;
-                let Row::Head(object) = layout::parse_row(&key)? else { continue };
-                let head = layout::decode_head_row(&row)?.head;
-                let behind = layout::object_end(&object);
-                if self.heads.get(&object).is_none_or(|cell| cell.record.is_some()) {
-                    present.insert(object);
-                }
-                if present.len() >= limit {
-                    break 'seek;
-                }
-                if head.entries > JUMP_ENTRIES {
-                    from = Bound::Included(behind);
-                    continue 'seek;
-                }
-            }
-            break;
+    pub(crate) fn set_deletion(&mut self, object: &ObjectId, record: Option<Deletion>) {
+        let before = self.deletions.insert(object.clone(), record);
+        if let Some(undo) = &mut self.undo {
+            undo.rows.push(Undo::Deletion(object.clone(), before));
         }
-        let fresh = self.heads.iter().filter(|(_, cell)| cell.record.is_some()).map(|(object, _)| object);
-        present.extend(fresh.filter(|object| after.is_none_or(|after| *object > after)).cloned());
-        Ok(present.into_iter().take(limit).collect())
     }
 
     /// Rows that follow from the objects'.
@@ -196,8 +208,14 @@ impl<'a> Overlay<'a> {
                 }
                 Undo::Value(key, before) => {
                     match before {
-                        Some(cell) => self.values.insert(key, cell),
+                        Some(record) => self.values.insert(key, record),
                         None => self.values.remove(&key),
+                    };
+                }
+                Undo::Deletion(object, before) => {
+                    match before {
+                        Some(record) => self.deletions.insert(object, record),
+                        None => self.deletions.remove(&object),
                     };
                 }
             }
@@ -211,9 +229,13 @@ impl<'a> Overlay<'a> {
                 self.write_object(object, cell, format)?;
             }
         }
-        for (key, cell) in std::mem::take(&mut self.values).into_iter().filter(|(_, cell)| cell.dirty) {
+        for (key, record) in std::mem::take(&mut self.values) {
             assert!(key.entry.is_some(), "the value of {} was set without its head", key.object);
-            self.write_value(&key, cell.record.as_ref());
+            self.write_value(&key, record.as_ref());
+        }
+        for (object, record) in &self.deletions {
+            let row = record.as_ref().map(layout::encode_record);
+            self.derived.operations.push((Keyspace::Meta, deletion::key(object), row));
         }
         Ok((self.derived, self.recent))
     }
@@ -225,13 +247,11 @@ impl<'a> Overlay<'a> {
         let may_share = format == RowFormat::Combined && cell.record.is_some_and(|head| head.entries == 0);
         let has_shared = cell.stored.is_some_and(|stored| stored.holds_value);
         let had_row = !has_shared && cell.stored.is_some_and(|stored| stored.head.has_value);
-        let ValueCell { record: value, dirty } = match self.values.remove(&own) {
-            Some(value) => value,
+        let (value, dirty) = match self.values.remove(&own) {
+            Some(value) => (value, true),
             // It may move from one row to the other.
-            None if may_share || has_shared => {
-                ValueCell { record: read_value(self.view, &own)?, dirty: false }
-            }
-            None => ValueCell { record: None, dirty: false },
+            None if may_share || has_shared => (read_value(self.view, &own)?, false),
+            None => (None, false),
         };
         let shared = value.as_ref().filter(|value| may_share && value.fits_head_row());
         let holds_value = shared.is_some();
@@ -241,7 +261,9 @@ impl<'a> Overlay<'a> {
         }
         let row = cell.record.map(|head| layout::encode_head_row(&head, shared));
         self.derived.operations.push((Keyspace::Data, layout::head_key(&own.object), row));
-        self.recent.set(own.object, cell.record.map(|head| StoredHead { head, holds_value }));
+        let unchanged = cell.stored.and_then(|stored| stored.value).filter(|_| !dirty);
+        let value = value.as_ref().map(Stored::summary).or(unchanged);
+        self.recent.set(own.object, cell.record.map(|head| StoredHead { head, holds_value, value }));
         Ok(())
     }
 

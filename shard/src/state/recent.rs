@@ -3,7 +3,8 @@
 
 use quick_cache::unsync::Cache;
 
-use super::layout::{Head, HeadRow};
+use super::layout::{self, Head, HeadRow, Summary};
+use crate::Result;
 use crate::object::ObjectId;
 
 /// How many heads a replica keeps: about 1 MiB of them.
@@ -15,11 +16,14 @@ pub(crate) struct StoredHead {
     pub(crate) head: Head,
     /// Its row holds the object's own value, too.
     pub(crate) holds_value: bool,
+    /// The summary of that value, if known: an overwrite needs its size.
+    pub(crate) value: Option<Summary>,
 }
 
-impl From<HeadRow> for StoredHead {
-    fn from(row: HeadRow) -> Self {
-        StoredHead { head: row.head, holds_value: row.value.is_some() }
+impl StoredHead {
+    pub(crate) fn of(row: &HeadRow) -> Result<Self> {
+        let value = row.value.as_ref().map(layout::decode_stored).transpose()?.map(|stored| stored.summary());
+        Ok(StoredHead { head: row.head, holds_value: value.is_some(), value })
     }
 }
 

@@ -73,6 +73,9 @@ impl Requests {
             return Ok(if same { first.outcome } else { Outcome::Refused(Refusal::RidReused) });
         }
         let outcome = executor.command(command.operation)?;
+        if matches!(outcome, Outcome::Refused(Refusal::Quota(_))) {
+            return Ok(outcome);
+        }
         let (time, place) = (executor.counters.log_time, executor.counters.requests_end);
         executor.counters.requests_end += 1;
         self.push(place, time, hashed);

@@ -1,26 +1,36 @@
-//! How many objects a partition holds, and how many bytes.
+//! How many objects, keys and bytes a partition holds.
 //!
-//! Nobody pays for it where nobody asks. From the first question on each write adds its difference, and counts a part of
-//! what was there before, so that no write waits long. Few rows are counted at once.
+//! The executor updates the counters with each change, and they are written in the batch of that change. They are a function
+//! of the objects alone, so all replicas agree on them.
+//!
+//! Their row names the revision that it describes. Earlier versions ignore the row and leave it behind when they write, so
+//! a row of another revision is outdated: the objects are then counted once, when the partition is opened.
 
-use std::fmt;
 use std::ops::Bound;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::Bytes;
-use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Durability, Keyspace, WriteBatch};
-use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use serde::{Deserialize, Serialize};
 
-use super::layout;
+use super::layout::{self, HeadRow, Row};
 use crate::Result;
+use crate::object::ObjectKey;
 
-/// What one write counts of the rows that were there before.
-const PART_ROWS: usize = 10_000;
-/// The same in bytes.
-const PART_BYTES: i64 = 4 << 20;
+/// The bytes that each key is charged in addition to its names and its value: about what its record takes beside them.
+pub const KEY_OVERHEAD_BYTES: u64 = 16;
 
 /// What a partition holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Usage {
+    /// Objects.
+    pub objects: u64,
+    /// Keys that have a value: the objects' own values and their entries.
+    pub keys: u64,
+    /// For each key the object id, entry name, payload, encoding and attachment, and [`KEY_OVERHEAD_BYTES`]. The entries of
+    /// a deleted object count until they are removed.
+    pub bytes: u64,
+}
+
+/// The part of [`Usage`] that quotas limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Held {
     /// Objects.
@@ -29,143 +39,83 @@ pub struct Held {
     pub bytes: u64,
 }
 
-/// What was counted so far; below 0 while more was deleted than counted.
-#[derive(Debug, Clone, Copy, Default)]
-struct Sum {
-    objects: i64,
-    bytes: i64,
+/// One partition's share of the quotas of its collection; `None` is unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Share {
+    /// Objects.
+    pub objects: Option<u64>,
+    /// Bytes, as [`Usage::bytes`] counts them.
+    pub bytes: Option<u64>,
 }
 
-impl Sum {
-    /// Counts the next rows of a view; gives the last one of them, or `None` when there are no more behind them.
-    fn count_on(&mut self, view: &dyn DataView, after: Bound<Bytes>) -> Result<Option<Bytes>> {
-        let (mut last, most) = (None, self.bytes + PART_BYTES);
-        let rows = view.scan(Keyspace::Data, after, Bound::Unbounded, Direction::Forward);
-        for (n, row) in rows.enumerate() {
-            if n == PART_ROWS || self.bytes > most {
-                return Ok(last);
-            }
-            let (key, row) = row?;
-            self.add(&key, Some(&row), 1);
-            last = Some(key);
-        }
-        Ok(None)
-    }
-
-    fn held(self) -> Held {
-        let count = |sum: i64| u64::try_from(sum).unwrap_or(0);
-        Held { objects: count(self.objects), bytes: count(self.bytes) }
-    }
-
-    fn add(&mut self, key: &[u8], row: Option<&Bytes>, sign: i64) {
-        let Some(row) = row else { return };
-        let mut value_bytes = Some(row.len());
-        if layout::is_head(key) {
-            self.objects += sign;
-            value_bytes = layout::decode_head_row(row).ok().and_then(|row| Some(row.value?.len()));
-        }
-        self.bytes += value_bytes.map_or(0, |bytes| sign * (key.len() + bytes) as i64);
-    }
+/// What a quota limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Resource {
+    /// `limits.objects`.
+    Objects,
+    /// `limits.bytes`.
+    Bytes,
 }
 
-/// The rows from before the first write that was counted.
-struct Before {
-    view: Box<dyn DataView>,
-    /// Those behind it are still to be counted.
-    last: Bound<Bytes>,
+/// A share that a command would exceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exceeded {
+    /// Which quota.
+    pub resource: Resource,
+    /// The partition's share of it.
+    pub share: u64,
+    /// What the partition holds without the command.
+    pub used: u64,
 }
 
-#[derive(Default)]
-struct Count {
-    sum: Sum,
-    /// `None` when all are counted.
-    before: Option<Before>,
-}
-
-/// Counts what a partition holds, for whoever asks.
-#[derive(Default)]
-pub struct Usage {
-    wanted: AtomicBool,
-    has_begun: AtomicBool,
-    /// Held by the writer while it counts: whoever asks meanwhile reads `known`.
-    count: Mutex<Count>,
-    known: Mutex<Option<Held>>,
-}
-
-impl fmt::Debug for Usage {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Usage").field("known", &self.known).finish_non_exhaustive()
-    }
-}
-
-impl Usage {
-    /// What the partition holds; `view` is its present state. `None` while it is counted, which this call begins.
-    pub(crate) fn held(&self, view: &dyn DataView) -> Option<Held> {
-        self.wanted.store(true, Ordering::Relaxed);
-        let mut known = self.known.lock().unpoisoned();
-        // Kept until the next write: a full partition may refuse many before it has one.
-        if known.is_none() && !self.has_begun.load(Ordering::Relaxed) {
-            let mut sum = Sum::default();
-            *known = sum.count_on(view, Bound::Unbounded).ok()?.is_none().then(|| sum.held());
-        }
-        *known
-    }
-
-    /// Writes a batch, and counts what it changes. There is one writer.
-    pub(crate) fn write(
-        &self,
-        storage: &dyn ApplicationDataStorage,
-        batch: WriteBatch,
-        durability: Durability,
-    ) -> Result<()> {
-        if !self.wanted.load(Ordering::Relaxed) {
-            return Ok(storage.write(batch, durability)?);
-        }
-        let mut count = self.count.lock().unpoisoned();
-        let is_first = !self.has_begun.load(Ordering::Relaxed);
-        let counted = count.next(storage, &batch, is_first);
-        storage.write(batch, durability)?;
-        // After a failure it is counted anew.
-        let has_begun = counted.is_ok();
-        let known = match counted {
-            Ok(()) if count.before.is_none() => Some(count.sum.held()),
-            Ok(()) => None,
-            Err(error) => {
-                tracing::warn!(%error, "what a partition holds can't be counted: its quota does not hold");
-                *count = Count::default();
-                None
-            }
+impl Share {
+    /// The share that a change of the usage exceeds. A partition that is over its share may still shrink or stay as it is.
+    pub(crate) fn exceeded(&self, before: Usage, after: Usage) -> Option<Exceeded> {
+        let check = |resource, share: Option<u64>, used: u64, wanted: u64| {
+            share.filter(|share| wanted > used.max(*share)).map(|share| Exceeded { resource, share, used })
         };
-        *self.known.lock().unpoisoned() = known;
-        self.has_begun.store(has_begun, Ordering::Relaxed);
-        Ok(())
+        check(Resource::Objects, self.objects, before.objects, after.objects)
+            .or_else(|| check(Resource::Bytes, self.bytes, before.bytes, after.bytes))
     }
 }
 
-impl Count {
-    /// Counts what a batch changes, and a part of what was there before.
-    fn next(
-        &mut self,
-        storage: &dyn ApplicationDataStorage,
-        batch: &WriteBatch,
-        is_first: bool,
-    ) -> Result<()> {
-        let view = storage.view();
-        for (keyspace, key, row) in &batch.operations {
-            if *keyspace == Keyspace::Data {
-                self.sum.add(key, view.get(Keyspace::Data, key)?.as_ref(), -1);
-                self.sum.add(key, row.as_ref(), 1);
+/// What a key is charged with a value of this size.
+pub(crate) fn key_bytes(key: &ObjectKey, value_bytes: u64) -> u64 {
+    let names = key.object.as_str().len() + key.entry.as_ref().map_or(0, |entry| entry.as_str().len());
+    KEY_OVERHEAD_BYTES + names as u64 + value_bytes
+}
+
+/// Adds the row of the counters to the batch that ends at `revision`.
+pub(crate) fn write(batch: &mut WriteBatch, revision: u64, usage: Usage) {
+    batch.put(Keyspace::Meta, layout::USAGE, layout::encode_record(&(revision, usage)));
+}
+
+/// The stored counters of a view that is at `revision`; `None` when an earlier version made its last change.
+pub(crate) fn read(view: &dyn DataView, revision: u64) -> Result<Option<Usage>> {
+    let (described, usage) = match view.get(Keyspace::Meta, layout::USAGE)? {
+        Some(row) => layout::decode_record("usage", &row)?,
+        None => (0, Usage::default()),
+    };
+    Ok((described == revision).then_some(usage))
+}
+
+/// Counts by reading all objects, in bounded memory.
+pub(crate) fn count(view: &dyn DataView) -> Result<Usage> {
+    let mut usage = Usage::default();
+    for row in view.scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
+        let (key, row) = row?;
+        let (key, record) = match layout::parse_row(&key)? {
+            Row::Head(object) => {
+                let HeadRow { head, value } = layout::decode_head_row(&row)?;
+                usage.objects += 1;
+                usage.keys += head.entries + u64::from(head.has_value);
+                (ObjectKey { object, entry: None }, value)
             }
+            Row::Key(key) => (key, Some(row)),
+        };
+        if let Some(record) = record {
+            usage.bytes += key_bytes(&key, layout::decode_stored(&record)?.summary().bytes);
         }
-        if is_first {
-            self.before = Some(Before { view, last: Bound::Unbounded });
-        }
-        if let Some(before) = &mut self.before {
-            match self.sum.count_on(before.view.as_ref(), before.last.clone())? {
-                Some(last) => before.last = Bound::Excluded(last),
-                None => self.before = None,
-            }
-        }
-        Ok(())
     }
+    Ok(usage)
 }

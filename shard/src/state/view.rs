@@ -6,16 +6,20 @@ use std::sync::Arc;
 use odgm_storage::data::index::IndexValue;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Keyspace};
 
-use super::expiry;
 use super::history::{self, HistoryBounds};
 use super::index::{self, Found, IndexQuery, Progress, StoredSettings};
-use super::layout::{self, Counters, HeadRow, RowFormat, Stored};
+use super::layout::{self, Counters, HeadRow, RowFormat, Stored, read_value_beside, read_value_row};
 use super::listing::Listing;
+use super::visibility::{Remaining, Visibility};
+use super::{expiry, usage};
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{Change, Due, Held, Selection, Settings, Usage};
+use crate::state::{Change, Due, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
 pub use super::layout::Head;
+
+/// How many entries are read at most to learn whether all entries of an object have expired.
+const EXPIRED_ENTRIES: usize = 1000;
 
 /// A key's value with the numbers of its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,17 +61,16 @@ impl Record {
 #[derive(Debug, Clone)]
 pub struct ViewSource {
     storage: Arc<dyn ApplicationDataStorage>,
-    usage: Arc<Usage>,
 }
 
 impl ViewSource {
-    pub(crate) fn new(storage: Arc<dyn ApplicationDataStorage>, usage: Arc<Usage>) -> Self {
-        ViewSource { storage, usage }
+    pub(crate) fn new(storage: Arc<dyn ApplicationDataStorage>) -> Self {
+        ViewSource { storage }
     }
 
     /// The present state: what was applied before this call, whole.
     pub fn view(&self) -> ObjectView {
-        ObjectView { usage: Some(self.usage.clone()), ..ObjectView::new(self.storage.view()) }
+        ObjectView::new(self.storage.view())
     }
 }
 
@@ -76,20 +79,51 @@ pub struct ObjectView {
     view: Box<dyn DataView>,
     /// Read at once, so that a failure is told by every read and not taken for revision 0.
     revision: Result<u64>,
-    /// `None` of a checkpoint.
-    usage: Option<Arc<Usage>>,
+    visibility: Visibility,
 }
 
 impl ObjectView {
     /// A view over a view of the data layer, such as that of a checkpoint.
     pub fn new(view: Box<dyn DataView>) -> Self {
-        let revision = read_counters(view.as_ref()).map(|counters| counters.revision);
-        ObjectView { view, revision, usage: None }
+        let counters = read_counters(view.as_ref());
+        let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
+        let revision = counters.map(|counters| counters.revision);
+        ObjectView { view, revision, visibility: Visibility { has_deletions, horizon: None } }
     }
 
-    /// What the partition holds; `None` while it is counted. It may be newer than the view.
+    /// The same view without the keys that have expired at `horizon`, although their deletes are still to come.
+    #[must_use]
+    pub fn hiding_expired(mut self, horizon: Option<Horizon>) -> Self {
+        self.visibility.horizon = horizon;
+        self
+    }
+
+    /// How many objects, keys and bytes the partition holds in this view; expired keys count until they are deleted. It
+    /// reads one row, except in a checkpoint of an earlier version, whose objects are counted.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`].
+    pub fn usage(&self) -> Result<Usage> {
+        let view = self.healthy()?;
+        usage::read(view, self.revision())?.map_or_else(|| usage::count(view), Ok)
+    }
+
+    /// The objects and bytes of [`ObjectView::usage`]; `None` when it fails.
     pub fn held(&self) -> Option<Held> {
-        self.usage.as_ref()?.held(self.view.as_ref())
+        self.usage().ok().map(|Usage { objects, bytes, .. }| Held { objects, bytes })
+    }
+
+    /// Whether entries of deleted objects wait for [`Upkeep::RemoveEntries`](crate::state::Upkeep::RemoveEntries).
+    pub fn has_deletions(&self) -> bool {
+        self.visibility.has_deletions
+    }
+
+    /// Whether [`Upkeep::Limit`](crate::state::Upkeep::Limit) was applied.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`].
+    pub fn is_limited(&self) -> Result<bool> {
+        Ok(read_counters(self.healthy()?)?.limits.is_some())
     }
 
     /// The last revision taken in this view; 0 when nothing was ever changed, and when the data layer
@@ -110,7 +144,15 @@ impl ObjectView {
     pub fn get(&self, key: &ObjectKey) -> Result<Option<Record>> {
         let view = self.healthy()?;
         let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
-        Ok(read_value_beside(view, &row, key)?.map(|stored| Record::new(&row.head, stored)))
+        let Some(stored) = read_value_beside(view, &row, key)? else { return Ok(None) };
+        let is_hidden = match key.entry {
+            None => self.visibility.has_expired(stored.summary()),
+            Some(_) => {
+                self.visibility.hides(self.visibility.deletion(view, &key.object)?.as_ref(), stored.summary())
+                    || self.visibility.object_has_expired(view, &key.object, &row)?
+            }
+        };
+        Ok((!is_hidden).then(|| Record::new(&row.head, stored)))
     }
 
     /// What is known of an object beside its values; `None` when it does not exist.
@@ -118,7 +160,45 @@ impl ObjectView {
     /// # Errors
     /// As [`ObjectView::get`].
     pub fn head(&self, object: &ObjectId) -> Result<Option<Head>> {
-        read_head(self.healthy()?, object)
+        let view = self.healthy()?;
+        let Some(row) = read_head_row(view, object)? else { return Ok(None) };
+        let is_hidden = self.visibility.object_has_expired(view, object, &row)?
+            || self.visibility.remaining(view, (object, &row.head), EXPIRED_ENTRIES, drop)?
+                == Remaining::None;
+        Ok((!is_hidden).then_some(row.head))
+    }
+
+    /// What must be deleted so that a command finds `key` as this view shows it: the key, or its object's own value.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`].
+    pub(crate) fn expired(&self, key: &ObjectKey) -> Result<Option<Due>> {
+        let view = self.healthy()?;
+        let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
+        if self.visibility.object_has_expired(view, &key.object, &row)? {
+            let key = ObjectKey { object: key.object.clone(), entry: None };
+            return Ok(Some(Due { key, expires_unix_ms: row.head.expires_unix_ms }));
+        }
+        if key.entry.is_none() || row.head.expiring_entries == 0 {
+            return Ok(None);
+        }
+        let stored =
+            read_value_row(view, key)?.filter(|stored| self.visibility.has_expired(stored.summary()));
+        Ok(stored.map(|stored| Due { key: key.clone(), expires_unix_ms: stored.expires_unix_ms }))
+    }
+
+    /// The entries of an object that exists by expired entries alone; none of any other object.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`]; [`Error::Busy`] when they are too many for one command.
+    pub(crate) fn expired_entries(&self, object: &ObjectId) -> Result<Vec<Due>> {
+        let (view, mut due) = (self.healthy()?, Vec::new());
+        let Some(head) = read_head(view, object)? else { return Ok(due) };
+        match self.visibility.remaining(view, (object, &head), EXPIRED_ENTRIES, |entry| due.push(entry))? {
+            Remaining::Some => Ok(Vec::new()),
+            Remaining::None => Ok(due),
+            Remaining::Unknown => Err(Error::Busy("the expired entries of the object are being deleted")),
+        }
     }
 
     /// At most `limit` keys with a deadline from `from_unix_ms` to `now_unix_ms`, the earliest first.
@@ -127,6 +207,14 @@ impl ObjectView {
     /// As [`ObjectView::get`].
     pub fn due(&self, from_unix_ms: u64, now_unix_ms: u64, limit: usize) -> Result<Vec<Due>> {
         expiry::due(self.healthy()?, from_unix_ms, now_unix_ms, limit)
+    }
+
+    /// The next page of [`ObjectView::due`], behind the last key of the previous one.
+    ///
+    /// # Errors
+    /// As [`ObjectView::get`].
+    pub fn due_after(&self, after: &Due, now_unix_ms: u64, limit: usize) -> Result<Vec<Due>> {
+        expiry::due_after(self.healthy()?, after, now_unix_ms, limit)
     }
 
     /// The settings of the collection that were applied last.
@@ -185,7 +273,16 @@ impl ObjectView {
             after.as_ref().map(|(value, key)| Found { value: value.clone(), object: key.object.clone() });
         // The object that a page ended in goes on first, if it has more keys.
         let first = found.clone().map(Ok);
+        let (source, visibility) = (index.spec.source.clone(), &self.visibility);
         let hits = first.into_iter().chain(index::find(view, index.id, query, found));
+        // An expired entry stays in the index until it is deleted, and must not find its object.
+        let hits = hits.filter_map(move |hit| match hit {
+            Ok(hit) if visibility.horizon.is_some() && matches!(source, IndexSource::Entry(_)) => {
+                let expired = self.expired(&source.key(&hit.object));
+                expired.map(|expired| expired.is_none().then_some(hit)).transpose()
+            }
+            other => Some(other),
+        });
         let rows = hits.flat_map(move |hit| {
             let (hit, failed) = match hit {
                 Ok(hit) => (Some(hit), None),
@@ -194,7 +291,7 @@ impl ObjectView {
             let after = after.clone().map(|(_, key)| key);
             let rows = hit.into_iter().flat_map(move |Found { value, object }| {
                 let after = after.clone().filter(|after| after.object == object);
-                let rows = Listing::of_object(view, selection, &object, after.as_ref());
+                let rows = Listing::of_object(view, visibility, selection, &object, after.as_ref());
                 rows.map(move |row| row.map(|(key, record)| (value.clone(), key, record)))
             });
             failed.into_iter().chain(rows)
@@ -230,7 +327,7 @@ impl ObjectView {
         selection: &'a Selection,
         after: Option<&ObjectKey>,
     ) -> impl Iterator<Item = Result<(ObjectKey, Record)>> + Send + 'a {
-        let listing = self.healthy().map(|view| Listing::new(view, selection, after));
+        let listing = self.healthy().map(|view| Listing::new(view, &self.visibility, selection, after));
         let (listing, failed) = match listing {
             Ok(listing) => (Some(listing), None),
             Err(error) => (None, Some(Err(error))),
@@ -268,18 +365,6 @@ pub(crate) fn read_value(view: &dyn DataView, key: &ObjectKey) -> Result<Option<
         return read_value_row(view, key);
     }
     read_head_row(view, &key.object)?.map_or(Ok(None), |row| read_value_beside(view, &row, key))
-}
-
-fn read_value_beside(view: &dyn DataView, row: &HeadRow, key: &ObjectKey) -> Result<Option<Stored>> {
-    match (&key.entry, &row.value) {
-        (None, Some(record)) => layout::decode_stored(record).map(Some),
-        _ => read_value_row(view, key),
-    }
-}
-
-fn read_value_row(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
-    let row = view.get(Keyspace::Data, &layout::value_key(key))?;
-    row.map(|row| layout::decode_stored(&row)).transpose()
 }
 
 pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {

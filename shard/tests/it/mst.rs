@@ -1,6 +1,7 @@
 //! Divergent replicas: whatever happens between them, in the end they hold the same, and it is the newest.
 
 mod contract;
+mod removal;
 mod schedules;
 mod size;
 mod world;

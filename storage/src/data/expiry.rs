@@ -94,11 +94,28 @@ pub fn expired_since(
     now_unix_ms: u64,
     limit: usize,
 ) -> Result<Vec<Expired>> {
+    scan(view, Bound::Included(queue_prefix(from_unix_ms).freeze()), now_unix_ms, limit)
+}
+
+/// The next page of [`expired`], behind the last row of the previous one.
+///
+/// # Errors
+/// As [`deadline`].
+pub fn expired_after(
+    view: &dyn DataView,
+    after: &Expired,
+    now_unix_ms: u64,
+    limit: usize,
+) -> Result<Vec<Expired>> {
+    let after = queue_key(after.deadline_unix_ms, after.keyspace, &after.key);
+    scan(view, Bound::Excluded(after), now_unix_ms, limit)
+}
+
+fn scan(view: &dyn DataView, from: Bound<Bytes>, now_unix_ms: u64, limit: usize) -> Result<Vec<Expired>> {
     let to = match now_unix_ms.checked_add(1) {
         Some(next) => queue_prefix(next).freeze(),
         None => Bytes::from_static(&[QUEUE_PREFIX + 1]),
     };
-    let from = Bound::Included(queue_prefix(from_unix_ms).freeze());
     let rows = view.scan(Keyspace::Index, from, Bound::Excluded(to), Direction::Forward);
     rows.take(limit).map(|row| parse(&row?.0)).collect()
 }

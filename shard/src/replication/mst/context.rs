@@ -48,6 +48,8 @@ pub(super) struct MstContext {
     /// The time that the changes of this replica go by.
     pub(super) clock: LogClock,
     pub(super) steps: Mutex<WallSteps>,
+    /// The wall clock stepped, and not all deadlines were moved yet.
+    pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
     /// The replicas that need an exchange: an entry could not be sent to them, or they asked for one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
@@ -64,7 +66,10 @@ impl MstContext {
     /// The wall clock. The table is told how much time has passed, and of steps of the clock.
     pub(super) fn now<R: Runtime>(&self, table: &mut MstTable) -> Result<u64> {
         let (wall, uptime) = R::clocks();
-        let stepped = self.steps.lock().unpoisoned().look(wall, uptime);
+        let mut steps = self.steps.lock().unpoisoned();
+        let stepped = steps.look(wall, uptime);
+        self.moves_deadlines.fetch_or(stepped != 0, Ordering::SeqCst);
+        drop(steps);
         if stepped != 0 {
             table.clock_stepped(stepped, wall)?;
         }

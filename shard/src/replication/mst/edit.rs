@@ -5,13 +5,14 @@
 
 mod merge;
 mod own;
+mod removal;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 
 use bytes::Bytes;
-use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 
+pub(super) use self::removal::is_being_removed;
 use super::item::{self, Body, Entry, Item, Kind};
 use super::tree::Delta;
 use crate::Result;
@@ -69,7 +70,9 @@ impl<'a> Edit<'a> {
         times: EditTimes,
     ) -> Self {
         let Derived { requests, history, recent } = derived;
-        let overlay = Overlay::new(view, recent);
+        let mut overlay = Overlay::new(view, recent).with_counters(&counters);
+        overlay.leaves_entries = true;
+        overlay.limit_removals(&counters);
         let (changes, items) = (Vec::new(), BTreeMap::new());
         Edit { view, overlay, counters, settings, requests, history, changes, items, times }
     }
@@ -108,25 +111,6 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// The items of an object's keys, without its deletion's.
-    fn items_of(&self, object: &ObjectId) -> Result<BTreeMap<Bytes, Item>> {
-        let (head, end) = (layout::head_key(object), layout::object_end(object));
-        let mut found = BTreeMap::new();
-        let from = Bound::Excluded(item::item_key(&head));
-        let to = Bound::Excluded(item::item_key(&end));
-        for row in self.view.scan(Keyspace::Index, from, to, Direction::Forward) {
-            let (key, row) = row?;
-            found.insert(item::slot_of(&key), layout::decode_record("item", &row)?);
-        }
-        for (slot, cell) in self.items.range((Bound::Excluded(head), Bound::Excluded(end))) {
-            match cell.after {
-                Some(item) => found.insert(slot.clone(), item),
-                None => found.remove(slot),
-            };
-        }
-        Ok(found)
-    }
-
     /// A time of the own clock above all before.
     fn fresh(&mut self) -> u64 {
         let counters = &mut self.counters;
@@ -142,13 +126,14 @@ impl<'a> Edit<'a> {
             return Ok(time);
         }
         let deletion = layout::head_key(object);
-        let mut present = vec![self.item(&deletion)?];
+        let mut newest = self.item(&deletion)?.map(|item| item.stamp.time);
         if *slot == deletion {
-            present.extend(self.items_of(object)?.into_values().map(Some));
+            for stamp in self.stamps_of(object) {
+                newest = newest.max(Some(stamp?.time));
+            }
         } else {
-            present.push(self.item(slot)?);
+            newest = newest.max(self.item(slot)?.map(|item| item.stamp.time));
         }
-        let newest = present.into_iter().flatten().map(|item| item.stamp.time).max();
         let stamp = newest.map_or(time, |newest| time.max(newest.saturating_add(1)));
         self.times.newest = self.times.newest.max(stamp);
         Ok(stamp)

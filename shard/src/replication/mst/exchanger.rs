@@ -214,7 +214,10 @@ fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
         let mut table = context.table.lock().unpoisoned();
         let now = context.now::<R>(&mut table)?;
         let moved = table.move_deadlines(now, context.options.writes.durability)?;
-        let Some(Written { changes, entries, .. }) = moved else { return Ok(()) };
+        let Some(Written { changes, entries, .. }) = moved else {
+            context.moves_deadlines.store(false, Ordering::SeqCst);
+            return Ok(());
+        };
         let messages = message::push(&mut table, entries, now);
         (context.sink)(changes);
         context.update_digest(&table);

@@ -106,6 +106,7 @@ impl<R: Runtime> MstShard<R> {
             placement: Mutex::new(placement),
             clock,
             steps: Mutex::default(),
+            moves_deadlines: AtomicBool::new(false),
             status: status_sender,
             pending_exchanges: Mutex::default(),
             has_sent: AtomicBool::new(false),
@@ -217,9 +218,12 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.views.view()
     }
 
-    /// The wall clock: the replicas have no other time in common.
+    /// The wall clock: the replicas have no other time in common. 0 after a step of it, until the deadlines were moved.
     fn log_time(&self) -> LogTime {
-        LogTime::steady(R::wall_clock())
+        let (wall, uptime) = R::clocks();
+        let is_unsettled = self.context.steps.lock().unpoisoned().has_stepped(wall, uptime)
+            || self.context.moves_deadlines.load(Ordering::SeqCst);
+        if is_unsettled { LogTime::default() } else { LogTime::steady(wall) }
     }
 
     fn status(&self) -> watch::Receiver<ShardStatus> {

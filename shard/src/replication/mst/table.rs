@@ -25,9 +25,9 @@ use crate::object::{ObjectKey, ReplicaId};
 use crate::runtime::ntp64;
 use crate::state::index::StoredSettings;
 use crate::state::layout::{self, Counters};
-use crate::state::table::Derived;
-use crate::state::view::{ViewSource, read_counters, read_settings};
-use crate::state::{Change, Command, ObjectView, Outcome, Position, Usage};
+use crate::state::table::{Derived, load_counters, store_counters};
+use crate::state::view::{ViewSource, read_settings};
+use crate::state::{Change, Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 
 /// What clients' commands did.
@@ -70,7 +70,6 @@ pub struct MstTable {
     me: ReplicaId,
     counters: Counters,
     settings: StoredSettings,
-    usage: Arc<Usage>,
     /// `None` after a call that failed half-way: read anew by the next one.
     derived: Option<Derived>,
     tree: Tree,
@@ -92,8 +91,8 @@ impl MstTable {
     /// # Errors
     /// When the data layer fails, or holds records that this build does not read.
     pub fn open(storage: Arc<dyn ApplicationDataStorage>, me: ReplicaId) -> Result<Self> {
+        let counters = load_counters(storage.as_ref())?;
         let view = storage.view();
-        let counters = read_counters(view.as_ref())?;
         let settings = read_settings(view.as_ref())?;
         let derived = Some(Derived::load(view.as_ref(), &counters)?);
         let row = view.get(Keyspace::Meta, AGREEMENT)?;
@@ -114,7 +113,6 @@ impl MstTable {
             me,
             counters,
             settings,
-            usage: Arc::default(),
             derived,
             tree,
             agreed,
@@ -158,7 +156,7 @@ impl MstTable {
 
     /// A source of views that needs no access to the table.
     pub fn views(&self) -> ViewSource {
-        ViewSource::new(self.storage.clone(), self.usage.clone())
+        ViewSource::new(self.storage.clone())
     }
 
     /// Every stamp that is given from now on is above this.
@@ -334,8 +332,8 @@ impl MstTable {
         counters.applied = Some(Position { term: 0, index });
         let EditResult { mut batch, deltas, tombstones, newest, settings, derived } = edit.finish()?;
         let Tombstones { added, removed } = tombstones;
-        batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(&counters));
-        self.usage.write(self.storage.as_ref(), batch, durability)?;
+        store_counters(&mut batch, &self.counters, &counters);
+        self.storage.write(batch, durability)?;
         self.counters = counters;
         self.newest = newest;
         (self.settings, self.derived) = (settings, Some(derived));

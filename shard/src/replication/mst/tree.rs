@@ -137,9 +137,13 @@ impl Tree {
                         cut.insert(slot.clone());
                     }
                     (Some(_), None) => {
-                        pages.remove(slot);
-                        cut.remove(slot);
-                        cut.insert(page_of(pages, slot));
+                        // Joined without a read, which would pass over all rows that were deleted before it.
+                        let known = pages.remove(slot).filter(|_| !cut.remove(slot));
+                        let start = page_of(pages, slot);
+                        match known.zip(pages.get_mut(&start)) {
+                            Some((sum, page)) => *page += sum,
+                            None => cut.extend([start]),
+                        }
                     }
                     _ => {}
                 }

@@ -52,6 +52,12 @@ impl<R: Runtime> VoterClocks<R> {
         Some(self.log.log_time(self.wall_time(wall, own, voters)?, uptime))
     }
 
+    /// Log time for a replica that does not lead.
+    pub(crate) fn followed(&self) -> LogTime {
+        let (wall, uptime) = R::clocks();
+        self.log.followed(wall, uptime)
+    }
+
     /// The time for a command, NTP64: log time without its steps.
     pub(crate) fn time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
         let (wall, uptime) = R::clocks();

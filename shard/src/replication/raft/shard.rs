@@ -282,6 +282,9 @@ impl<R: Runtime> ShardState for RaftShard<R> {
     fn log_time(&self) -> LogTime {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+        if !metrics.state.is_leader() {
+            return self.clocks.followed();
+        }
         let voters = metrics.membership_config.membership().voter_ids();
         self.clocks.log_time(metrics.id, voters).unwrap_or_default()
     }

@@ -3,6 +3,7 @@
 //! What may wait for the disk runs off the runtime's threads; openraft serialises the calls, so entries are
 //! applied in order and a snapshot is taken between two of them.
 
+use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -73,10 +74,11 @@ impl ReplicaState {
         self.table().log_time()
     }
 
-    fn apply(&self, inputs: Vec<(Position, Input)>) -> crate::Result<Applied> {
-        let last = inputs.last().map(|(position, _)| *position);
-        let applied = self.table().apply(inputs)?;
-        *self.applied.lock().unpoisoned() = last;
+    /// Applies the first inputs, and takes them from the queue.
+    fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
+        let mut table = self.table();
+        let applied = table.apply_some(inputs)?;
+        *self.applied.lock().unpoisoned() = table.applied();
         Ok(applied)
     }
 
@@ -167,23 +169,32 @@ impl<R: Runtime> StateMachine<R> {
         if entries.is_empty() {
             return Ok(());
         }
-        let (state, count) = (self.state.clone(), entries.len() as u64);
-        let applied = R::in_place(move || {
-            let inputs = entries.into_iter().map(input).collect::<io::Result<Vec<_>>>()?;
-            state.apply(inputs).map_err(io_error)
-        })
-        .await?;
-        self.clocks.applied(self.state.log_time());
-        if applied.outcomes.len() != responders.len() {
-            return Err(io::Error::other("the state machine gave another number of outcomes than entries"));
-        }
-        for (responder, outcomes) in responders.into_iter().zip(applied.outcomes) {
-            if let Some(responder) = responder {
-                responder.send(Outcomes(outcomes));
+        let count = entries.len() as u64;
+        let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
+        while responders.len() > 0 {
+            let (state, undecoded) = (self.state.clone(), std::mem::take(&mut entries));
+            let applied;
+            (applied, inputs) = R::in_place(move || {
+                for entry in undecoded {
+                    inputs.push_back(input(entry)?);
+                }
+                Ok::<_, io::Error>((state.apply(&mut inputs).map_err(io_error)?, inputs))
+            })
+            .await?;
+            self.clocks.applied(self.state.log_time());
+            if applied.outcomes.len() + inputs.len() != responders.len() {
+                return Err(io::Error::other(
+                    "the state machine gave another number of outcomes than entries",
+                ));
             }
-        }
-        if !applied.changes.is_empty() {
-            (self.sink)(applied.changes);
+            for (outcomes, responder) in applied.outcomes.into_iter().zip(responders.by_ref()) {
+                if let Some(responder) = responder {
+                    responder.send(Outcomes(outcomes));
+                }
+            }
+            if !applied.changes.is_empty() {
+                (self.sink)(applied.changes);
+            }
         }
         self.state.growth.add(count, bytes as u64);
         Ok(())

@@ -9,7 +9,7 @@ use crate::protocol::ReplyEncoder;
 use crate::replication::LogTime;
 use crate::runtime::Runtime;
 use crate::shard::deadline::EarliestDeadline;
-use crate::state::Upkeep;
+use crate::state::{Due, Upkeep};
 
 /// The most keys of one command.
 const EXPIRE_KEYS: usize = 500;
@@ -52,11 +52,7 @@ impl Expiry {
         while let Some(earliest) = self.earliest.take_due(self.replica.log_time().unix_ms) {
             // A merged key may have been expired already when it came.
             let (now, from) = (self.replica.log_time().unix_ms, self.swept_unix_ms.min(earliest));
-            let due = self.replica.read::<R, _>(move |view| view.due(from, now, EXPIRE_KEYS)).await?;
-            let bounds = due.first().cloned().zip(due.last().cloned());
-            if bounds.is_some() {
-                self.replica.propose::<R>(Upkeep::Expire(due)).await?;
-            }
+            let bounds = self.expire_between::<R>(from, now).await?;
             let next = self.replica.read::<R, _>(move |view| view.due(from, u64::MAX, 1)).await?.pop();
             if let Some((_, last)) = &bounds {
                 let left = next.as_ref().map_or(u64::MAX, |next| next.expires_unix_ms);
@@ -70,7 +66,24 @@ impl Expiry {
                 break;
             }
         }
+        self.earliest.finish();
         Ok(())
+    }
+
+    /// Deletes the keys with a deadline within the bounds; returns the first and the last. Each page continues behind the one
+    /// before: a scan from the deadline on would read over all deleted rows again.
+    async fn expire_between<R: Runtime>(&self, from: u64, now: u64) -> Result<Option<(Due, Due)>> {
+        let mut due = self.replica.read::<R, _>(move |view| view.due(from, now, EXPIRE_KEYS)).await?;
+        let (first, mut last) = (due.first().cloned(), None);
+        while let Some(after) = due.last().cloned() {
+            let is_full = due.len() == EXPIRE_KEYS;
+            self.replica.propose::<R>(Upkeep::Expire(std::mem::take(&mut due))).await?;
+            last = Some(after.clone());
+            if is_full {
+                due = self.replica.read::<R, _>(move |view| view.due_after(&after, now, EXPIRE_KEYS)).await?;
+            }
+        }
+        Ok(first.zip(last))
     }
 
     /// The same after steps of log time. Each of its clocks continues from the time of the clock before it.
@@ -92,17 +105,20 @@ impl Expiry {
         &self,
         time: &Arc<LogTime>,
         clock: usize,
-        mut from: u64,
+        from: u64,
         now: u64,
     ) -> Result<()> {
-        let mut limit = EXPIRE_KEYS;
+        let mut after: Option<Due> = None;
         loop {
             let time = time.clone();
-            let (mut due, last) = self
+            let (due, last) = self
                 .replica
                 .read::<R, _>(move |view| {
-                    let mut due = view.due(from, now, limit)?;
-                    let last = due.last().filter(|_| due.len() == limit).map(|last| last.expires_unix_ms);
+                    let mut due = match &after {
+                        None => view.due(from, now, EXPIRE_KEYS)?,
+                        Some(after) => view.due_after(after, now, EXPIRE_KEYS)?,
+                    };
+                    let last = due.last().filter(|_| due.len() == EXPIRE_KEYS).cloned();
                     if clock > 0 {
                         let mut of_clock = Vec::with_capacity(due.len());
                         for due in due {
@@ -116,16 +132,13 @@ impl Expiry {
                     Ok((due, last))
                 })
                 .await?;
-            while !due.is_empty() {
-                let rest = due.split_off(due.len().min(EXPIRE_KEYS));
-                self.replica.propose::<R>(Upkeep::Expire(std::mem::replace(&mut due, rest))).await?;
+            if !due.is_empty() {
+                self.replica.propose::<R>(Upkeep::Expire(due)).await?;
             }
-            match last {
-                None => return Ok(()),
-                Some(last) if last > from => (from, limit) = (last, EXPIRE_KEYS),
-                // All of them have the same deadline, and may not be deleted yet.
-                Some(_) => limit *= 2,
+            if last.is_none() {
+                return Ok(());
             }
+            after = last;
         }
     }
 }

@@ -126,6 +126,9 @@ impl ShardState for Shared {
         let (this, willing) = (self.0.clone(), self.0.willing());
         Box::pin(async move {
             willing.await?;
+            if stalls(&command) {
+                std::future::pending::<()>().await;
+            }
             Ok(this.apply(command))
         })
     }
@@ -154,6 +157,12 @@ impl ShardState for Shared {
     fn close(&self) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
+}
+
+/// Whether a command would expire the object `stalls`. It is never applied, so the cleanup lags for good.
+fn stalls(command: &Command) -> bool {
+    let Operation::Upkeep(Upkeep::Expire(due)) = &command.operation else { return false };
+    due.iter().any(|due| due.key.object.as_str() == "stalls")
 }
 
 /// A put without conditions.

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use odgm_shard::object::EntryName;
 use odgm_shard::replication::Role;
 use odgm_shard::runtime::{Runtime, TokioRuntime, unix_ms};
+use odgm_shard::state::{IndexSource, IndexSpec, Settings};
+use tokio::sync::watch;
 use zenoh::sample::SampleKind;
 
 use super::events::{next, subscribe};
@@ -69,5 +72,58 @@ async fn only_a_serving_replica_has_keys_deleted_and_a_new_one_finds_what_is_due
     }
     state.become_(Role::Serving, None);
     grid.eventually("odgm/@near/users/0/alice", |answers| !answers[0].is_ok()).await;
+    grid.close().await;
+}
+
+/// A shard whose cleanup is stalled, a second after these keys have expired: the objects `lock`, `counter` and `session`,
+/// the only entry of `set`, and the indexed entry of `alice`.
+async fn lagging() -> Grid {
+    let city =
+        IndexSpec { name: "city".into(), source: IndexSource::Entry(EntryName::parse("city").unwrap()) };
+    let settings = watch::Sender::new(Settings { indexes: vec![city], ..Settings::default() }).subscribe();
+    let grid = Grid::start(Setup { settings, ..Setup::default() }).await;
+    let txn = r#"{"then":[{"put":{"object":"stalls","value":"x","ttl":"1ms"}},
+        {"put":{"object":"lock","value":"x","ttl":"2ms"}},{"put":{"object":"counter","value":"7","ttl":"2ms"}},
+        {"put":{"object":"session","value":"x","ttl":"2ms"}},{"put":{"object":"session","entry":"cart","value":"x"}},
+        {"put":{"object":"set","entry":"member","value":"x","ttl":"2ms"}},
+        {"put":{"object":"alice","value":"x","ttl":"1h"}},{"put":{"object":"alice","entry":"city","value":"Ulm","ttl":"2ms"}}]}"#;
+    assert!(grid.command("odgm/@cmd/users/0?op=txn", txn).await.is_ok());
+    let promised = now_ms() + 1002;
+    while now_ms() < promised {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    grid
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_read_shows_an_expired_key_while_the_cleanup_lags() {
+    let grid = lagging().await;
+    for (plane, parameter) in [("odgm", ""), ("odgm", "cons=local;"), ("odgm/@near", "")] {
+        for key in ["lock", "session", "session/cart", "set", "set/member"] {
+            let refusal = grid.one(&format!("{plane}/users/0/{key}?{parameter}")).await.refusal();
+            assert_eq!((&refusal["code"], &refusal["entries"]), (&"NOT_FOUND".into(), &0.into()), "{key}");
+        }
+        for (pattern, query, expected) in [("**", "", 1), ("*", "", 1), ("*", "index=city;eq=Ulm", 0)] {
+            let answers = grid.get(&format!("{plane}/users/0/{pattern}?{parameter}{query}")).await;
+            assert_eq!(answers.len(), expected, "{plane} {pattern} {query}: {answers:?}");
+            assert!(answers.iter().all(|answer| answer.key().ends_with("/alice")));
+        }
+    }
+    assert_eq!(grid.replicas[0].state.history().last, 8, "nothing was deleted");
+    grid.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_command_finds_an_expired_key_while_the_cleanup_lags() {
+    let grid = lagging().await;
+    assert!(grid.command("odgm/@cmd/users/0/lock?op=put;if_absent=1", "mine").await.is_ok());
+    assert_eq!(grid.one("odgm/@cmd/users/0/counter?op=increment").await.text(), "1");
+    assert_eq!(grid.one("odgm/@cmd/users/0/alice/city?op=touch;ttl=1h").await.code(), "NOT_FOUND");
+    let txn = r#"{"if":[{"object":"set","absent":true}],"then":[{"put":{"object":"session","entry":"new","value":"y"}}]}"#;
+    assert!(grid.command("odgm/@cmd/users/0?op=txn", txn).await.text().contains(r#""branch":"then""#));
+    let answers = grid.get("odgm/users/0/**").await;
+    let keys: Vec<_> =
+        answers.iter().map(|answer| answer.key().trim_start_matches("odgm/users/0/")).collect();
+    assert_eq!(keys, ["alice", "counter", "lock", "session/new"]);
     grid.close().await;
 }

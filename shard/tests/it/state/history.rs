@@ -101,7 +101,7 @@ fn a_smaller_limit_holds_at_once_and_its_rows_go_a_few_with_each_command() {
     it.run(Operation::Upkeep(Upkeep::Sweep));
     assert_eq!(rows(&*store, Keyspace::History), 1);
     // Nor is a count of what is gone left behind.
-    assert_eq!(rows(&*store, Keyspace::Meta), 2);
+    assert_eq!(rows(&*store, Keyspace::Meta), 3, "counters, settings and usage");
 }
 
 #[test]

@@ -61,7 +61,7 @@ fn told(outcome: &Outcome) -> Told {
             let fact = match refusal {
                 Refusal::NotFound { entries } => *entries,
                 Refusal::Exists { revision } | Refusal::Conflict { revision } => *revision,
-                Refusal::BadIncrement { .. } | Refusal::RidReused => 0,
+                Refusal::BadIncrement { .. } | Refusal::RidReused | Refusal::Quota(_) => 0,
             };
             Told::Refused(std::mem::discriminant(refusal), fact)
         }

@@ -1,55 +1,132 @@
-//! What a partition says it holds, against its rows.
+//! What a partition says it holds, against its objects, and the quota share that bounds it.
 
-use odgm_shard::state::{Held, ObjectTable};
+use std::sync::Arc;
+
+use odgm_shard::object::Value;
+use odgm_shard::state::usage::KEY_OVERHEAD_BYTES;
+use odgm_shard::state::{
+    Command, Exceeded, ObjectTable, ObjectView, Operation, Outcome, Refusal, Resource, Selection, Share,
+    Step, Upkeep, Usage,
+};
+use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
 use proptest::prelude::*;
 
 use super::model::{any_commands, inputs, rows};
-use super::rows::with_separate_rows;
-use super::{NOW, put, storage};
+use super::{Fixture, delete, increment, key, put, storage, value};
 
-/// Counts rows of the first keyspace: an object has one that ends with two zero bytes, the rest are values.
-fn held(store: &std::sync::Arc<dyn odgm_storage::data::ApplicationDataStorage>) -> Held {
-    let data = rows(store).swap_remove(0);
-    let (heads, values): (Vec<_>, Vec<_>) = data.into_iter().partition(|(key, _)| key.ends_with(&[0, 0]));
-    let bytes = values.iter().map(|(key, row)| (key.len() + row.len()) as u64).sum();
-    Held { objects: heads.len() as u64, bytes }
+/// Counts what a list shows.
+pub(super) fn listed(view: &ObjectView) -> Usage {
+    let (mut usage, mut last) = (Usage::default(), None);
+    for row in view.list(&Selection::all(), None) {
+        let (key, record) = row.unwrap();
+        let Value { payload, encoding, attachment } = record.value;
+        let names = key.object.as_str().len() + key.entry.map_or(0, |entry| entry.as_str().len());
+        let bytes = names + payload.len() + encoding.len() + attachment.map_or(0, |bytes| bytes.len());
+        usage.bytes += KEY_OVERHEAD_BYTES + bytes as u64;
+        usage.keys += 1;
+        usage.objects += u64::from(last.replace(key.object.clone()) != Some(key.object));
+    }
+    usage
+}
+
+fn limit(objects: Option<u64>, bytes: Option<u64>) -> Operation {
+    Operation::Upkeep(Upkeep::Limit(Share { objects, bytes }))
+}
+
+fn set_usage_row(store: &Arc<dyn ApplicationDataStorage>, row: Option<bytes::Bytes>) {
+    let batch = WriteBatch { operations: vec![(Keyspace::Meta, "usage".into(), row)] };
+    store.write(batch, Durability::Now).unwrap();
 }
 
 proptest! {
     #[test]
-    fn whenever_somebody_asks_the_answer_is_right_from_then_on(commands in any_commands(), asked in 0..30_usize) {
+    fn the_counters_are_those_of_the_objects_and_within_the_share(
+        mut commands in any_commands(),
+        objects in prop::option::of(1..4_u64),
+        bytes in prop::option::of(20..200_u64),
+        reopen in 1..9_u64,
+    ) {
+        commands.insert(0, (Command { rid: None, operation: limit(objects, bytes) }, 0));
         let store = storage();
         let mut table = ObjectTable::open(store.clone()).unwrap();
-        for (n, input) in inputs(&with_separate_rows(&commands)).into_iter().enumerate() {
-            if n >= asked {
-                prop_assert_eq!(table.view().held(), Some(held(&store)));
+        for input in inputs(&commands) {
+            if input.0.index % reopen == 0 {
+                table = ObjectTable::open(store.clone()).unwrap();
+            }
+            table.apply(vec![input]).unwrap();
+            let usage = table.view().usage().unwrap();
+            prop_assert_eq!(usage, listed(&table.view()));
+            prop_assert!(usage.objects <= objects.unwrap_or(u64::MAX) && usage.bytes <= bytes.unwrap_or(u64::MAX));
+        }
+        let at_once = storage();
+        ObjectTable::open(at_once.clone()).unwrap().apply(inputs(&commands)).unwrap();
+        prop_assert_eq!(rows(&at_once), rows(&store));
+    }
+
+    /// An earlier version writes no such row, and keeps one that came with a snapshot.
+    #[test]
+    fn data_of_an_earlier_version_are_counted_and_then_equal_those_of_other_replicas(
+        commands in any_commands(),
+        outdated_from in 0..30_usize,
+    ) {
+        let store = storage();
+        let mut table = ObjectTable::open(store.clone()).unwrap();
+        let mut outdated = None;
+        for (n, input) in inputs(&commands).into_iter().enumerate() {
+            if n == outdated_from {
+                outdated = store.view().get(Keyspace::Meta, b"usage").unwrap();
             }
             table.apply(vec![input]).unwrap();
         }
-        prop_assert_eq!(table.view().held(), Some(held(&store)));
+        let expected = rows(&store);
+        set_usage_row(&store, outdated);
+        prop_assert_eq!(table.view().usage().unwrap(), listed(&table.view()));
+        ObjectTable::open(store.clone()).unwrap();
+        prop_assert_eq!(rows(&store), expected);
     }
 }
 
 #[test]
-fn many_objects_are_counted_while_others_are_written() {
-    let store = storage();
-    let mut table = ObjectTable::open(store.clone()).unwrap();
-    let mut apply = {
-        let mut index = 0;
-        move |table: &mut ObjectTable, path: &str| {
-            index += 1;
-            let command = odgm_shard::state::Command { rid: None, operation: put(path, "some text") };
-            let batch = odgm_shard::state::Batch { time: NOW, rid_window_ms: 1000, commands: vec![command] };
-            let position = odgm_shard::state::Position { term: 1, index };
-            table.apply(vec![(position, odgm_shard::state::Input::Batch(batch))]).unwrap();
-        }
-    };
-    (0..12_000).for_each(|n| apply(&mut table, &format!("o{n}")));
-    assert_eq!(table.view().held(), None);
-    // Rows that are counted already, and others, change meanwhile.
-    for path in ["a", "o1", "z", "o99999"] {
-        assert_eq!(table.view().held().filter(|_| path != "o99999"), None);
-        apply(&mut table, path);
+fn a_full_partition_refuses_whatever_adds_a_byte() {
+    let mut it = Fixture::new();
+    it.run(put("a", "text"));
+    it.run(put("n", "9"));
+    let used = it.table.view().usage().unwrap();
+    it.run(limit(None, Some(used.bytes)));
+    let empty = |path| Step::Put { key: key(path), value: Value::default(), ttl_ms: None };
+    let txn = |then| Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() };
+    let attached = Value { attachment: Some("x".into()), ..value("text") };
+    let exceeded = Exceeded { resource: Resource::Bytes, share: used.bytes, used: used.bytes };
+    for operation in [
+        txn(vec![empty("b")]),
+        txn(vec![empty("a/entry")]),
+        txn(vec![Step::Put { key: key("a"), value: attached, ttl_ms: None }]),
+        put("a", "texts"),
+        increment("n", 1),
+        increment("a/counter", 0),
+    ] {
+        assert_eq!(it.run(operation), (Outcome::Refused(Refusal::Quota(exceeded)), vec![]));
     }
-    assert_eq!(table.view().held(), Some(held(&store)));
+    assert_eq!((it.table.view().usage().unwrap(), it.table.revision()), (used, 2));
+    let moved =
+        vec![Step::Put { key: key("b"), value: value("text"), ttl_ms: None }, Step::Delete { key: key("a") }];
+    for operation in [
+        put("a", "same"),
+        increment("n", -1),
+        Operation::Touch { key: key("a"), ttl_ms: Some(9) },
+        txn(moved),
+    ] {
+        assert!(!it.run(operation).1.is_empty());
+    }
+}
+
+#[test]
+fn a_repeat_is_refused_only_while_the_partition_is_full_and_keeps_a_success() {
+    let mut it = Fixture::new();
+    it.run(limit(Some(1), None));
+    let (first, _) = it.with_rid("first", put("a", "1"));
+    assert!(matches!(it.with_rid("second", put("b", "1")).0, Outcome::Refused(Refusal::Quota(_))));
+    it.run(delete("a"));
+    assert!(matches!(it.with_rid("second", put("b", "1")).0, Outcome::Done(_)));
+    assert_eq!(it.with_rid("first", put("a", "1")), (first, vec![]));
 }

@@ -61,23 +61,16 @@ impl Edit<'_> {
         if item.kind != Kind::Deleted {
             return Ok(false);
         }
-        let mut covered = self.items_of(object)?;
-        covered.retain(|_, present| present.stamp <= item.stamp);
-        if covered.is_empty() && self.item(slot)?.is_none() && self.is_forgotten(&item) {
-            return Ok(false);
-        }
-        // As a delete does everywhere: the entries by name, then the object's own value.
-        let own = layout::value_key(&ObjectKey { object: object.clone(), entry: None });
-        let last = covered.remove_entry(&own);
-        for (covered, present) in covered.into_iter().chain(last) {
-            if present.is_value()
-                && let Slot::Key(key) = Slot::parse(&covered)?
-            {
-                self.executor().remove(key)?;
+        if self.item(slot)?.is_none() && self.is_forgotten(&item) {
+            let covered = self
+                .stamps_of(object)
+                .find(|stamp| stamp.as_ref().map_or(true, |stamp| *stamp <= item.stamp));
+            if covered.transpose()?.is_none() {
+                return Ok(false);
             }
-            self.set_item(&covered, None)?;
         }
         self.set_item(slot, Some(item))?;
+        self.begin_removal(object)?;
         Ok(true)
     }
 

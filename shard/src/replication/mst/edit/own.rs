@@ -1,6 +1,6 @@
 //! Changes that this replica makes itself: commands of its clients, the ends of keys, and moved deadlines. Each gets a stamp.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use crate::object::{ObjectKey, ReplicaId};
 use crate::replication::mst::item::{self, Item, Kind};
 use crate::replication::mst::stamp::Stamp;
 use crate::runtime::unix_ms;
+use crate::state::deletion::RemovalBudget;
 use crate::state::executor::Executor;
 use crate::state::history::REMOVE_PER_SWEEP;
 use crate::state::layout::{self, Stored};
@@ -28,6 +29,18 @@ impl Edit<'_> {
             Operation::Upkeep(Upkeep::Sweep) => REMOVE_PER_SWEEP,
             _ => 0,
         };
+        let before = self.changes.len();
+        self.overlay.limit_removals(&self.counters);
+        match &command.operation {
+            Operation::Upkeep(Upkeep::RemoveEntries) => {
+                self.continue_removals()?;
+                self.record(before, 0)?;
+                let done = Done { revision: self.counters.revision, ..Done::default() };
+                return Ok((Outcome::Done(done), BTreeSet::new()));
+            }
+            Operation::Touch { key, .. } if self.counters.has_deletions() => self.remove_if_covered(key)?,
+            _ => {}
+        }
         let deleted = deleted(&command.operation);
         let (has_rid, answers, first) =
             (command.rid.is_some(), self.counters.requests_end, self.changes.len());
@@ -44,7 +57,7 @@ impl Edit<'_> {
         if !is_repeat && !matches!(outcome, Outcome::Refused(_)) {
             self.stamp(me, first, &deleted, &mut slots)?;
         }
-        self.record(first, sweep)?;
+        self.record(before, sweep)?;
         Ok((without_numbers(outcome), slots))
     }
 
@@ -57,9 +70,9 @@ impl Edit<'_> {
         deleted: &[ObjectKey],
         slots: &mut BTreeSet<Bytes>,
     ) -> Result<()> {
-        let whole = |key: &ObjectKey| {
-            deleted.iter().any(|deleted| deleted.entry.is_none() && deleted.object == key.object)
-        };
+        let objects: HashSet<_> =
+            deleted.iter().filter(|key| key.entry.is_none()).map(|key| &key.object).collect();
+        let whole = |key: &ObjectKey| objects.contains(&key.object);
         let changed: Vec<(ObjectKey, u64, Option<u64>)> = self.changes[first..]
             .iter()
             .map(|change| (change.key.clone(), change.time, content_of(change)))
@@ -77,12 +90,14 @@ impl Edit<'_> {
             self.set_item(&slot, Some(Item { stamp: Stamp { time: stamp, replica: me }, kind }))?;
             slots.insert(slot);
         }
+        // The time of the last change of each deleted object and entry.
+        let mut times = HashMap::new();
+        for (key, time, _) in changed.iter().filter(|_| !deleted.is_empty()) {
+            times.insert((&key.object, key.entry.as_ref()), *time);
+            times.insert((&key.object, None), *time);
+        }
         for key in deleted {
-            let times = changed.iter().filter(|(changed, ..)| match key.entry {
-                None => changed.object == key.object,
-                Some(_) => changed == key,
-            });
-            let time = match times.map(|(_, time, _)| *time).max() {
+            let time = match times.get(&(&key.object, key.entry.as_ref())).copied() {
                 Some(_) if key.entry.is_some() => continue,
                 Some(time) => time,
                 None => self.fresh(),
@@ -95,11 +110,13 @@ impl Edit<'_> {
             let item = Item { stamp: Stamp { time, replica: me }, kind: Kind::Deleted };
             self.set_item(&slot, Some(item))?;
             slots.insert(slot);
-            if key.entry.is_none() {
-                for covered in self.items_of(&key.object)?.into_keys() {
-                    self.set_item(&covered, None)?;
-                }
-            }
+        }
+        // After the stamps, which must be above those of these items.
+        for (key, ..) in changed.iter().filter(|(key, _, content)| content.is_none() && whole(key)) {
+            self.set_item(&layout::value_key(key), None)?;
+        }
+        for key in deleted.iter().filter(|key| key.entry.is_none()) {
+            self.begin_removal(&key.object)?;
         }
         Ok(())
     }
@@ -107,14 +124,26 @@ impl Edit<'_> {
     /// Ends the keys whose deadlines are over and still theirs.
     fn expire_due(&mut self, me: ReplicaId, due: &[Due]) -> Result<(Outcome, BTreeSet<Bytes>)> {
         let now_ms = unix_ms(self.times.now);
-        let mut slots = BTreeSet::new();
+        let (mut slots, mut left) = (BTreeSet::new(), RemovalBudget::LOG_ENTRY.entries);
         for Due { key, expires_unix_ms } in due {
             let deadline = self.overlay.value(key)?.map_or(0, |stored| stored.expires_unix_ms);
             if deadline == *expires_unix_ms
                 && (1..=now_ms).contains(&deadline)
                 && !self.is_own(me, key, self.times.unmoved)?
             {
-                slots.extend(self.expire(key)?);
+                let entries = self
+                    .overlay
+                    .head(&key.object)?
+                    .filter(|_| key.entry.is_none())
+                    .map_or(0, |head| head.entries);
+                if self.counters.limits.is_none() || entries <= left {
+                    left = left.saturating_sub(entries);
+                    slots.extend(self.expire(key)?);
+                } else if entries > RemovalBudget::LOG_ENTRY.entries {
+                    // One tombstone stands for all entries. A smaller object waits for the next command.
+                    let operation = Operation::Delete { key: key.clone(), if_revision: None };
+                    slots.extend(self.command(me, Command { rid: None, operation }, u64::MAX)?.1);
+                }
             }
         }
         let revision = self.counters.revision;
@@ -140,6 +169,7 @@ impl Edit<'_> {
     ) -> Result<BTreeSet<Bytes>> {
         let mut slots = BTreeSet::new();
         if self.is_own(me, &due.key, upto)?
+            && !self.is_covered(&due.key)?
             && let Some(stored) = self.overlay.value(&due.key)?.cloned()
         {
             let first = self.changes.len();

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::MstTable;
 use super::items::{items, read_fingerprint};
 use crate::Result;
-use crate::replication::mst::edit::read_entry;
+use crate::replication::mst::edit::{is_being_removed, read_entry};
 use crate::replication::mst::item::{Entry, Item, Mark};
 use crate::replication::mst::tree::{Fingerprint, Range};
 
@@ -48,6 +48,9 @@ impl MstTable {
         for found in items(view.as_ref(), range) {
             let (slot, item) = found?;
             if !self.counts(&item) || !wanted(&item.mark(&slot)) {
+                continue;
+            }
+            if self.counters.has_deletions() && is_being_removed(view.as_ref(), &slot, &item)? {
                 continue;
             }
             if *bytes == 0 {

@@ -77,6 +77,10 @@ impl MstTable {
     }
 
     fn remove(&mut self, agreed: Agreement) -> Result<u64> {
+        // The steps of a delete need its tombstone.
+        if self.counters.has_deletions() {
+            return Ok(0);
+        }
         let deltas = self.retiring(self.agreed.retired, agreed.retired)?;
         let (mut batch, mut agreed, mut removed) = (WriteBatch::default(), agreed, 0);
         let view = self.storage.view();

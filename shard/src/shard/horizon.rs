@@ -1,0 +1,78 @@
+//! Hides expired keys from reads while the cleanup lags behind.
+//!
+//! A linearizable read may hide a key only when no command can still find it, or a `touch` in flight would bring it back.
+//! So the read first sends an empty command through the log. All commands that were admitted earlier are applied before it,
+//! and all later ones [delete the expired keys that they name](super::write). The time at which it was sent is then the
+//! horizon of all reads, until that is too old. While the cleanup keeps up, nothing is sent and nothing is hidden.
+
+use std::sync::Mutex;
+
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use super::handler::RequestHandler;
+use crate::runtime::Runtime;
+use crate::state::{Command, Horizon, Operation, Upkeep};
+use crate::{Error, Result};
+
+/// No read shows a key for longer than this after its deadline. One second is promised.
+const MAX_LAG_MS: u64 = 750;
+/// How far a new horizon is behind log time. It allows for puts that are in flight, and for the clock of the next leader.
+const MIN_LAG_MS: u64 = 250;
+
+/// What the linearizable reads of a shard hide.
+#[derive(Debug, Default)]
+pub(super) struct ReadHorizon(Mutex<Checked>);
+
+#[derive(Debug, Default)]
+struct Checked {
+    /// The term in which the horizon has caught up with those of earlier leaders.
+    term: Option<u64>,
+    /// Keys with a deadline up to here are deleted or behind `horizon`, Unix milliseconds.
+    until_ms: u64,
+    horizon: Option<Horizon>,
+}
+
+impl<R: Runtime> RequestHandler<R> {
+    /// The horizon of a read without a barrier.
+    pub(super) fn local_horizon(&self) -> Option<Horizon> {
+        let earliest = self.deadlines.earliest()?;
+        Some(self.state.log_time().horizon(MAX_LAG_MS)).filter(|horizon| horizon.unix_ms() >= earliest)
+    }
+
+    /// The horizon of reads that have passed their barrier; advances it when it is too old.
+    pub(super) async fn linearizable_horizon(&self) -> Result<Option<Horizon>> {
+        let Some(earliest) = self.deadlines.earliest() else { return Ok(None) };
+        let (now, term) = (self.state.log_time(), Some(self.status.borrow().term));
+        {
+            let mut checked = self.horizon.0.lock().unpoisoned();
+            // The wall clock of a divergent replica was set back.
+            if checked.until_ms > now.unix_ms {
+                *checked = Checked::default();
+            }
+            // What the previous leader hid must not be shown again.
+            let needed =
+                now.unix_ms.saturating_sub(if checked.term == term { MAX_LAG_MS } else { MIN_LAG_MS });
+            if earliest > needed || checked.until_ms >= needed {
+                checked.term = term;
+                return Ok(checked.horizon.clone().filter(|horizon| horizon.unix_ms() >= earliest));
+            }
+        }
+        let next = now.horizon(MIN_LAG_MS);
+        let (state, until_ms) = (self.state.clone(), next.unix_ms());
+        let lags = !R::blocking(move || state.view().due(earliest, until_ms, 1)).await?.is_empty();
+        if lags {
+            let fence = Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(Vec::new())) };
+            match self.state.write(fence).await {
+                // A replica that rejects writes, as on a full disk, still answers reads.
+                Ok(_) | Err(Error::Busy(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let mut checked = self.horizon.0.lock().unpoisoned();
+        (checked.term, checked.until_ms) = (term, checked.until_ms.max(until_ms));
+        if lags && checked.horizon.as_ref().is_none_or(|horizon| horizon.unix_ms() < until_ms) {
+            checked.horizon = Some(next);
+        }
+        Ok(checked.horizon.clone())
+    }
+}

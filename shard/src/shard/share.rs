@@ -1,0 +1,86 @@
+//! Keeps the quota share in the state equal to that of the collection's limits.
+//!
+//! The state machine enforces the share, so that concurrent commands can't exceed it together. The share reaches it as
+//! [`Upkeep::Limit`], in front of the first command of each term and of the first one after a change of the limits.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::timer::BoxFuture;
+use tokio::sync::watch;
+
+use super::budget::Limits;
+use crate::Result;
+use crate::cluster::program::BOUNDED_COMMANDS;
+use crate::replication::{ShardState, ShardStatus};
+use crate::state::{Command, Operation, Share, Upkeep};
+
+/// Proposes the share of one partition.
+#[derive(Debug)]
+pub(super) struct ShareProposer {
+    state: Arc<dyn ShardState>,
+    status: watch::Receiver<ShardStatus>,
+    limits: watch::Receiver<Limits>,
+    partitions: u32,
+    /// The formats that all nodes read.
+    formats: Arc<AtomicU32>,
+    /// What was proposed last, and in which term: another leader may have proposed another share since.
+    proposed: Arc<Mutex<Option<(u64, Share)>>>,
+}
+
+/// Has the share proposed again unless its command is known to be applied.
+struct Unconfirmed(Option<Arc<Mutex<Option<(u64, Share)>>>>);
+
+impl Drop for Unconfirmed {
+    fn drop(&mut self) {
+        if let Some(proposed) = &self.0 {
+            *proposed.lock().unpoisoned() = None;
+        }
+    }
+}
+
+impl ShareProposer {
+    pub(super) fn new(
+        state: Arc<dyn ShardState>,
+        limits: watch::Receiver<Limits>,
+        partitions: u32,
+        formats: Arc<AtomicU32>,
+    ) -> Self {
+        ShareProposer { status: state.status(), state, limits, partitions, formats, proposed: Arc::default() }
+    }
+
+    /// Whether all nodes can apply the command, so that the state machine enforces the share.
+    pub(super) fn is_enforced(&self) -> bool {
+        self.formats.load(Ordering::Relaxed) >= BOUNDED_COMMANDS
+    }
+
+    /// Proposes the share unless that was done. Commands that are proposed after this call are checked against it.
+    pub(super) fn propose(&self) -> Option<BoxFuture<'static, Result<()>>> {
+        if !self.is_enforced() {
+            return None;
+        }
+        let share = self.limits.borrow().quota.share(self.partitions);
+        let wanted = Some((self.status.borrow().term, share));
+        // Held until the command is queued: no other command may overtake it.
+        let mut proposed = self.proposed.lock().unpoisoned();
+        if std::mem::replace(&mut *proposed, wanted) == wanted {
+            return None;
+        }
+        let outcome =
+            self.state.write(Command { rid: None, operation: Operation::Upkeep(Upkeep::Limit(share)) });
+        drop(proposed);
+        let mut unconfirmed = Unconfirmed(Some(self.proposed.clone()));
+        Some(Box::pin(async move {
+            outcome.await?;
+            unconfirmed.confirm();
+            Ok(())
+        }))
+    }
+}
+
+impl Unconfirmed {
+    fn confirm(&mut self) {
+        self.0 = None;
+    }
+}
