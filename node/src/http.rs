@@ -228,11 +228,7 @@ async fn readyz(State(views): State<Views>, RawQuery(query): RawQuery) -> Respon
 /// A line for a node that is ready, but refuses commands that add data.
 fn nearly_full(status: &serde_json::Value) -> Option<String> {
     let disk = status.pointer("/health/disk").filter(|disk| disk["read_only"] == true)?;
-    let mib = |key: &str| disk[key].as_u64().unwrap_or_default() >> 20;
-    let (free, kept, total) = (mib("free_bytes"), mib("kept_bytes"), mib("total_bytes"));
-    Some(format!(
-        "[!] disk: only deletes are taken, {free} MiB of {total} MiB are free, {kept} MiB are kept for what is stored already\n"
-    ))
+    Some(format!("[!] disk: only deletes are taken, {}\n", disk["reason"].as_str()?))
 }
 
 async fn metrics(State(views): State<Views>) -> Response {

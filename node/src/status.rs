@@ -6,7 +6,7 @@ use odgm_shard::replication::mst::MstShard;
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::replication::{Opened, ShardState};
 use odgm_shard::runtime::CoreRuntime;
-use odgm_storage::composite::{DiskSpace, DiskSpaceState, Status};
+use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage, Status};
 use odgm_storage::snapshot::SnapshotInfo;
 use serde_json::{Map, Value, json};
 
@@ -117,13 +117,20 @@ fn layer(status: &Status) -> Value {
 }
 
 /// The free space on the disk; without figures where the file system does not report any.
-fn disk(room: &DiskSpace) -> Value {
+fn disk(measured: &DiskMeasurement) -> Value {
+    let room = measured.space();
+    let inodes = |count: u64| (measured.total.inodes != u64::MAX).then_some(count);
     let known = |bytes: u64| (room.total_bytes != u64::MAX).then_some(bytes);
     json!({
         "read_only": room.state != DiskSpaceState::Ample,
         "free_bytes": known(room.free_bytes),
         "kept_bytes": known(room.kept_bytes),
         "total_bytes": known(room.total_bytes),
+        "free_inodes": inodes(measured.free().inodes),
+        "kept_inodes": inodes(measured.kept().inodes),
+        "total_inodes": inodes(measured.total.inodes),
+        "shortage": measured.shortage().map(Shortage::name),
+        "reason": measured.shortage().map(|_| measured.to_string()),
     })
 }
 
@@ -159,7 +166,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "log": log,
         "snapshot": layer(&health.snapshot),
         "data": layer(&health.data),
-        "disk": disk(&context.stores.storage.room()),
+        "disk": disk(&context.stores.storage.disk_measurement()),
         "shards": context.shards.failing().iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
     });
     json!({

@@ -2,6 +2,7 @@
 //! [`ShardFactory`].
 
 pub mod basic;
+mod disk_policy;
 mod factory;
 mod log_clock;
 pub mod mst;
@@ -20,6 +21,7 @@ use crate::Result;
 use crate::object::{NodeId, ReplicaId};
 use crate::state::{Change, Command, ObjectView, Outcome, Position};
 
+pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
 pub use log_clock::{ClockStep, LogTime};
 pub use queue::WriteOptions;

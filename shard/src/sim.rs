@@ -11,6 +11,7 @@ mod client;
 mod cluster;
 mod data;
 mod disk;
+mod disk_watch;
 mod facts;
 mod fault_kind;
 mod faults;

@@ -6,10 +6,12 @@
 //! [`CompositeStorage::check`] from time to time.
 
 pub(crate) mod aside;
+mod ballast;
 mod boot;
 mod check;
 mod directory;
 mod disk_space;
+mod disk_watch;
 mod health;
 mod incomplete;
 mod layers;
@@ -17,6 +19,7 @@ pub(crate) mod lost;
 mod metered;
 mod metrics;
 mod options;
+mod quota;
 mod removal;
 mod replica_locks;
 mod replicas;
@@ -28,7 +31,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) use directory::{LOCK, LOG, SHARDS};
-pub use disk_space::{DiskSpace, DiskSpaceState};
+pub use disk_space::{DiskMeasurement, DiskSpace, DiskSpaceState, Shortage};
 pub use health::{Health, Status};
 pub use layers::Layers;
 pub use metered::Clock;
@@ -39,7 +42,7 @@ pub use options::{
 pub use shard::ShardStorage;
 
 use self::directory::CHECKPOINTS;
-use self::disk_space::DiskSpaceWatch;
+use self::disk_watch::DiskSpaceWatch;
 use self::health::{Call, Faults, Layer};
 use self::metered::{LayerMeter, MeteredData, MeteredLog, MeteredSnapshots};
 use self::metrics::StorageCounters;
@@ -113,7 +116,7 @@ impl CompositeStorage {
         options.validate()?;
         disk.create_dir_all(&dir.join(SHARDS))?;
         let lock = disk.lock(&dir.join(LOCK))?;
-        let room = DiskSpaceWatch::open(disk.clone(), dir)?;
+        let room = DiskSpaceWatch::open(disk.clone(), dir, options.log.options.segment_bytes)?;
         Layers::from(&options).agree(&*disk, dir)?;
         let log: Arc<dyn AppendOnlyLogStorage> = match options.log.backend {
             LogBackend::AppendLog => AppendLog::open(
@@ -170,8 +173,8 @@ impl CompositeStorage {
     /// are all still held by somebody is handed out again.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] when its log or data are damaged, [`Error::Refused`] when a repair gave it up, or
-    /// what a layer answers.
+    /// [`Error::Corrupt`] when its log or data are damaged, [`Error::Refused`] when a repair gave it up,
+    /// [`Error::Full`] when the disk has too few inodes for a new one, or what a layer answers.
     pub fn shard(&self, group: GroupId, replica: u64) -> Result<ShardStorage> {
         let (lock, others) = self.locks.of(group, replica);
         let _guard = lock.lock().unpoisoned();
@@ -182,6 +185,7 @@ impl CompositeStorage {
         lost::refuse(&*self.disk, &dir)?;
         let held = self.shards().values().filter(|open| open.is_held()).count();
         self.check_write_buffers((held + others) as u64 + 1)?;
+        self.check_inodes(&dir)?;
         self.disk.create_dir_all(&dir)?;
         if self.engine.is_some() {
             checkpoints::set_damaged_aside(&self.dir, &dir.join(CHECKPOINTS))?;

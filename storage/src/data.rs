@@ -41,7 +41,7 @@ pub use fjall::{FjallData, FjallEngine};
 pub use memory::MemoryData;
 pub use options::DataStoreOptions;
 pub use page::{Cursor, Page, Select};
-pub use statistics::{DataStatistics, OperationCounts};
+pub use statistics::{Churn, DataStatistics, OperationCounts};
 pub use transaction::{Swap, Transaction};
 pub use writer::{Writer, WriterLock};
 
@@ -124,6 +124,19 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
 
     /// What is held, and what was done since the store was opened.
     fn statistics(&self) -> DataStatistics;
+
+    /// What was written since the store was opened. Waits for nothing. Zero for a store that keeps no obsolete rows.
+    fn churn(&self) -> Churn {
+        Churn::default()
+    }
+
+    /// About how many bytes of the disk the rows take, including deleted and overwritten ones. Zero for a store in memory.
+    ///
+    /// # Errors
+    /// When the files cannot be listed.
+    fn stored_bytes(&self) -> Result<u64> {
+        Ok(0)
+    }
 
     /// Writes everything that is only in memory and in a journal to its place; durable when it returns.
     fn flush(&self) -> Result<()>;

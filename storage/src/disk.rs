@@ -8,6 +8,7 @@ mod again;
 #[cfg(target_os = "linux")]
 mod direct;
 mod file;
+mod margin;
 mod real;
 #[cfg(feature = "testing")]
 mod sim;
@@ -18,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub(crate) use again::write_again;
+pub use margin::{Margin, Space};
 pub use real::RealDisk;
 #[cfg(feature = "testing")]
 pub use sim::{Fault, SimDisk};
@@ -78,21 +80,36 @@ pub trait Disk: Send + Sync + Debug {
         Ok(u64::MAX)
     }
 
+    /// [`Disk::free_bytes`], with the inodes that this process may still use.
+    fn free_space(&self, dir: &Path) -> Result<Space> {
+        Ok(Space { bytes: self.free_bytes(dir)?, ..Space::UNLIMITED })
+    }
+
+    /// [`Disk::total_bytes`], with the inodes of the file system.
+    fn total_space(&self, dir: &Path) -> Result<Space> {
+        Ok(Space { bytes: self.total_bytes(dir)?, ..Space::UNLIMITED })
+    }
+
     /// Makes a file that takes so many bytes of the disk, or nothing. What is in it does not matter.
     fn allocate(&self, path: &Path, bytes: u64) -> Result<()> {
-        let file = self.open(path, OpenMode::CreateNew)?;
-        let zeroes = vec![0; bytes.min(1 << 20) as usize];
-        let mut at = 0;
-        while at < bytes {
-            let len = (bytes - at).min(zeroes.len() as u64);
-            if let Err(error) = file.write_at(&zeroes[..len as usize], at) {
-                self.remove(path)?;
-                return Err(error);
-            }
-            at += len;
+        let written = write_zeroes(&*self.open(path, OpenMode::CreateNew)?, bytes);
+        if written.is_err() {
+            self.remove(path)?;
         }
-        Ok(())
+        written
     }
+}
+
+/// Fills a new file with so many zeroes.
+fn write_zeroes(file: &dyn DiskFile, bytes: u64) -> Result<()> {
+    let zeroes = vec![0; bytes.min(1 << 20) as usize];
+    let mut at = 0;
+    while at < bytes {
+        let len = (bytes - at).min(zeroes.len() as u64);
+        file.write_at(&zeroes[..len as usize], at)?;
+        at += len;
+    }
+    Ok(())
 }
 
 /// An open file. Calls on one file may come from several threads.

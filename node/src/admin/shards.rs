@@ -119,11 +119,7 @@ async fn compact(running: &RunningReplica, rid: Option<&str>) -> Result<(), Refu
     if rid.is_some() && last.as_deref() == rid {
         return Ok(());
     }
-    let data = running.data.clone();
-    let compacted = tokio::task::spawn_blocking(move || data.compact()).await;
-    compacted
-        .map_err(|error| odgm_shard::Error::Internal(error.to_string()))?
-        .map_err(odgm_shard::Error::from)?;
+    crate::monitor::reclaim::compact(running).await?;
     *last = rid.map(str::to_owned);
     Ok(())
 }
@@ -171,18 +167,19 @@ async fn transfer(
         prefer(context, running.group, raft.replica()).await;
         return Ok(json!({"serving": to}));
     }
-    let target = others.iter().find(|(_, name)| to.is_none_or(|to| to == name));
-    let Some((replica, name)) = target else {
+    let targets = others.iter().filter(|(_, name)| to.is_none_or(|to| to == name));
+    let targets: Vec<ReplicaId> = targets.map(|(replica, _)| *replica).collect();
+    if targets.is_empty() {
         let names: Vec<&str> = others.iter().map(|(_, name)| name.as_str()).collect();
         let message = match to {
             None => "no other replica can serve".to_owned(),
             Some(to) => format!("{to:?} is no other voter, allowed are [{}]", names.join(", ")),
         };
         return Err(Refusal::new(Code::InvalidParameter, message));
-    };
-    raft.transfer_leader(*replica).await?;
-    prefer(context, running.group, *replica).await;
-    Ok(json!({"serving": name}))
+    }
+    let leader = raft.transfer_leader_to_any(&targets).await?;
+    prefer(context, running.group, leader).await;
+    Ok(json!({"serving": others.iter().find(|(replica, _)| *replica == leader).map(|(_, name)| name)}))
 }
 
 /// Has the records name the replica that an operator chose, or leadership would go back.

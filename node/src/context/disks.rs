@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use odgm_shard::object::NodeId;
+use odgm_shard::replication::{DiskReport, Reclaim};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::messages::Behind;
@@ -37,8 +38,8 @@ impl DiskProbe {
 #[derive(Debug, Default)]
 pub(crate) struct LowDisks {
     reports: Mutex<BTreeMap<NodeId, Report>>,
-    /// Space is needed here: see whether some can be reclaimed.
-    pub(crate) reclaim_wanted: AtomicBool,
+    /// The most that the disk policy has asked for since the last round of reclaiming.
+    reclaim: Mutex<Reclaim>,
     /// A replica elsewhere has room for a snapshot only without the history.
     pub(crate) trim_wanted: AtomicBool,
 }
@@ -62,20 +63,25 @@ impl LowDisks {
         self.reports.lock().unpoisoned().insert(node, Report { low, behind, heard: now });
     }
 
-    pub(crate) fn is_any_low(&self, now: Duration) -> bool {
-        self.reports.lock().unpoisoned().values().any(|report| report.low && report.is_valid(now))
-    }
-
-    pub(crate) fn is_low(&self, node: NodeId, now: Duration) -> bool {
-        self.reports.lock().unpoisoned().get(&node).is_some_and(|report| report.low && report.is_valid(now))
-    }
-
-    /// Whether a node may leave out what it is sent.
-    pub(crate) fn lacks_room(&self, node: NodeId, now: Duration) -> bool {
+    /// The last report of a node, while it is valid.
+    pub(crate) fn report(&self, node: NodeId, now: Duration) -> DiskReport {
         let reports = self.reports.lock().unpoisoned();
-        reports
-            .get(&node)
-            .is_some_and(|report| (report.low || report.behind.is_some()) && report.is_valid(now))
+        let valid = reports.get(&node).filter(|report| report.is_valid(now));
+        valid.map_or_else(DiskReport::default, |report| DiskReport {
+            is_low: report.low,
+            is_behind: report.behind.is_some(),
+        })
+    }
+
+    /// Asks for space on this node's disk.
+    pub(crate) fn want_reclaim(&self, reclaim: Reclaim) {
+        let mut wanted = self.reclaim.lock().unpoisoned();
+        *wanted = reclaim.max(*wanted);
+    }
+
+    /// What was asked for since the last call.
+    pub(crate) fn take_reclaim(&self) -> Reclaim {
+        std::mem::take(&mut *self.reclaim.lock().unpoisoned())
     }
 
     /// The nodes with replicas that are behind for lack of room.
@@ -107,9 +113,9 @@ mod tests {
         let (disks, second) = (LowDisks::default(), Duration::from_secs);
         disks.heard(NodeId(1), true, None, second(0));
         disks.heard(NodeId(2), true, None, second(5));
-        assert!(disks.is_low(NodeId(1), second(5)) && disks.is_low(NodeId(2), second(5)));
-        assert!(!disks.is_low(NodeId(1), second(8)) && disks.is_low(NodeId(2), second(8)));
+        let are_low = |at| [1, 2].map(|node| disks.report(NodeId(node), second(at)).is_low);
+        assert_eq!((are_low(5), are_low(8)), ([true, true], [false, true]));
         disks.heard(NodeId(2), false, None, second(8));
-        assert!(!disks.is_low(NodeId(2), second(8)));
+        assert_eq!(are_low(8), [false, false]);
     }
 }

@@ -1,25 +1,22 @@
-//! Free space on the disks of the nodes. Checks this node's disk several times a second and reports it to the others.
-//! While a disk is nearly full, commands that add data are refused, and [`reclaim`](super::reclaim) is asked for space.
+//! Applies the [`DiskPolicy`]: measures this node's disk several times a second, decides, and reports to the other nodes.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::gauge;
 use odgm_shard::object::NodeId;
-use odgm_shard::replication::{Allowance, Role};
-use odgm_storage::composite::{DiskSpace, DiskSpaceState};
+use odgm_shard::replication::{DiskFacts, DiskPolicy, DiskReport, Reclaim, Role};
+use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_transport::link::Class;
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::context::NodeContext;
 use crate::messages::{self, Behind, NodeRequest};
 use crate::shards::leadership;
 
-/// With less free space not even a delete can be applied.
-const LEAST_FOR_DELETES: u64 = 2 << 20;
-/// How often the disk is checked. What clients can write in between is bounded by the budget of requests.
+/// How often the disk is measured. What clients can write in between is bounded by the budget of requests.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often the report to the other nodes is repeated.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,94 +27,98 @@ const TRIM_FOR_AT_LEAST: Duration = Duration::from_secs(60);
 
 /// Watches until the node stops.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
+    let (policy, policies) = watch::channel(DiskPolicy::decide(&DiskFacts::default()));
+    // Transfers take time, and the disk must be measured meanwhile.
+    let transfers = context.stop.run_until_cancelled(transfer_leadership(&context, policies));
+    tokio::join!(decide(&context, policy), transfers);
+}
+
+async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
     let mut polls = tokio::time::interval(CHECK_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut reported, mut transferred) = ((DiskSpaceState::Ample, Instant::now()), Instant::now());
-    let (mut trimmed, mut refused): (Option<Instant>, bool) = (None, false);
-    let mut was_behind = false;
+    let (mut logged, mut reported) = (DiskMeasurement::default(), (DiskReport::default(), Instant::now()));
+    let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
     while context.stop.run_until_cancelled(polls.tick()).await.is_some() {
-        let (stores, taken) = (context.stores.clone(), context.budget.taken_bytes());
-        let looked = tokio::task::spawn_blocking(move || stores.storage.look_at_room(taken)).await;
-        let room = match looked {
-            Ok(Ok(room)) => room,
-            // The health of the log reports the failure.
-            Ok(Err(_)) | Err(_) => continue,
-        };
-        apply(&context, &room);
-        let behind = behind(&context);
-        let is_behind = behind.is_some();
-        if (room.state, is_behind) != (reported.0, was_behind) || reported.1.elapsed() >= REPORT_INTERVAL {
-            report(&context, reported.0, &room, behind);
-            (reported, was_behind) = ((room.state, Instant::now()), is_behind);
+        let (stores, inflight) = (context.stores.clone(), context.budget.taken_bytes());
+        let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
+        // The health of the log reports a failure.
+        let Ok(Ok(measured)) = measuring.await else { continue };
+        let behind = context.behind_for_lack_of_room();
+        let peers = context.links.peers().into_keys().map(|peer| NodeId(peer.0));
+        let policy = DiskPolicy::decide(&DiskFacts {
+            node: context.node,
+            measured,
+            is_behind: !behind.is_empty(),
+            refused_value: context.budget.lacked_room(),
+            peers: peers.map(|peer| (peer, context.low_disks.report(peer, context.now()))).collect(),
+        });
+        apply(context, &policy, &measured);
+        update_metrics(&measured);
+        log_change(context, &std::mem::replace(&mut logged, measured), &measured);
+        if policy.report != reported.0 || reported.1.elapsed() >= REPORT_INTERVAL {
+            let behind = Behind { groups: behind, snapshot_bytes: policy.allowance.snapshot_bytes };
+            report(context, policy.report, behind);
+            reported = (policy.report, Instant::now());
         }
         // Only when needed: there may be thousands of shards.
-        if refused || context.low_disks.is_any_low(context.now()) {
-            refused = refuse_adds(&context);
+        if refuses || policy.has_low_peers() {
+            refuses = refuse_adds(context, &policy);
         }
-        // A large value may have been refused while there is still space for small ones.
-        let is_low = room.state != DiskSpaceState::Ample || is_behind || context.budget.lacked_room();
-        if is_low {
-            context.low_disks.reclaim_wanted.store(true, Ordering::Relaxed);
-        }
-        let trims = context.low_disks.trim_wanted.swap(false, Ordering::Relaxed) || is_low || refused;
+        let for_follower = context.low_disks.trim_wanted.swap(false, Ordering::Relaxed);
+        let trims = for_follower || refuses || policy.reclaim == Reclaim::Everything;
         if trims && trimmed.replace(Instant::now()).is_none() {
             context.shards.trim_history(&context.records(), true);
         } else if trimmed.take_if(|last| last.elapsed() > TRIM_FOR_AT_LEAST).is_some() {
             context.shards.trim_history(&context.records(), false);
         }
-        if room.state != DiskSpaceState::Ample && transferred.elapsed() >= TRANSFER_INTERVAL {
-            transferred = Instant::now();
-            transfer_leadership(&context).await;
+        published.send_replace(policy);
+    }
+}
+
+fn apply(context: &NodeContext, policy: &DiskPolicy, measured: &DiskMeasurement) {
+    let reason = format!("the disk of node {} is nearly full, {measured}", context.config.node.name);
+    context.budget.set_room(policy.client_bytes, &reason);
+    context.factory.raft_router.apply_disk_policy(policy);
+    context.factory.mst_router.room().allow(policy.allowance.clone());
+    context.low_disks.want_reclaim(policy.reclaim);
+}
+
+fn update_metrics(measured: &DiskMeasurement) {
+    let (free, kept, total) = (measured.free(), measured.kept(), measured.total);
+    gauge!("odgm_disk_free_bytes").set(free.bytes as f64);
+    gauge!("odgm_disk_kept_bytes").set(kept.bytes as f64);
+    gauge!("odgm_disk_total_bytes").set(total.bytes as f64);
+    gauge!("odgm_disk_free_inodes").set(free.inodes as f64);
+    gauge!("odgm_disk_kept_inodes").set(kept.inodes as f64);
+    gauge!("odgm_disk_total_inodes").set(total.inodes as f64);
+    gauge!("odgm_disk_read_only").set(u8::from(measured.state() != DiskSpaceState::Ample));
+    for shortage in Shortage::ALL {
+        let is_short = measured.shortage() == Some(shortage);
+        gauge!("odgm_disk_shortage", "resource" => shortage.name()).set(u8::from(is_short));
+    }
+}
+
+fn log_change(context: &NodeContext, before: &DiskMeasurement, now: &DiskMeasurement) {
+    if (before.state(), before.shortage()) == (now.state(), now.shortage()) {
+        return;
+    }
+    let (dir, shortage) = (context.stores.dir.display(), now.shortage().map(Shortage::name));
+    match now.state() {
+        DiskSpaceState::Ample => {
+            tracing::info!(%dir, "the disk has free space again, accepting writes: {now}")
+        }
+        DiskSpaceState::Short => {
+            tracing::warn!(%dir, shortage, "the disk is nearly full, accepting only deletes: {now}");
+        }
+        DiskSpaceState::Full => {
+            tracing::error!(%dir, shortage, "the disk is full, replicas here fall behind: {now}");
         }
     }
 }
 
-fn apply(context: &NodeContext, room: &DiskSpace) {
-    let name = &context.config.node.name;
-    context.budget.set_room(room.value_bytes(), &format!("the disk of node {name} is nearly full, {room}"));
-    context.factory.raft_router.set_disk_full(room.state == DiskSpaceState::Full);
-    context.factory.raft_router.refuse_commands(room.free_bytes < LEAST_FOR_DELETES);
-    let allowance = Allowance {
-        value_bytes: context.stores.storage.room_for_replication(),
-        snapshot_bytes: context.stores.storage.room_for_snapshots(),
-        others_with_room: others_with_room(context),
-    };
-    context.factory.mst_router.room().allow(allowance.clone());
-    context.factory.raft_router.room().allow(allowance);
-    gauge!("odgm_disk_free_bytes").set(room.free_bytes as f64);
-    gauge!("odgm_disk_kept_bytes").set(room.kept_bytes as f64);
-    gauge!("odgm_disk_total_bytes").set(room.total_bytes as f64);
-    gauge!("odgm_disk_read_only").set(u8::from(room.state != DiskSpaceState::Ample));
-}
-
-fn others_with_room(context: &NodeContext) -> BTreeSet<NodeId> {
-    let (present, now) = (context.links.peers().into_keys().map(|peer| NodeId(peer.0)), context.now());
-    present.filter(|node| !context.low_disks.lacks_room(*node, now)).collect()
-}
-
-fn behind(context: &NodeContext) -> Option<Behind> {
-    let groups = context.behind_for_lack_of_room();
-    let snapshot_bytes = context.stores.storage.room_for_snapshots();
-    (!groups.is_empty()).then_some(Behind { groups, snapshot_bytes })
-}
-
-fn report(context: &NodeContext, before: DiskSpaceState, room: &DiskSpace, behind: Option<Behind>) {
-    if room.state != before {
-        let dir = context.stores.dir.display();
-        match room.state {
-            DiskSpaceState::Ample => {
-                tracing::info!(%dir, "the disk has room again, writes are taken: {room}")
-            }
-            DiskSpaceState::Short => {
-                tracing::warn!(%dir, "the disk is nearly full, only deletes are taken: {room}")
-            }
-            DiskSpaceState::Full => {
-                tracing::error!(%dir, "the disk is full, replicas here fall behind: {room}")
-            }
-        }
-    }
-    let low = room.state != DiskSpaceState::Ample;
-    let message = messages::encode(&NodeRequest::DiskSpace { low, behind });
+fn report(context: &NodeContext, report: DiskReport, behind: Behind) {
+    let request = NodeRequest::DiskSpace { low: report.is_low, behind: report.is_behind.then_some(behind) };
+    let message = messages::encode(&request);
     for peer in context.links.peers().into_keys() {
         // A node that is away gets the next report.
         let _ = context.links.send(peer, Class::Control, message.clone());
@@ -126,45 +127,32 @@ fn report(context: &NodeContext, before: DiskSpaceState, room: &DiskSpace, behin
 
 /// Refuses commands that add data to the shards served here that need a voter without space for their majority. Returns
 /// whether there are any.
-fn refuse_adds(context: &NodeContext) -> bool {
-    let (mut refused, now, mut with_room) = (false, context.now(), others_with_room(context));
-    // Its own disk refuses by the budget.
-    with_room.insert(context.node);
+fn refuse_adds(context: &NodeContext, policy: &DiskPolicy) -> bool {
+    let (mut refuses, map) = (false, context.records());
     for (_, running) in context.shards.all() {
         let status = running.replica.state.status().borrow().clone();
-        let low: Vec<NodeId> = status
-            .voters
-            .iter()
-            .map(|(_, node)| *node)
-            .filter(|node| *node != context.node && context.low_disks.is_low(*node, now))
-            .collect();
-        let able = status.voters.iter().filter(|(_, node)| with_room.contains(node)).count();
-        let is_refused = status.role == Role::Serving
-            && running.replica.raft.is_some()
-            && !low.is_empty()
-            && 2 * able <= status.voters.len();
-        if is_refused {
-            let map = context.records();
-            let names: Vec<String> = low.iter().map(|node| map.name_of(*node)).collect();
-            let reason = format!("the disks of other replicas, on {}, are nearly full", names.join(" and "));
-            running.refuse_adds(Some(&reason));
-        } else {
-            running.refuse_adds(None);
-        }
-        refused |= is_refused;
+        let leads = status.role == Role::Serving && running.replica.raft.is_some();
+        let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
+        let blocking = if leads { policy.blocking_voters(&voters) } else { Vec::new() };
+        let reason = (!blocking.is_empty()).then(|| {
+            let names: Vec<String> = blocking.iter().map(|node| map.name_of(*node)).collect();
+            format!("the disks of other replicas, on {}, are nearly full", names.join(" and "))
+        });
+        running.refuse_adds(reason.as_deref());
+        refuses |= reason.is_some();
     }
-    refused
+    refuses
 }
 
-/// Transfers leadership to replicas on nodes with enough space.
-async fn transfer_leadership(context: &NodeContext) {
-    let now = context.now();
-    for (_, running) in context.shards.all() {
-        if let Some(raft) = &running.replica.raft {
-            leadership::transfer_leadership(raft, |node| {
-                *node != context.node && !context.low_disks.lacks_room(*node, now)
-            })
-            .await;
+/// Transfers leadership to the policy's successors whenever it has any.
+async fn transfer_leadership(context: &NodeContext, mut policy: watch::Receiver<DiskPolicy>) {
+    while policy.wait_for(|policy| !policy.successors.is_empty()).await.is_ok() {
+        for (_, running) in context.shards.all() {
+            if let Some(raft) = &running.replica.raft {
+                let successors = policy.borrow().successors.clone();
+                leadership::transfer_leadership(raft, |node| successors.contains(node)).await;
+            }
         }
+        tokio::time::sleep(TRANSFER_INTERVAL).await;
     }
 }

@@ -1,41 +1,126 @@
-//! Reclaims space that is no longer used, while the disk is nearly full: deleted rows, journals, the log and old snapshots.
+//! Reclaims the disk space of deleted, expired and overwritten rows.
+//!
+//! While the disk policy asks for space, a few deletes are enough for a rewrite, and journals, the log and old snapshots are
+//! released too. Otherwise a replica is rewritten when most of its files are obsolete: see [`garbage`].
+
+mod garbage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use odgm_shard::object::GroupId;
+use odgm_shard::object::{GroupId, ReplicaId};
+use odgm_shard::replication::Reclaim;
 use tokio::time::Instant;
 
+use self::garbage::{Garbage, is_mostly_obsolete};
 use crate::context::NodeContext;
+use crate::context::shards::RunningReplica;
 
-/// The least time between two rounds. It is longer when the last round took longer.
+/// The least time between two rounds while space is short. It is longer when the last round took longer.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Data are rewritten when more than one in this many of their rows was deleted since the last time.
+/// While space is short, data are rewritten when more than one in this many of their rows was deleted since the last time.
 const COMPACT_RATIO: u64 = 64;
+/// The least time between two rounds while space is not short.
+const BACKGROUND_INTERVAL: Duration = Duration::from_secs(5);
+/// Counting live rows gets at most one part in this many of the time.
+const COUNT_SHARE: u32 = 20;
 
-/// Reclaims space whenever some is wanted, until the node stops.
+/// Reclaims space until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let (mut deleted, mut pause) = (BTreeMap::new(), INTERVAL);
-    while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
-        let begun = Instant::now();
-        if context.low_disks.reclaim_wanted.swap(false, Ordering::Relaxed) {
-            context.stop.run_until_cancelled(round(&context, &mut deleted)).await;
-        }
-        pause = INTERVAL.max(begun.elapsed());
+    let both = async { tokio::join!(while_short(&context), in_background(&context)) };
+    context.stop.run_until_cancelled(both).await;
+}
+
+/// Rewrites the data of a replica without the obsolete rows, and releases the files that held them: journals, and the
+/// checkpoint some seconds later. Retained snapshot files stay.
+pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard::Result<()> {
+    let data = running.data.clone();
+    blocking(move || data.compact().and_then(|()| data.give_back())).await?;
+    match &running.replica.raft {
+        Some(raft) => raft.renew_snapshot().await,
+        None => Ok(()),
     }
 }
 
-/// The data first, because a snapshot keeps their old files. But also meanwhile: they may wait for just that room.
-async fn round(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
+async fn in_background(context: &NodeContext) {
+    let mut known: BTreeMap<(GroupId, ReplicaId), Garbage> = BTreeMap::new();
+    let mut counting = Duration::ZERO;
+    loop {
+        tokio::time::sleep(BACKGROUND_INTERVAL.max(std::mem::take(&mut counting) * COUNT_SHARE)).await;
+        let mut before = std::mem::take(&mut known);
+        // A replica that is removed during the round must not be held open.
+        let groups: Vec<GroupId> = context.shards.all().into_iter().map(|(group, _)| group).collect();
+        for running in groups.into_iter().filter_map(|group| context.shards.get(group)) {
+            let id = (running.group, running.record.replica);
+            let garbage = before.remove(&id).unwrap_or_else(|| Garbage::new(context.now()));
+            let garbage = known.entry(id).or_insert(garbage);
+            // A rewrite needs free space at first. Without it, `while_short` decides.
+            let has_space = context.stores.storage.disk_measurement().shortage().is_none();
+            if garbage.observe(running.data.churn(), context.now())
+                && has_space
+                && let Err(error) = collect(context, &running, garbage, &mut counting).await
+                && !running.stop.is_cancelled()
+            {
+                tracing::warn!(group = %running.group, %error, "failed to reclaim the space of deleted data");
+            }
+        }
+    }
+}
+
+/// Counts the live rows of a replica if that is due, adding the time to `counting`, and rewrites it if they are few.
+async fn collect(
+    context: &NodeContext,
+    running: &RunningReplica,
+    garbage: &mut Garbage,
+    counting: &mut Duration,
+) -> odgm_shard::Result<()> {
+    let data = running.data.clone();
+    let (mut stored_bytes, [rows, ..]) =
+        blocking(move || Ok((data.stored_bytes()?, data.statistics().rows))).await?;
+    if let Some(raft) = &running.replica.raft {
+        stored_bytes = stored_bytes.max(raft.checkpoint_bytes().await);
+    }
+    if !garbage.is_due(stored_bytes, rows, context.now()) {
+        return Ok(());
+    }
+    let (data, began) = (running.data.clone(), Instant::now());
+    let is_obsolete = blocking(move || is_mostly_obsolete(&*data.view(), stored_bytes)).await;
+    *counting += began.elapsed();
+    // A failure backs off like a rewrite that did not help.
+    garbage.note_count(!matches!(is_obsolete, Ok(false)), context.now());
+    if is_obsolete? {
+        let (collection, partition) = (&running.collection, running.partition);
+        tracing::info!(%collection, %partition, stored_bytes, "compacting a replica whose files are mostly obsolete");
+        let _one = running.compacted.lock().await;
+        compact(running).await?;
+    }
+    Ok(())
+}
+
+async fn while_short(context: &NodeContext) {
+    let (mut deleted, mut pause) = (BTreeMap::new(), INTERVAL);
+    loop {
+        tokio::time::sleep(pause).await;
+        let began = Instant::now();
+        match context.low_disks.take_reclaim() {
+            Reclaim::Nothing => {}
+            Reclaim::DeletedRows => rewrite_data(context, &mut deleted).await,
+            Reclaim::Everything => reclaim_everything(context, &mut deleted).await,
+        }
+        pause = INTERVAL.max(began.elapsed());
+    }
+}
+
+/// The data first, because a snapshot keeps their old files. But the logs also meanwhile: the data may wait for their space.
+async fn reclaim_everything(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
     let mut rewriting = std::pin::pin!(rewrite_data(context, deleted));
-    let (mut is_rewritten, mut patience) = (false, INTERVAL);
+    let (mut is_rewritten, mut timeout) = (false, INTERVAL);
     while !is_rewritten {
-        is_rewritten = tokio::time::timeout(patience, &mut rewriting).await.is_ok();
-        let begun = Instant::now();
+        is_rewritten = tokio::time::timeout(timeout, &mut rewriting).await.is_ok();
+        let began = Instant::now();
         purge_logs(context).await;
-        patience = INTERVAL.max(begun.elapsed());
+        timeout = INTERVAL.max(began.elapsed());
     }
 }
 
@@ -43,7 +128,7 @@ async fn round(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
 async fn rewrite_data(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
     for (group, running) in context.shards.all() {
         let (data, before) = (running.data.clone(), deleted.get(&group).copied().unwrap_or(0));
-        let rewritten = tokio::task::spawn_blocking(move || {
+        let rewritten = blocking(move || {
             let held = data.statistics();
             let deletes = held.operations.deletes;
             let compacts = deletes.saturating_sub(before) * COMPACT_RATIO > held.rows.iter().sum();
@@ -51,12 +136,11 @@ async fn rewrite_data(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64
                 data.compact()?;
             }
             data.give_back()?;
-            Ok::<_, odgm_storage::Error>(if compacts { deletes } else { before })
+            Ok(if compacts { deletes } else { before })
         });
         match rewritten.await {
-            Ok(Ok(deletes)) => drop(deleted.insert(group, deletes)),
-            Ok(Err(error)) => tracing::warn!(%group, %error, "the data of a shard gave no room back"),
-            Err(error) => tracing::error!(%group, %error, "giving room back failed"),
+            Ok(deletes) => drop(deleted.insert(group, deletes)),
+            Err(error) => tracing::warn!(%group, %error, "failed to reclaim the space of deleted data"),
         }
     }
 }
@@ -66,12 +150,19 @@ async fn purge_logs(context: &NodeContext) {
         if let Some(raft) = &running.replica.raft
             && let Err(error) = raft.give_back().await
         {
-            tracing::warn!(%group, %error, "the log of a shard gave no room back");
+            tracing::warn!(%group, %error, "failed to reclaim log space");
         }
     }
     if let Some(system) = context.system()
         && let Err(error) = system.raft.give_back().await
     {
-        tracing::debug!(%error, "the system shard gave no room back");
+        tracing::debug!(%error, "failed to reclaim log space of the system shard");
     }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> odgm_storage::Result<T> + Send + 'static,
+) -> odgm_shard::Result<T> {
+    let joined = tokio::task::spawn_blocking(work).await;
+    Ok(joined.map_err(|error| odgm_shard::Error::Internal(error.to_string()))??)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use odgm_shard::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
-use odgm_shard::replication::{Role, ShardState};
+use odgm_shard::replication::{DiskReport, Role, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 
@@ -81,7 +81,7 @@ fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<Node
     let is_ready = |node: NodeId| {
         present.contains_key(&PeerId(node.0))
             && context.client_reach.is_ready(node)
-            && !context.low_disks.is_low(node, now)
+            && context.low_disks.report(node, now) == DiskReport::default()
             && map.nodes.get(&node).is_some_and(|known| !known.record.drained)
     };
     since.retain(|node, _| is_ready(*node));

@@ -29,8 +29,8 @@ pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
     }
 }
 
-/// Transfers leadership to the replica with the smallest lag, of those on nodes that may lead. Returns whether there is
-/// one, and it was told.
+/// Transfers leadership to a replica that answers and has caught up, of those on nodes that may lead. Returns whether one of
+/// them leads now.
 pub(crate) async fn transfer_leadership(
     raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
@@ -39,19 +39,21 @@ pub(crate) async fn transfer_leadership(
     if status.role != Role::Serving {
         return false;
     }
-    let progress = raft.progress();
-    let lag = |replica: ReplicaId| {
-        progress.iter().find(|other| other.replica == replica).map_or(u64::MAX, |p| p.lag)
-    };
-    let others = status.voters.iter().filter(|(replica, node)| *replica != raft.replica() && may_lead(node));
-    let Some(best) = others.map(|(replica, _)| *replica).min_by_key(|replica| lag(*replica)) else {
+    let mut others = raft.progress();
+    others.retain(|other| {
+        other.has_caught_up()
+            && status.voters.iter().any(|(voter, node)| *voter == other.replica && may_lead(node))
+    });
+    others.sort_by_key(|other| other.lag);
+    let candidates: Vec<ReplicaId> = others.iter().map(|other| other.replica).collect();
+    if candidates.is_empty() {
         return false;
-    };
-    let told = raft.transfer_leader(best).await;
-    if let Err(error) = &told {
-        tracing::warn!(group = %raft.group(), %error, "leadership could not be transferred");
     }
-    told.is_ok()
+    let transferred = raft.transfer_leader_to_any(&candidates).await;
+    if let Err(error) = &transferred {
+        tracing::warn!(group = %raft.group(), %error, "failed to transfer leadership");
+    }
+    transferred.is_ok()
 }
 
 /// When the leader's node has disappeared from the cluster's session, there is no need to wait for the random part of

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, key, until, within};
+use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, eventually, key, until, within};
 use odgm_shard::client::{ClientError, Consistency, GridClient, Put};
 use odgm_shard::object::{CollectionName, ObjectKey};
 use odgm_shard::protocol::Code;
@@ -24,9 +24,12 @@ struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     fn mount(at: PathBuf, mib: usize) -> Option<Self> {
+        Self::mount_with(at, &format!("size={mib}m"))
+    }
+
+    fn mount_with(at: PathBuf, options: &str) -> Option<Self> {
         std::fs::create_dir(&at).unwrap();
-        let size = format!("size={mib}m");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "odgm"]).arg(&at).output();
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", options, "odgm"]).arg(&at).output();
         mounted.is_ok_and(|output| output.status.success()).then_some(SmallDisk(at))
     }
 
@@ -197,4 +200,67 @@ async fn values_are_refused_when_the_majority_needs_a_follower_without_room() {
         }
     }
     client.delete(&collection, &object(0), None, None).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_inodes_says_so_restarts_and_deletes_and_then_accepts_writes_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount_with(dir.path().join("disk"), "size=300m,nr_inodes=2000") else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    settings.push(format!("node.data_dir={}", disk.data().join("data").display()));
+    let mut nodes = Cluster::start(&Setup { nodes: 1, partitions: 1, settings, ..Setup::default() });
+    let (client, collection) = (nodes[0].client().await, collection("default"));
+    put(&client, &collection, 0).await.unwrap();
+
+    let filler = disk.data().join("filler");
+    std::fs::create_dir(&filler).unwrap();
+    // The node must not get between two of them, or its ballast would be taken too.
+    nodes[0].freeze();
+    (0..).find(|number: &u32| std::fs::File::create(filler.join(number.to_string())).is_err());
+    nodes[0].thaw();
+    let is_short = |node: &Node| node.fetch("/metrics").contains("odgm_disk_shortage{resource=\"inodes\"} 1");
+    until("the metrics name the inodes", || is_short(&nodes[0]));
+    until("the log names the inodes", || nodes[0].log().contains("inodes are free"));
+    assert_eq!(nodes[0].status().unwrap()["health"]["disk"]["shortage"], "inodes");
+    let refused = client.put(&collection, &object(1), Put::value("1"), None).await.unwrap_err();
+    assert!(refused.to_string().contains("inodes are free"), "{refused}");
+
+    nodes[0].kill();
+    nodes[0].restart();
+    let client = nodes[0].client().await;
+    let found = client.get(&collection, &object(0), Consistency::Linearizable).await.unwrap();
+    assert!(found.value == value(0));
+    client.delete(&collection, &object(0), None, None).await.unwrap();
+    std::fs::remove_dir_all(&filler).unwrap();
+    put(&client, &collection, 1).await.unwrap();
+}
+
+/// MiB that the replicas of a node take on its disk.
+fn replica_mib(node: &Node) -> usize {
+    let output = Command::new("du").arg("-sm").arg(node.data_dir().join("shards")).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).split_whitespace().next().unwrap().parse().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_and_expired_objects_return_their_space_on_a_disk_that_is_not_full() {
+    const COUNT: usize = 12;
+    let spec = |name| format!("{{name: {name}, partitions: 1, replicas: 3, events: {{enabled: false}}}}");
+    let settings = vec![format!("collections=[{}, {}]", spec("default"), spec("expiring"))];
+    let nodes = Cluster::start(&Setup { settings, ..Setup::default() });
+    let (client, deleted, expiring) =
+        (nodes[0].client().await, collection("default"), collection("expiring"));
+    for number in 0..COUNT {
+        put(&client, &deleted, number).await.unwrap();
+        let short_lived = Put { ttl: Some("2s".to_owned()), ..Put::value(value(number)) };
+        let is_put = async || client.put(&expiring, &object(number), short_lived.clone(), None).await.is_ok();
+        eventually("a put with a ttl", is_put).await;
+    }
+    // Its checkpoint keeps the tables.
+    nodes[0].done(&["shard", "compact", "default/0"]);
+    delete_all_but_one(&client, COUNT).await;
+    within(2 * DEADLINE, "the space is back", || nodes.iter().all(|node| replica_mib(node) < COUNT / 2));
+    let found = client.get(&deleted, &object(0), Consistency::Linearizable).await.unwrap();
+    assert!(found.value == value(0));
 }

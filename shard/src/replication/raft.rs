@@ -5,6 +5,7 @@
 
 mod admission;
 mod catch_up;
+mod checkpoint_space;
 mod clocks;
 mod compaction;
 mod election_clock;
@@ -36,6 +37,7 @@ mod state_machine;
 mod status;
 #[cfg(test)]
 mod suite;
+mod transfer;
 mod types;
 mod waking;
 mod writes;

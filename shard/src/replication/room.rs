@@ -70,12 +70,8 @@ impl Room {
 
     /// Whether a majority of these voters is on other nodes with room.
     pub fn has_majority_elsewhere(&self, voters: impl IntoIterator<Item = NodeId>) -> bool {
-        let (state, mut all, mut with_room) = (self.lock(), 0, 0);
-        for node in voters {
-            all += 1;
-            with_room += usize::from(state.allowance.others_with_room.contains(&node));
-        }
-        2 * with_room > all
+        let state = self.lock();
+        is_majority(voters, |node| state.allowance.others_with_room.contains(&node))
     }
 
     /// Takes room for so many bytes of values, if they fit.
@@ -103,6 +99,14 @@ impl Room {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock().unpoisoned()
     }
+}
+
+/// Whether more than half of the voters have space.
+pub(super) fn is_majority(
+    voters: impl IntoIterator<Item = NodeId>,
+    has_space: impl Fn(NodeId) -> bool,
+) -> bool {
+    voters.into_iter().map(|voter| if has_space(voter) { 1 } else { -1 }).sum::<i64>() > 0
 }
 
 impl Drop for SnapshotRoom {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::AsyncRuntime;
 
+use super::disk_watch::DiskWatch;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
 use super::node::{Node, Power};
@@ -120,6 +121,7 @@ impl Cluster {
     /// Restarts what has failed, and notes who serves, until the end.
     async fn look_after(self: Arc<Self>) {
         let mut rounds = 0_u64;
+        let mut disks = DiskWatch::default();
         loop {
             SimulatedRuntime::sleep(LOOK).await;
             rounds += 1;
@@ -134,7 +136,7 @@ impl Cluster {
                 state.nodes.values().filter_map(|node| node.process.as_ref()).for_each(|p| p.probe());
             }
             if rounds.is_multiple_of(25) {
-                state.nodes.values().filter_map(|node| node.process.as_ref()).for_each(|p| p.look_at_disk());
+                disks.check(&state.nodes);
             }
             let armed = state.armed.clone();
             for (node, (call, kind)) in armed {

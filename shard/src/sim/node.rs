@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_storage::disk::{Disk, SimDisk};
-use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage, LogSpace};
+use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
@@ -41,8 +41,8 @@ pub(crate) struct Process {
     pub(crate) life: Arc<Life>,
     pub(crate) log: Option<Arc<AppendLog>>,
     links: Option<Arc<Links>>,
-    factory: Option<Arc<Factory>>,
-    budget: Arc<Budget>,
+    pub(super) factory: Option<Arc<Factory>>,
+    pub(super) budget: Arc<Budget>,
     /// By group; filled as they start.
     shards: Arc<Mutex<BTreeMap<u64, Running>>>,
     /// The data layers, which are there before their shards.
@@ -79,12 +79,6 @@ impl Process {
             let shards = self.shards();
             self.life.enter(|| shards.values().for_each(Running::probe));
         }
-    }
-
-    /// What a node does about its disk every second.
-    pub(crate) fn look_at_disk(&self) {
-        let full = self.log.as_ref().is_some_and(|log| log.space() != LogSpace::Ample);
-        self.budget.set_disk_full(full);
     }
 }
 

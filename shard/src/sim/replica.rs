@@ -44,7 +44,7 @@ pub(crate) fn write_options() -> WriteOptions {
 pub(crate) struct Running {
     replica: Arc<Opened<SimulatedRuntime>>,
     /// Answers clients for as long as it is held.
-    _object: Arc<ObjectShard<SimulatedRuntime>>,
+    pub(super) object: Arc<ObjectShard<SimulatedRuntime>>,
     data: Arc<CrashingData>,
     life: Option<Arc<Life>>,
 }
@@ -171,7 +171,7 @@ impl Starting {
             session: front,
         })?;
         object.allow_formats(FORMATS);
-        Ok(Running { replica: Arc::new(opened), _object: object, data, life: Life::current() })
+        Ok(Running { replica: Arc::new(opened), object, data, life: Life::current() })
     }
 }
 

@@ -7,6 +7,7 @@ mod grid;
 mod hibernation;
 mod incomplete;
 mod room;
+mod transfer;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,14 +1,18 @@
-//! The regular looks at the layers and at the room on the disk.
+//! The regular checks of the layers and of the free space on the disk.
 
+use std::path::Path;
 use std::time::Duration;
 
 use super::health::{Call, FaultKind, Layer};
 use super::{
-    CompositeStorage, DiskSpace, DiskSpaceState, Health, LogBackend, SnapshotBackend, Status, shard,
+    CompositeStorage, DiskMeasurement, DiskSpace, Health, LogBackend, SnapshotBackend, Status, shard,
 };
-use crate::Result;
 use crate::data::Keyspace;
-use crate::log::LogSpace;
+use crate::disk::{Margin, Space};
+use crate::{Error, Result};
+
+/// Inodes that are kept for each open replica: a table for each keyspace.
+const REPLICA_INODES: u64 = Keyspace::ALL.len() as u64;
 
 impl CompositeStorage {
     /// Looks at every layer, and says how they are. Waits for the disk; meant for each
@@ -31,53 +35,87 @@ impl CompositeStorage {
         faults.checked(now)
     }
 
-    /// The room on the disk at the last look. Waits for nothing.
-    pub fn room(&self) -> DiskSpace {
+    /// The last measurement of the disk. Waits for nothing.
+    pub fn disk_measurement(&self) -> DiskMeasurement {
         self.room.last()
     }
 
-    /// Bytes of values that other nodes have taken, and that may be written here until the next look. None while the log
-    /// lives on its reserve: it needs that to purge, and for deletes.
+    /// [`DiskMeasurement::space`] of the last measurement.
+    pub fn room(&self) -> DiskSpace {
+        self.room.last().space()
+    }
+
+    /// [`DiskMeasurement::replicated_bytes`] of the last measurement.
     pub fn room_for_replication(&self) -> u64 {
-        match self.log.space() {
-            LogSpace::Ample => self.room().replicated_bytes(),
-            LogSpace::Reserve | LogSpace::Exhausted => 0,
-        }
+        self.room.last().replicated_bytes()
     }
 
-    /// Stored bytes of a snapshot that could be received and imported at the last look.
+    /// [`DiskMeasurement::snapshot_bytes`] of the last measurement.
     pub fn room_for_snapshots(&self) -> u64 {
-        let is_file = self.options.snapshot.backend == SnapshotBackend::CompressedFile;
-        self.room().snapshot_bytes(u64::from(is_file) + u64::from(self.engine.is_some()))
+        self.room.last().snapshot_bytes()
     }
 
-    /// Looks at the room on the disk, and sees to what depends on it: the reserve of the log, and the ballast. Meant for
-    /// several times a second. `taken` are bytes of values that were taken and may not be written yet.
+    /// [`DiskMeasurement::space`] of [`CompositeStorage::measure_disk`].
     ///
     /// # Errors
-    /// What the disk answers.
+    /// As there.
     pub fn look_at_room(&self, taken: u64) -> Result<DiskSpace> {
-        // That log can't go on with less than it needs for its tables.
+        Ok(self.measure_disk(taken)?.space())
+    }
+
+    /// Measures the disk, tells the layers what they must leave free, and releases or restores the ballast. Meant for several
+    /// times a second. `inflight_bytes` are values that were accepted and may not be written yet.
+    ///
+    /// # Errors
+    /// When the file system fails to report its figures.
+    pub fn measure_disk(&self, inflight_bytes: u64) -> Result<DiskMeasurement> {
+        // That log cannot continue with less than it needs for its tables.
         let log = match self.options.log.backend {
             LogBackend::Fjall => self.options.log.fjall.memtable_bytes,
             LogBackend::AppendLog | LogBackend::MemoryLog => 0,
         };
-        let data = self.engine.as_ref().map_or(0, |engine| engine.flush_bytes() + engine.merge_bytes());
-        let room = self.room.look(&*self.log, log + data, taken)?;
+        let data = self.engine.as_ref().map_or_else(Space::default, |engine| Space {
+            bytes: engine.flush_bytes() + engine.merge_bytes(),
+            inodes: REPLICA_INODES * self.shards().len() as u64,
+        });
+        let is_file = self.options.snapshot.backend == SnapshotBackend::CompressedFile;
+        let layers = DiskMeasurement {
+            rewrite: data.plus(Space::bytes(log)),
+            inflight_bytes,
+            log: self.log.space(),
+            snapshot_copies: u64::from(is_file) + u64::from(self.engine.is_some()),
+            ..DiskMeasurement::default()
+        };
+        let measured = self.room.measure(layers, (self.meter.clock)())?;
+        self.log.keep_free(Margin::Client.space().plus(measured.rewrite).plus(measured.withheld).bytes);
         if let Some(engine) = &self.engine {
-            engine.keep_free(room.kept_bytes);
+            engine.keep_free(measured.kept().bytes);
+            engine.set_withheld(measured.withheld);
         }
-        Ok(room)
+        Ok(measured)
+    }
+
+    /// Refuses to create the replica of this directory when the existing replicas need the remaining inodes.
+    pub(super) fn check_inodes(&self, replica_dir: &Path) -> Result<()> {
+        let last = self.room.last();
+        let free = self.disk.free_space(&self.dir).unwrap_or(Space::UNLIMITED).minus(last.withheld);
+        if free.inodes >= Margin::Replication.space().inodes {
+            return Ok(());
+        }
+        match self.disk.list(replica_dir) {
+            Ok(names) if names.iter().any(|name| name == "data" || name == "snapshots") => Ok(()),
+            _ => Err(Error::Full { path: replica_dir.to_owned() }),
+        }
     }
 
     fn check_space(&self) {
         let faults = &self.meter.faults;
-        match self.look_at_room(0) {
-            Ok(DiskSpace { state: DiskSpaceState::Ample, .. }) => faults.clear_everywhere(FaultKind::Space),
-            // The figures of then stay: that they change is no news.
+        match self.measure_disk(0) {
+            Ok(measured) if measured.shortage().is_none() => faults.clear_everywhere(FaultKind::Space),
+            // The first figures stay: a change of them is no change of health.
             Ok(_) if faults.is_known(FaultKind::Space) => {}
-            Ok(room) => {
-                let reason = format!("the disk of {} is nearly full: {room}", self.dir.display());
+            Ok(measured) => {
+                let reason = format!("the disk of {} is nearly full: {measured}", self.dir.display());
                 for layer in Layer::ALL {
                     faults.set(layer, FaultKind::Space, None, Status::Degraded { reason: reason.clone() });
                 }

@@ -1,88 +1,82 @@
-//! The room on the disk of a node, and how much of it has to stay free.
+//! What a measurement of the disk means: which writes it still has space for. Pure functions, without I/O.
 //!
 //! Acknowledged data will be written again: memtables become tables, and tables are merged into new ones before the old
-//! ones are removed. That much is kept free, with a margin for small files, and clients are refused before it is used. The
-//! ballast is a file without content that takes some more room. It is removed when other programs have filled the disk, so
-//! that the node can start and take deletes.
+//! ones are removed. That much is kept free in addition to the [`Margin`] of clients, who are refused before it is used.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
 
-use super::directory::{CHECKPOINTS, SHARDS};
-use crate::disk::Disk;
-use crate::log::{AppendOnlyLogStorage, LogSpace};
-use crate::snapshot::checkpoints;
-use crate::unpoisoned::Unpoisoned;
-use crate::{Error, Result};
+use crate::disk::{Margin, Space};
+use crate::log::LogSpace;
 
-const BALLAST: &str = "ballast";
-/// Kept free for small files: versions of trees, journals of deletes, checkpoints.
-const MARGIN: u64 = 16 << 20;
-/// With less free space than this any write may fail. More than snapshots leave free: the ballast is theirs, too.
-const MIN_FREE: u64 = 8 << 20;
-/// How much more must be free before writes are taken again, so that the state does not change back and forth.
-const HYSTERESIS: u64 = 8 << 20;
-/// What values that other nodes have taken may use of the margin: disks of one size do not fill at the same moment.
-const REPLICATED_EXTRA: u64 = 4 << 20;
 /// How often a byte of a value is on the disk at most, until tables are merged: in the log, and for the object and its
 /// history each in a journal and in a table.
 const WRITE_COPIES: u64 = 5;
 
-/// What the room on a disk allows.
+/// Which writes a disk has space for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
 pub enum DiskSpaceState {
     /// All writes.
     #[default]
     Ample,
-    /// Deletes, and writes that were taken already.
+    /// Deletes, and writes that were accepted already.
     Short,
     /// Any write may fail: other programs used what was kept free.
     Full,
 }
 
-/// The room on the disk of a node.
+/// What a disk is running out of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Shortage {
+    /// Free bytes of the file system.
+    Bytes,
+    /// Free inodes of the file system.
+    Inodes,
+    /// The file system reports enough of both, but refuses to allocate them to this process.
+    Quota,
+}
+
+impl Shortage {
+    /// All of them.
+    pub const ALL: [Shortage; 3] = [Shortage::Bytes, Shortage::Inodes, Shortage::Quota];
+
+    /// Its name in the status, the log and the metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Shortage::Bytes => "bytes",
+            Shortage::Inodes => "inodes",
+            Shortage::Quota => "quota",
+        }
+    }
+}
+
+/// The state of the disk of a node, with its figures in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// What it allows.
+    /// Which writes it has space for.
     pub state: DiskSpaceState,
     /// What can be written.
     pub free_bytes: u64,
-    /// What of it is needed for what was taken already.
+    /// The part of it that is needed for what was accepted already.
     pub kept_bytes: u64,
     /// The size of the disk.
     pub total_bytes: u64,
 }
 
 impl Default for DiskSpace {
-    /// That of a disk that does not say.
+    /// That of a disk that reports no figures.
     fn default() -> Self {
         DiskSpace { state: DiskSpaceState::Ample, free_bytes: u64::MAX, kept_bytes: 0, total_bytes: u64::MAX }
     }
 }
 
 impl DiskSpace {
-    /// How many bytes of values may be taken until the next look.
+    /// How many bytes of values clients may write until the next measurement.
     pub fn value_bytes(&self) -> u64 {
         match self.state {
             DiskSpaceState::Ample => self.free_bytes.saturating_sub(self.kept_bytes) / WRITE_COPIES,
             DiskSpaceState::Short | DiskSpaceState::Full => 0,
         }
-    }
-
-    /// The same for values that other nodes have taken.
-    pub(super) fn replicated_bytes(&self) -> u64 {
-        let allowed = match self.state {
-            DiskSpaceState::Ample => REPLICATED_EXTRA,
-            DiskSpaceState::Short => REPLICATED_EXTRA + HYSTERESIS,
-            DiskSpaceState::Full => return 0,
-        };
-        self.free_bytes.saturating_sub(self.kept_bytes.saturating_sub(allowed)) / WRITE_COPIES
-    }
-
-    /// The size of a snapshot that fits when it is written so many times.
-    pub(super) fn snapshot_bytes(&self, copies: u64) -> u64 {
-        self.free_bytes.saturating_sub(MARGIN).checked_div(copies).unwrap_or(u64::MAX)
     }
 }
 
@@ -94,94 +88,126 @@ impl fmt::Display for DiskSpace {
     }
 }
 
-/// Watches the disk that a data directory is on.
-#[derive(Debug)]
-pub(super) struct DiskSpaceWatch {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    last: Mutex<DiskSpace>,
-    /// Held while somebody looks: the ballast is made once.
-    looking: Mutex<()>,
+/// One measurement of the disk of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskMeasurement {
+    /// The size of the file system.
+    pub total: Space,
+    /// What the file system reports as free.
+    pub reported: Space,
+    /// The part of `reported` that a quota withholds from this process.
+    pub withheld: Space,
+    /// What flushes and merges of the stored data need.
+    pub rewrite: Space,
+    /// Bytes of values that were accepted and may not be written yet.
+    pub inflight_bytes: u64,
+    /// Whether the log can grow.
+    pub log: LogSpace,
+    /// How many times a snapshot from a leader is written to this disk.
+    pub snapshot_copies: u64,
+    /// Whether the state was other than [`DiskSpaceState::Ample`] at the previous measurement.
+    pub was_low: bool,
 }
 
-impl DiskSpaceWatch {
-    /// When the disk is so full that the node could not start, removes the ballast, then superseded checkpoints.
-    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<Self> {
-        let watch =
-            DiskSpaceWatch { disk, dir: dir.to_owned(), last: Mutex::default(), looking: Mutex::default() };
-        let is_full = || watch.disk.free_bytes(dir).is_ok_and(|free| free < MARGIN);
-        if is_full() {
-            watch.drop_ballast()?;
+impl Default for DiskMeasurement {
+    /// That of an empty node on a disk that reports no figures.
+    fn default() -> Self {
+        DiskMeasurement {
+            total: Space::UNLIMITED,
+            reported: Space::UNLIMITED,
+            withheld: Space::default(),
+            rewrite: Space::default(),
+            inflight_bytes: 0,
+            log: LogSpace::Ample,
+            snapshot_copies: 0,
+            was_low: false,
         }
-        if is_full() {
-            let shards = dir.join(SHARDS);
-            for shard in watch.disk.list(&shards)? {
-                checkpoints::remove_superseded(&shards.join(shard).join(CHECKPOINTS))?;
-            }
-        }
-        Ok(watch)
+    }
+}
+
+impl DiskMeasurement {
+    /// What this process can allocate.
+    pub fn free(&self) -> Space {
+        self.reported.minus(self.withheld)
     }
 
-    pub(super) fn last(&self) -> DiskSpace {
-        *self.last.lock().unpoisoned()
+    /// What must be free for clients to add data.
+    pub fn kept(&self) -> Space {
+        self.needed(if self.was_low { Margin::Resume } else { Margin::Client })
     }
 
-    /// Looks at the disk. `stored` bytes are to be written again for what it holds; `taken` are bytes of values that
-    /// were taken and are on their way to it.
-    pub(super) fn look(&self, log: &dyn AppendOnlyLogStorage, stored: u64, taken: u64) -> Result<DiskSpace> {
-        let _alone = self.looking.lock().unpoisoned();
-        log.keep_free(stored + MARGIN);
-        let mut kept_bytes = stored + MARGIN + WRITE_COPIES * taken;
-        let total_bytes = self.disk.total_bytes(&self.dir)?;
-        let mut free_bytes = self.disk.free_bytes(&self.dir)?;
-        if free_bytes < MIN_FREE && self.drop_ballast()? {
-            free_bytes = self.disk.free_bytes(&self.dir)?;
-        }
-        let before = self.last().state;
-        if before != DiskSpaceState::Ample {
-            kept_bytes += HYSTERESIS;
-        }
-        let state = match log.space() {
-            _ if free_bytes < MIN_FREE => DiskSpaceState::Full,
+    /// Which writes the disk has space for.
+    pub fn state(&self) -> DiskSpaceState {
+        match self.log {
+            _ if !self.free().covers(Margin::Log.space()) => DiskSpaceState::Full,
             LogSpace::Exhausted => DiskSpaceState::Full,
-            LogSpace::Ample if free_bytes >= kept_bytes => DiskSpaceState::Ample,
+            LogSpace::Ample if self.free().covers(self.kept()) => DiskSpaceState::Ample,
             LogSpace::Ample | LogSpace::Reserve => DiskSpaceState::Short,
-        };
-        let room = DiskSpace { state, free_bytes, kept_bytes, total_bytes };
-        *self.last.lock().unpoisoned() = room;
-        self.make_ballast(&room)?;
-        Ok(room)
+        }
     }
 
-    /// Says whether there was one.
-    fn drop_ballast(&self) -> Result<bool> {
-        let there = self.disk.list(&self.dir)?.iter().any(|name| name == BALLAST);
-        if there {
-            tracing::warn!(path = %self.dir.join(BALLAST).display(), "the disk is full: its ballast is removed");
-            self.disk.remove(&self.dir.join(BALLAST))?;
+    /// What the disk is running out of; `None` in the state [`DiskSpaceState::Ample`].
+    pub fn shortage(&self) -> Option<Shortage> {
+        let kept = self.kept();
+        match self.state() {
+            DiskSpaceState::Ample => None,
+            _ if self.reported.bytes < kept.bytes => Some(Shortage::Bytes),
+            _ if self.reported.inodes < kept.inodes => Some(Shortage::Inodes),
+            _ if self.withheld != Space::default() => Some(Shortage::Quota),
+            // The log has no space for its next segment.
+            _ => Some(Shortage::Bytes),
         }
-        Ok(there)
     }
 
-    /// Makes the ballast where there is none, once there is ample room for it.
-    fn make_ballast(&self, room: &DiskSpace) -> Result<()> {
-        let bytes = ballast_bytes(room.total_bytes);
-        let fits = room.free_bytes >= room.kept_bytes.saturating_add(HYSTERESIS + 2 * bytes);
-        if room.total_bytes == u64::MAX || room.state != DiskSpaceState::Ample || !fits {
-            return Ok(());
+    /// The state, with the figures in bytes.
+    pub fn space(&self) -> DiskSpace {
+        DiskSpace {
+            state: self.state(),
+            free_bytes: self.free().bytes,
+            kept_bytes: self.kept().bytes,
+            total_bytes: self.total.bytes,
         }
-        if self.disk.list(&self.dir)?.iter().any(|name| name == BALLAST) {
-            return Ok(());
-        }
-        match self.disk.allocate(&self.dir.join(BALLAST), bytes) {
-            // Another program took the room.
-            Err(Error::Full { .. }) => Ok(()),
-            made => made,
-        }
+    }
+
+    /// Bytes of values from other nodes that may be written until the next measurement. None while the log is on its
+    /// reserve, which it needs for purges and deletes.
+    pub fn replicated_bytes(&self) -> u64 {
+        let needed = self.needed(Margin::Replication);
+        let fits = self.log == LogSpace::Ample && self.free().covers(needed);
+        if fits { self.free().minus(needed).bytes / WRITE_COPIES } else { 0 }
+    }
+
+    /// Stored bytes of the snapshots that can be received and imported. A snapshot replaces the stored data, so it may use
+    /// what is kept for rewriting them.
+    pub fn snapshot_bytes(&self) -> u64 {
+        let margin = Margin::Client.space();
+        let left = if self.free().covers(margin) { self.free().minus(margin).bytes } else { 0 };
+        left.checked_div(self.snapshot_copies).unwrap_or(u64::MAX)
+    }
+
+    fn needed(&self, margin: Margin) -> Space {
+        let inflight = Space::bytes(self.inflight_bytes.saturating_mul(WRITE_COPIES));
+        margin.space().plus(self.rewrite).plus(inflight)
     }
 }
 
-/// A thirty-second of the disk: enough for a start and many deletes, and no more than a small disk can spare.
-fn ballast_bytes(total: u64) -> u64 {
-    (total / 32).clamp(8 << 20, 64 << 20)
+impl fmt::Display for DiskMeasurement {
+    /// The figures of what the disk is running out of.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (free, kept) = (self.free(), self.kept());
+        match self.shortage() {
+            None | Some(Shortage::Bytes) => self.space().fmt(f),
+            Some(Shortage::Inodes) => {
+                write!(
+                    f,
+                    "{} of {} inodes are free, {} are needed",
+                    free.inodes, self.total.inodes, kept.inodes
+                )
+            }
+            Some(Shortage::Quota) if free.inodes < kept.inodes => {
+                write!(f, "the disk quota leaves {} inodes, {} are needed", free.inodes, kept.inodes)
+            }
+            Some(Shortage::Quota) => write!(f, "under the disk quota {}", self.space()),
+        }
+    }
 }

@@ -18,6 +18,15 @@ pub struct DataStatistics {
     pub operations: OperationCounts,
 }
 
+/// Writes to a store, each of which may have made an older row obsolete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Churn {
+    /// Bytes of keys and values, in all keyspaces.
+    pub bytes: u64,
+    /// Rows of [`super::Keyspace::Data`] that were put or deleted.
+    pub rows: u64,
+}
+
 macro_rules! operations {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {
         /// Calls by kind, since the store was opened.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::file::{RealFile, refused};
-use super::{Disk, DiskFile, DiskLock, OpenMode};
+use super::{Disk, DiskFile, DiskLock, OpenMode, Space, write_zeroes};
 use crate::{Error, Result};
 
 /// The file system of the operating system.
@@ -81,25 +81,54 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, dir: &Path) -> Result<u64> {
-        let stat = rustix::fs::statvfs(dir).map_err(|e| refused("statvfs", dir, e.into()))?;
-        // Some file systems of networks and programs don't count: they say 0 of 0.
-        Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_bavail.saturating_mul(stat.f_frsize) })
+        Ok(self.free_space(dir)?.bytes)
     }
 
     fn total_bytes(&self, dir: &Path) -> Result<u64> {
-        let stat = rustix::fs::statvfs(dir).map_err(|e| refused("statvfs", dir, e.into()))?;
-        Ok(if stat.f_blocks == 0 { u64::MAX } else { stat.f_blocks.saturating_mul(stat.f_frsize) })
+        Ok(self.total_space(dir)?.bytes)
+    }
+
+    fn free_space(&self, dir: &Path) -> Result<Space> {
+        Ok(free_and_total(dir)?.0)
+    }
+
+    fn total_space(&self, dir: &Path) -> Result<Space> {
+        Ok(free_and_total(dir)?.1)
     }
 
     fn allocate(&self, path: &Path, bytes: u64) -> Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
+        use rustix::io::Errno;
         let file = File::create_new(path).map_err(|e| refused("create", path, e))?;
-        if let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+        let allocated = match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
+            Ok(()) => Ok(()),
+            Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(refused("allocate", path, error.into())),
+            // ext3, NFS before 4.2 and many FUSE file systems lack the call, and differ in the error that says so. NFS
+            // reports a lack of space only at the sync.
+            Err(_) => {
+                let file = RealFile { file, path: path.to_owned() };
+                write_zeroes(&file, bytes).and_then(|()| file.sync_data())
+            }
+        };
+        if allocated.is_err() {
             self.remove(path)?;
-            return Err(refused("allocate", path, error.into()));
         }
-        Ok(())
+        allocated
     }
+}
+
+/// Some network and FUSE file systems count no blocks, and btrfs counts no inodes: they report 0 of 0.
+fn free_and_total(dir: &Path) -> Result<(Space, Space)> {
+    let stat = rustix::fs::statvfs(dir).map_err(|e| refused("statvfs", dir, e.into()))?;
+    let (mut free, mut total) = (Space::UNLIMITED, Space::UNLIMITED);
+    if stat.f_blocks != 0 {
+        free.bytes = stat.f_bavail.saturating_mul(stat.f_frsize);
+        total.bytes = stat.f_blocks.saturating_mul(stat.f_frsize);
+    }
+    if stat.f_files != 0 && stat.f_favail <= stat.f_files {
+        (free.inodes, total.inodes) = (stat.f_favail, stat.f_files);
+    }
+    Ok((free, total))
 }
 
 #[derive(Debug)]

@@ -1,21 +1,28 @@
 //! A disk that fills: by the data of a node, and by others. Needs the right to mount a file system in memory.
 
+use std::ffi::OsString;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use odgm_storage::composite::{CompositeOptions, CompositeStorage, DiskSpaceState, Status};
+use odgm_storage::composite::{
+    CompositeOptions, CompositeStorage, DataBackend, DiskSpaceState, LogBackend, Shortage, Status,
+};
 use odgm_storage::data::{DataStoreOptions, Durability, Keyspace, WriteBatch};
-use odgm_storage::disk::RealDisk;
+use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk, SimDisk};
 use odgm_storage::log::{AppendLogOptions, GroupId, wait_durable};
+use odgm_storage::{Error, Result};
 use rand::{RngCore, SeedableRng};
 
 use crate::data_full::SmallDisk;
 
 const GROUP: GroupId = GroupId(7);
 
-fn open(dir: &Path) -> odgm_storage::Result<Arc<CompositeStorage>> {
+fn open(dir: &Path) -> Result<Arc<CompositeStorage>> {
     let mut options = CompositeOptions::default();
     options.log.options = AppendLogOptions { segment_bytes: 4 << 20, ..AppendLogOptions::default() };
     options.data.options = DataStoreOptions { write_buffer_bytes: 16 << 20, ..DataStoreOptions::default() };
@@ -129,4 +136,120 @@ fn a_write_without_room_waits_and_goes_on() {
         std::fs::remove_file(&filler).unwrap();
         writing.join().unwrap().unwrap();
     });
+}
+
+#[test]
+fn a_file_system_without_fallocate_allocates_by_writing() {
+    let dir = tempfile::tempdir().unwrap();
+    let mounted = Command::new("mount").args(["-t", "ramfs", "ramfs"]).arg(dir.path()).output();
+    if !mounted.is_ok_and(|output| output.status.success()) {
+        return println!("skipped, ramfs cannot be mounted");
+    }
+    let path = dir.path().join("file");
+    let blocks = RealDisk.allocate(&path, 3 << 20).map(|()| path.metadata().unwrap().blocks());
+    Command::new("umount").arg("-l").arg(dir.path()).status().unwrap();
+    assert!(blocks.unwrap() * 512 >= 3 << 20);
+}
+
+/// Takes every inode that is free, as another program does.
+fn take_inodes(dir: &Path) {
+    std::fs::create_dir_all(dir).unwrap();
+    let first = std::fs::read_dir(dir).unwrap().count();
+    (first..).find(|number| std::fs::File::create(dir.join(number.to_string())).is_err());
+}
+
+#[test]
+fn without_inodes_nothing_new_is_begun_and_the_store_survives() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = match SmallDisk::mount(&dir.path().join("disk"), "400m,nr_inodes=2000") {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped, no small file system can be mounted: {reason}"),
+    };
+    let (data, filler) = (disk.path().join("data"), disk.path().join("filler"));
+    let storage = open(&data).unwrap();
+    let shard = storage.shard(GROUP, 1).unwrap();
+    shard.data().write(object(1), Durability::Now).unwrap();
+    assert_eq!(storage.measure_disk(0).unwrap().shortage(), None);
+
+    take_inodes(&filler);
+    let measured = storage.measure_disk(0).unwrap();
+    assert_eq!((measured.state(), measured.shortage()), (DiskSpaceState::Short, Some(Shortage::Inodes)));
+    assert!(matches!(storage.shard(GroupId(8), 1), Err(Error::Full { .. })));
+    shard.data().flush().unwrap();
+
+    // Now the ballast is gone too.
+    take_inodes(&filler);
+    assert_eq!(storage.measure_disk(0).unwrap().state(), DiskSpaceState::Full);
+    shard.data().write(deletion(1), Durability::Now).unwrap();
+    assert!(matches!(shard.data().flush(), Err(Error::Full { .. })));
+
+    std::fs::remove_dir_all(&filler).unwrap();
+    await_room(&storage, 0);
+    shard.data().flush().unwrap();
+    assert_eq!(storage.check(Duration::ZERO).overall(), &Status::Healthy);
+}
+
+/// A disk that reports a size of 1 GiB, whatever it lets its user allocate.
+#[derive(Debug)]
+struct UnderQuota(SimDisk);
+
+impl Disk for UnderQuota {
+    fn open(&self, path: &Path, mode: OpenMode) -> Result<Arc<dyn DiskFile>> {
+        self.0.open(path, mode)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> Result<()> {
+        self.0.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> Result<()> {
+        self.0.remove(path)
+    }
+
+    fn list(&self, dir: &Path) -> Result<Vec<OsString>> {
+        self.0.list(dir)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> Result<()> {
+        self.0.create_dir_all(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> Result<()> {
+        self.0.sync_dir(dir)
+    }
+
+    fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>> {
+        self.0.lock(path)
+    }
+
+    fn free_bytes(&self, dir: &Path) -> Result<u64> {
+        Ok(self.total_bytes(dir)? - self.0.used_bytes())
+    }
+
+    fn total_bytes(&self, _: &Path) -> Result<u64> {
+        Ok(1 << 30)
+    }
+}
+
+#[test]
+fn a_quota_that_the_file_system_does_not_report_is_found_and_named() {
+    let (disk, seconds) = (SimDisk::new(1), Arc::new(AtomicU64::new(0)));
+    let mut options = CompositeOptions::default();
+    (options.log.backend, options.data.backend) = (LogBackend::MemoryLog, DataBackend::Memory);
+    let clock = Arc::new(move || Duration::from_secs(seconds.fetch_add(10, Ordering::Relaxed)));
+    let storage =
+        CompositeStorage::open(Arc::new(UnderQuota(disk.clone())), Path::new("/data"), options, clock)
+            .unwrap();
+    assert_eq!(storage.measure_disk(0).unwrap().shortage(), None);
+
+    // Of the ballast of 32 MiB, 12 are within the quota.
+    disk.set_capacity(disk.used_bytes() - (20 << 20));
+    let measured = storage.measure_disk(0).unwrap();
+    assert!(!disk.list(Path::new("/data")).unwrap().contains(&"ballast".into()));
+    assert_eq!((measured.state(), measured.shortage()), (DiskSpaceState::Short, Some(Shortage::Quota)));
+    assert!(measured.to_string().contains("quota"), "{measured}");
+
+    disk.set_capacity(40 << 20);
+    let measured = storage.measure_disk(0).unwrap();
+    assert!(measured.shortage().is_none() && measured.free().bytes <= 40 << 20, "{measured:?}");
 }

@@ -1,9 +1,7 @@
-//! Membership and leadership of the group, as the node changes them. Every call may be repeated.
+//! Membership and elections of the group, as the node asks for them. Every call may be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::ChangeMembers;
@@ -11,8 +9,6 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft_rt::{Instant as _, WatchReceiver};
 
 use super::RaftShard;
-use super::hibernation::Hibernation;
-use super::metrics::wait_until;
 use super::recovery::Part;
 use super::types::{Member, Types};
 use super::waking::wait_for_lease;
@@ -143,38 +139,6 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
-    /// Hands leadership to a voter and waits until this replica no longer leads.
-    ///
-    /// # Errors
-    /// [`Error::NotLeader`], [`Error::Invalid`] for no voter, and [`Error::Timeout`] when it did not happen within
-    /// the options' deadline: it happens as soon as another voter can be reached.
-    pub async fn transfer_leader(&self, to: ReplicaId) -> Result<()> {
-        let (leads, voter, serving) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            let leader = metrics.current_leader;
-            let node =
-                leader.and_then(|leader| membership.get_node(&leader)).map(|member| NodeId(member.node));
-            (leader == Some(self.replica().0), membership.voter_ids().any(|voter| voter == to.0), node)
-        };
-        if !leads {
-            return Err(Error::NotLeader { serving });
-        }
-        if !voter {
-            return Err(Error::Invalid(format!("replica {to} has no vote")));
-        }
-        if to == self.replica() {
-            return Ok(());
-        }
-        drop(R::spawn(abdicate::<R>(self.hibernation.clone(), to, self.options.election_max)));
-        let me = self.replica().0;
-        wait_until(&self.raft, self.options.deadline, move |metrics| {
-            metrics.current_leader.is_some_and(|leader| leader != me)
-        })
-        .await
-    }
-
     /// Stands for election now (with pre-vote), without waiting for the election timeout: for when the leader's node is
     /// known to be gone. The others refuse while their leader's lease lasts. Shortly after its start this replica does
     /// nothing, since it may have granted a lease before.
@@ -200,7 +164,7 @@ impl<R: Runtime> RaftShard<R> {
         asked.map_err(|fatal| Error::Unavailable(fatal.to_string()))
     }
 
-    fn member(&self, replica: ReplicaId) -> Option<Member> {
+    pub(super) fn member(&self, replica: ReplicaId) -> Option<Member> {
         self.raft.metrics().borrow_watched().membership_config.get_node(&replica.0).copied()
     }
 
@@ -225,20 +189,5 @@ impl<R: Runtime> RaftShard<R> {
             Ok(Err(RaftError::Fatal(fatal))) => Err(Error::Unavailable(fatal.to_string())),
             Err(_) => Err(Error::Timeout(deadline)),
         }
-    }
-}
-
-/// Tells the voters that another one is to lead, until this replica does not lead any more. openraft's leader takes no
-/// writes and sends no heartbeats once it has told them. If nobody got the message, the group would stay like that: so
-/// this goes on when the caller gives up.
-async fn abdicate<R: Runtime>(hibernation: Arc<Hibernation<R>>, to: ReplicaId, interval: Duration) {
-    let raft = hibernation.raft();
-    let _awake = hibernation.stay_awake();
-    while raft.metrics().borrow_watched().state.is_leader() {
-        hibernation.note_use();
-        if raft.trigger().transfer_leader(to.0).await.is_err() {
-            return;
-        }
-        let _ = wait_until(raft, interval, |metrics| !metrics.state.is_leader()).await;
     }
 }

@@ -17,7 +17,7 @@ use super::encode::Reader;
 use super::message::{Header, Kind};
 use super::pulse::Pulses;
 use crate::object::GroupId;
-use crate::replication::Room;
+use crate::replication::{DiskPolicy, Room};
 use crate::runtime::Runtime;
 
 /// Messages that may wait for one replica: appends, and the others.
@@ -91,6 +91,13 @@ impl<R: Runtime> RaftRouter<R> {
     /// How many replicas this node has.
     pub(crate) fn replicas(&self) -> usize {
         self.slots.read().unpoisoned().len()
+    }
+
+    /// Applies what the policy says about commands, entries and snapshots.
+    pub fn apply_disk_policy(&self, policy: &DiskPolicy) {
+        self.set_disk_full(!policy.accepts_entries);
+        self.refuse_commands(!policy.accepts_commands);
+        self.room.allow(policy.allowance.clone());
     }
 
     /// While the disk of this node is full its replicas take no entries. They fall behind, and catch up when there is room;

@@ -1,13 +1,13 @@
 //! The snapshot of a replica: taken without copying, written as a portable file when a follower asks.
 //!
 //! The current snapshot is a checkpoint on disk with a manifest beside it, or a complete file of the snapshot
-//! store; after a restart the newest one is found again. A superseded checkpoint is removed once nobody has read
-//! from it for a minute: it pins what compactions dropped since. A superseded file stays as long as the
-//! [`RetainPolicy`] says, at least as long; on a disk without room not at all. All calls may wait for the disk: they belong off the runtime's threads.
+//! store; after a restart the newest one is found again. A superseded checkpoint is removed after some seconds: it
+//! pins what compactions dropped since. A superseded file stays until nobody has read it for a minute, and as long as the
+//! [`RetainPolicy`] says; on a nearly full disk only while it is read. All calls may wait for the disk: they belong off the runtime's threads.
 
 use std::fmt;
 use std::io::Read;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::state::ObjectTable;
 
 /// A superseded snapshot that nobody has read for this long is removed.
 const LINGER: Duration = Duration::from_secs(60);
-/// The same when the disk has no room.
+/// The same for its checkpoint, and for its file when the disk is nearly full.
 const SHORT_LINGER: Duration = Duration::from_secs(5);
 
 /// The data layer of a replica, and how a snapshot of it is taken.
@@ -225,6 +225,12 @@ impl SnapshotSet {
         Ok(has_file || self.state.lock().unpoisoned().checkpoint_bytes != Some(bytes))
     }
 
+    /// Bytes of the files of the current checkpoint.
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
+        path.map_or(0, |path| directory_bytes(&path))
+    }
+
     /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
     /// [`Frozen::finish`] does the work.
     pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
@@ -291,6 +297,7 @@ impl SnapshotSet {
     /// Removes superseded snapshots that nobody reads any more: their checkpoints, and the files that are not to be
     /// retained.
     pub(crate) fn sweep(&self, now: Duration, now_unix_ms: u64) -> Result<()> {
+        self.remove_superseded_checkpoints(now)?;
         self.forget_superseded(LINGER, now)?;
         self.delete_files(self.retain.surplus(&self.store.list()?, now_unix_ms))
     }
@@ -302,6 +309,16 @@ impl SnapshotSet {
         let Some(current) = self.current() else { return Ok(()) };
         let older = self.store.list()?.into_iter().filter(|info| info.meta.position <= current.position);
         self.delete_files(older.map(|info| info.meta.id))
+    }
+
+    /// Followers read the portable file, so a checkpoint is needed only until that is written.
+    fn remove_superseded_checkpoints(&self, now: Duration) -> Result<()> {
+        let Ok(_no_writer) = self.writing.try_lock() else { return Ok(()) };
+        let mut unused = Vec::new();
+        for (held, read) in &mut self.state.lock().unpoisoned().superseded {
+            unused.extend(held.checkpoint.take_if(|_| now.saturating_sub(*read) >= SHORT_LINGER));
+        }
+        unused.iter().try_for_each(|path| checkpoints::remove(path))
     }
 
     fn forget_superseded(&self, linger: Duration, now: Duration) -> Result<()> {
@@ -353,6 +370,15 @@ impl SnapshotSet {
             state.superseded.push((old, now));
         }
     }
+}
+
+/// Bytes of the files below a directory. What is removed meanwhile counts as nothing.
+fn directory_bytes(dir: &Path) -> u64 {
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => directory_bytes(&entry.path()),
+        found => found.map_or(0, |file| file.len()),
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
 }
 
 enum FrozenData {

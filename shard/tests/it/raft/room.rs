@@ -11,7 +11,7 @@ use super::grid::{GROUP, Grid, Layers, PATIENCE, key, read, write};
 use super::options;
 
 /// Leaves a node no room for values or snapshots; those `others` have some.
-fn take_room(grid: &Grid, node: u64, others: &[u64]) {
+pub(super) fn take_room(grid: &Grid, node: u64, others: &[u64]) {
     let others_with_room = others.iter().copied().map(NodeId).collect();
     grid.nodes[&node].router.room().allow(Allowance { value_bytes: 0, snapshot_bytes: 0, others_with_room });
 }
@@ -102,11 +102,12 @@ async fn a_checkpoint_of_tables_that_were_merged_is_taken_again_though_nothing_w
     }
     shard.wait_applied(shard.applied().unwrap().index, PATIENCE).await.unwrap();
     shard.snapshot().await.unwrap();
-    let (old, _) = checkpoints::list(&node.checkpoints()).unwrap().remove(0);
+    let (_, old) = checkpoints::list(&node.checkpoints()).unwrap().remove(0);
     node.data().storage().compact().unwrap();
     until("the old checkpoint is gone", async || {
         shard.give_back().await.unwrap();
-        checkpoints::list(&node.checkpoints()).is_ok_and(|kept| kept.len() == 1 && kept[0].0.id != old.id)
+        // Listing them would remove the one that is being written.
+        !old.exists()
     })
     .await;
 }

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::{Call, LayerMeter};
 use crate::Result;
 use crate::data::{
-    ApplicationDataStorage, CheckpointManifest, CheckpointRequest, DataImport, DataStatistics, DataView,
-    Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
+    ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
+    DataView, Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
 };
 
 /// The data of a shard, with its calls counted.
@@ -68,6 +68,14 @@ impl ApplicationDataStorage for MeteredData {
 
     fn statistics(&self) -> DataStatistics {
         self.inner.statistics()
+    }
+
+    fn churn(&self) -> Churn {
+        self.inner.churn()
+    }
+
+    fn stored_bytes(&self) -> Result<u64> {
+        self.inner.stored_bytes()
     }
 
     // When these fail for want of disk space, the store continues. After any other failure its next write fails too.

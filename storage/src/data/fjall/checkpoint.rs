@@ -42,6 +42,9 @@ pub(super) fn take(
     if target.exists() {
         return Err(Error::Options { option: "target", reason: format!("{} exists", target.display()) });
     }
+    if !database.has_inodes_for_checkpoint() {
+        return Err(Error::Full { path: target.to_owned() });
+    }
     let parent =
         target.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
     let name = target.file_name().unwrap_or_default().to_string_lossy();

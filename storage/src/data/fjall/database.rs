@@ -9,7 +9,7 @@ use fjall::compaction::filter::Factory;
 use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree, CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
 
-use super::shared_space::{MergeWatch, SharedSpace, merge_bytes};
+use super::shared_space::{MergeWatch, SharedSpace, merge_bytes, tree_bytes};
 use super::shared_workers::{Member, SharedWorkers};
 use super::trees::Trees;
 use super::{check_current_dir, engine_error, journal, name};
@@ -209,6 +209,16 @@ impl Database {
     pub(super) fn has_room_to_flush(&self) -> bool {
         let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
         self.room.fits_flush(self.path(), memtables)
+    }
+
+    /// Whether there are enough inodes for a checkpoint.
+    pub(super) fn has_inodes_for_checkpoint(&self) -> bool {
+        self.room.fits_checkpoint(self.path(), self.tables())
+    }
+
+    /// Bytes of the tables or of the journals, whichever is more: they mostly hold the same rows.
+    pub(super) fn stored_bytes(&self) -> Result<u64> {
+        Ok(journal::stored_bytes(self.path())?.max(tree_bytes(self.path()).sum()))
     }
 
     pub(super) fn journals(&self) -> usize {

@@ -12,6 +12,7 @@ use super::memtables::WriteBuffers;
 use super::shared_space::{SharedSpace, tree_bytes};
 use super::shared_workers::SharedWorkers;
 use crate::data::DataStoreOptions;
+use crate::disk::Space;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -86,6 +87,11 @@ impl FjallEngine {
     /// From now on an import that takes more than it gives back leaves so many bytes of the disk free.
     pub fn keep_free(&self, bytes: u64) {
         self.room.keep(bytes);
+    }
+
+    /// From now on this much of the free space that the file system reports does not count: a quota withholds it.
+    pub fn set_withheld(&self, withheld: Space) {
+        self.room.set_withheld(withheld);
     }
 
     /// Ends all waiting for room, now and later: those writes fail with [`Error::Closed`].

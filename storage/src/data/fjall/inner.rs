@@ -8,7 +8,7 @@ use super::engine::FjallEngine;
 use super::generation::{Gate, Generation, close_gate};
 use super::{journal, pointer};
 use crate::data::statistics::Operations;
-use crate::data::{Durability, WriteBatch, Writer, WriterLock};
+use crate::data::{Durability, Keyspace, WriteBatch, Writer, WriterLock};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -26,6 +26,9 @@ pub(super) struct Inner {
     /// Held while a checkpoint is taken.
     pub(super) checkpointing: Mutex<()>,
     pub(super) operations: Arc<Operations>,
+    /// See [`crate::data::Churn`].
+    pub(super) written_bytes: AtomicU64,
+    pub(super) written_rows: AtomicU64,
     pub(super) poison: OnceLock<String>,
     pub(super) next_generation: AtomicU64,
 }
@@ -114,6 +117,7 @@ impl Inner {
         let bytes =
             batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
         let bytes = bytes.sum::<usize>() as u64;
+        let rows = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Data).count();
         let gate = close_gate(&self.gate);
         let generation = self.writable()?;
         let written = if batch.operations.is_empty() && durability == Durability::Now {
@@ -123,6 +127,8 @@ impl Inner {
         };
         self.poison_on_error(written)?;
         drop(gate);
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.written_rows.fetch_add(rows as u64, Ordering::Relaxed);
         self.engine.buffers.written(bytes);
         Ok(())
     }

@@ -169,7 +169,7 @@ impl WriteBuffers {
         let generations: Vec<_> = known.iter().filter_map(Weak::upgrade).collect();
         let budget = self.flush_bytes();
         let least_kept = KEPT_BYTES.min(self.most / 16 / (generations.len() as u64 + 1));
-        let (mut held, mut pending, mut merge) = (0, 0, 0);
+        let (mut held, mut pending, mut merge, mut sealed) = (0, 0, 0, 0);
         let mut candidates = Vec::new();
         let (now, lacks_room) = (Instant::now(), self.room.was_wanted());
         for generation in &generations {
@@ -187,6 +187,7 @@ impl WriteBuffers {
                 let seen = tracker.see(id(generation), keyspace, sizes, now);
                 let wanted = sizes.active + seen.sealed_bytes();
                 (held, pending) = (held + sizes.all, pending + wanted);
+                sealed += sizes.sealed as u64;
                 kept += sizes.all.saturating_sub(wanted);
                 if sizes.active == 0 || sizes.sealed >= SEALED_LIMIT {
                     continue;
@@ -195,7 +196,8 @@ impl WriteBuffers {
                     now.duration_since(seen.since) >= IDLE && !(db.is_small() && sizes.active < TINY_BYTES);
                 if sizes.active >= LARGE_BYTES.min(budget / 4) || quiet || journals {
                     if *fits {
-                        rotate(generation, keyspace, seen, sizes);
+                        self.rotate(generation, keyspace, seen, sizes);
+                        sealed += 1;
                     }
                 } else {
                     candidates.push((sizes, generation, keyspace));
@@ -209,6 +211,7 @@ impl WriteBuffers {
         self.held.store(held, Ordering::Relaxed);
         self.pending.store(pending, Ordering::Relaxed);
         self.merge.store(merge, Ordering::Relaxed);
+        self.room.set_queued_flushes(sealed);
         let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
         candidates.sort_unstable_by_key(|&(sizes, ..)| std::cmp::Reverse(sizes.active));
         for (sizes, generation, keyspace) in candidates {
@@ -218,23 +221,30 @@ impl WriteBuffers {
             if !generation.db().has_room_to_flush() {
                 continue;
             }
-            rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);
+            self.rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);
             pending -= sizes.active;
         }
         // While `known` is locked no reference outlives this call: see `deregister`.
         drop(generations);
         drop(known);
     }
+
+    fn rotate(
+        &self,
+        generation: &Generation,
+        keyspace: Keyspace,
+        seen: &mut TrackedMemtable,
+        sizes: MemtableSizes,
+    ) {
+        self.room.queue_flush();
+        match generation.db().rotate(keyspace) {
+            Ok(()) => seen.sealed.push_back(sizes.active),
+            // It poisoned the database, so the next write of the shard reports it.
+            Err(error) => tracing::warn!(%error, "a memtable was not rotated"),
+        }
+    }
 }
 
 fn id(generation: &Arc<Generation>) -> usize {
     Arc::as_ptr(generation) as usize
-}
-
-fn rotate(generation: &Generation, keyspace: Keyspace, seen: &mut TrackedMemtable, sizes: MemtableSizes) {
-    match generation.db().rotate(keyspace) {
-        Ok(()) => seen.sealed.push_back(sizes.active),
-        // It poisoned the database, so the next write of the shard reports it.
-        Err(error) => tracing::warn!(%error, "a memtable was not rotated"),
-    }
 }

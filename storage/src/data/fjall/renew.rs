@@ -2,7 +2,11 @@
 //! are in tables, up to 64 MB of them for each database, and tables of merges that failed. It is also how a database that
 //! has grown gets workers of its own.
 
+use std::path::Path;
+use std::sync::Arc;
+
 use super::checkpoint;
+use super::database::Database;
 use super::dirs::remove_dir;
 use super::engine::FjallEngine;
 use super::generation::{Gate, close_gate};
@@ -14,7 +18,7 @@ use crate::data::{CheckpointRequest, Writer};
 /// Where the tables are linked together; removed at the next open.
 pub(super) const LINKED_DIR: &str = "renewed";
 /// Journals of fewer bytes are left as they are.
-const LEAST_BYTES: u64 = 4 << 20;
+const LEAST_BYTES: u64 = 1 << 20;
 
 /// Lets go of journals that hold nothing but what is in tables. Writes wait meanwhile: the memtables are flushed before,
 /// so for little more than an open takes.
@@ -25,7 +29,7 @@ pub(super) fn renew(store: &Inner) -> Result<()> {
     }
     before.db().flush()?;
     drop(before);
-    reopen(store, &mut store.lock_writer())
+    reopen(store, &mut store.lock_writer(), FjallEngine::database)
 }
 
 /// Gives a database that is no longer small workers of its own. When that fails it goes on with the shared ones.
@@ -33,12 +37,16 @@ pub(super) fn grow(store: &Inner, writer: &mut Writer<'_>) {
     // Whoever holds it may wait for the writer.
     let Ok(_one) = store.checkpointing.try_lock() else { return };
     let outgrown = store.writable().is_ok_and(|generation| generation.db().take_outgrown());
-    if outgrown && let Err(error) = reopen(store, writer) {
+    if outgrown && let Err(error) = reopen(store, writer, FjallEngine::large_database) {
         tracing::warn!(%error, "a shard that has grown gets its own workers later");
     }
 }
 
-fn reopen(store: &Inner, writer: &mut Writer<'_>) -> Result<()> {
+fn reopen(
+    store: &Inner,
+    writer: &mut Writer<'_>,
+    open_database: fn(&FjallEngine, &Path) -> Result<Arc<Database>>,
+) -> Result<()> {
     let _gate = close_gate(&store.gate);
     let linked = store.dir.join(LINKED_DIR);
     remove_dir(&linked)?;
@@ -46,7 +54,7 @@ fn reopen(store: &Inner, writer: &mut Writer<'_>) -> Result<()> {
     let (request, free) = (CheckpointRequest::default(), Gate::default());
     let manifest = checkpoint::take(&store.dir, store.writable()?.db(), &free, &linked, &request)?;
     let number = store.reserve_generation();
-    let opened = restore::open(store, &manifest, &linked, number, FjallEngine::large_database);
+    let opened = restore::open(store, &manifest, &linked, number, open_database);
     remove_dir(&linked)?;
     if opened.is_err() {
         remove_dir(&super::pointer::generation_dir(&store.dir, number))?;

@@ -15,18 +15,12 @@ use std::time::Duration;
 use ::fjall::LsmError;
 use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor};
 
-use crate::disk::{Disk, RealDisk};
+use crate::disk::{Disk, Margin, RealDisk, Space};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What a batch leaves free: journals grow by pages, and versions of trees are written beside them.
-const BATCH_MARGIN: u64 = 1 << 20;
-/// What the flush of a memtable leaves free, for batches.
-const FLUSH_MARGIN: u64 = 2 << 20;
-/// What a merge leaves free, for both.
-const MERGE_MARGIN: u64 = 4 << 20;
-/// What an import leaves free: it can begin again, a merge can't.
-const IMPORT_MARGIN: u64 = 6 << 20;
+/// What the flush of one memtable creates: a table, a version of its tree, and a temporary file.
+const FLUSH_INODES: u64 = 3;
 /// Bytes that a merge writes between two looks at the disk.
 const MERGE_STEP: u64 = 1 << 20;
 /// The largest merge: fjall merges a level with what it overlaps of the next, in tables of 64 MiB.
@@ -40,6 +34,11 @@ pub(super) struct SharedSpace {
     holds_back: AtomicBool,
     /// Bytes that are needed for what is stored already.
     kept: AtomicU64,
+    /// The part of the reported free space that a quota withholds.
+    withheld_bytes: AtomicU64,
+    withheld_inodes: AtomicU64,
+    /// Sealed memtables that are not flushed yet.
+    queued_flushes: AtomicU64,
     /// Somebody waits for room.
     wanted: AtomicBool,
     merges: Mutex<Merges>,
@@ -55,9 +54,9 @@ struct Merges {
     stopped: bool,
 }
 
-/// Bytes that may be written where a path lies; a file system that does not say is one with room.
-fn free(path: &Path) -> u64 {
-    RealDisk.free_bytes(path).unwrap_or(u64::MAX)
+/// The reported free space where a path lies; unlimited when the file system does not report any.
+fn free(path: &Path) -> Space {
+    RealDisk.free_space(path).unwrap_or(Space::UNLIMITED)
 }
 
 impl SharedSpace {
@@ -71,11 +70,34 @@ impl SharedSpace {
         self.kept.store(bytes, Ordering::Relaxed);
     }
 
+    /// From now on this much of the reported free space does not count.
+    pub(super) fn set_withheld(&self, withheld: Space) {
+        self.withheld_bytes.store(withheld.bytes, Ordering::Relaxed);
+        self.withheld_inodes.store(withheld.inodes, Ordering::Relaxed);
+    }
+
+    /// Sets the number of sealed memtables, whose flushes will need inodes.
+    pub(super) fn set_queued_flushes(&self, count: u64) {
+        self.queued_flushes.store(count, Ordering::Relaxed);
+    }
+
+    /// Counts one more sealed memtable.
+    pub(super) fn queue_flush(&self) {
+        self.queued_flushes.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Whether there are enough inodes for a checkpoint of so many tables. It needs hardly any bytes, and lets the log free
+    /// some. On tmpfs each hard link counts as an inode.
+    pub(super) fn fits_checkpoint(&self, path: &Path, tables: u64) -> bool {
+        self.fits(path, Space::inodes(Margin::Snapshot.space().inodes + tables))
+    }
+
     /// Whether an import that has written so many bytes may go on. One that is smaller than what it replaces gives room
     /// back when it is done, so it may take what is kept until then.
     pub(super) fn fits_import(&self, path: &Path, written: u64, replaced: u64) -> bool {
         let kept = if written <= replaced { 0 } else { self.kept.load(Ordering::Relaxed) };
-        self.fits(path, kept.max(IMPORT_MARGIN))
+        let margin = Margin::Snapshot.space();
+        self.fits(path, Space { bytes: kept.max(margin.bytes), ..margin })
     }
 
     /// Whoever waits is refused, now and later: the node stops.
@@ -93,13 +115,18 @@ impl SharedSpace {
         self.merges.lock().unpoisoned()
     }
 
-    fn fits(&self, path: &Path, bytes: u64) -> bool {
-        !self.holds_back.load(Ordering::Relaxed) || free(path) >= bytes
+    fn fits(&self, path: &Path, needed: Space) -> bool {
+        let withheld = Space {
+            bytes: self.withheld_bytes.load(Ordering::Relaxed),
+            inodes: self.withheld_inodes.load(Ordering::Relaxed),
+        };
+        !self.holds_back.load(Ordering::Relaxed) || free(path).minus(withheld).covers(needed)
     }
 
     /// Whether the memtables of a database, so many bytes, can be written to tables now.
     pub(super) fn fits_flush(&self, path: &Path, bytes: u64) -> bool {
-        self.fits(path, bytes + FLUSH_MARGIN)
+        let inodes = FLUSH_INODES * self.queued_flushes.load(Ordering::Relaxed);
+        self.fits(path, Margin::Flush.space().plus(Space { bytes, inodes }))
     }
 
     /// Waits until a batch of so many bytes can be written.
@@ -107,21 +134,22 @@ impl SharedSpace {
     /// # Errors
     /// [`Error::Closed`] when the node stops first.
     pub(super) fn await_batch(&self, path: &Path, bytes: u64) -> Result<()> {
-        if self.await_room(path, bytes + BATCH_MARGIN) { Ok(()) } else { Err(Error::Closed) }
+        if self.await_room(path, bytes, Margin::Batch) { Ok(()) } else { Err(Error::Closed) }
     }
 
     /// `false` when the node stops first.
-    fn await_room(&self, path: &Path, bytes: u64) -> bool {
-        if self.fits(path, bytes) {
+    fn await_room(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
+        let needed = margin.space().plus(Space::bytes(bytes));
+        if self.fits(path, needed) {
             return true;
         }
-        tracing::warn!(path = %path.display(), bytes, "a write waits: there is no room on the disk");
+        tracing::warn!(path = %path.display(), bytes = needed.bytes, inodes = needed.inodes, "a write is waiting for disk space");
         let mut merges = self.merges();
         while !merges.stopped {
             self.wanted.store(true, Ordering::Relaxed);
             merges = self.changed.wait_timeout(merges, PAUSE).unpoisoned().0;
-            if self.fits(path, bytes) {
-                tracing::info!(path = %path.display(), "there is room again: the write goes on");
+            if self.fits(path, needed) {
+                tracing::info!(path = %path.display(), "disk space is available again, the write continues");
                 return true;
             }
         }
@@ -131,7 +159,9 @@ impl SharedSpace {
     /// Waits until a merge of so many bytes fits beside those under way. One alone always begins.
     fn begin_merge(&self, path: &Path, bytes: u64) {
         let mut merges = self.merges();
-        while merges.count > 0 && !merges.stopped && !self.fits(path, merges.bytes + bytes + MERGE_MARGIN) {
+        let needed = Margin::Merge.space().plus(Space::bytes(bytes));
+        while merges.count > 0 && !merges.stopped && !self.fits(path, needed.plus(Space::bytes(merges.bytes)))
+        {
             merges = self.changed.wait_timeout(merges, PAUSE).unpoisoned().0;
         }
         merges.count += 1;
@@ -190,7 +220,7 @@ impl CompactionFilter for Merge {
         }
         self.unseen += (item.key().len() + item.value()?.len()) as u64;
         if self.unseen >= MERGE_STEP {
-            if !self.room.await_room(&self.path, self.unseen + MERGE_MARGIN) {
+            if !self.room.await_room(&self.path, self.unseen, Margin::Merge) {
                 return Err(LsmError::Io(std::io::ErrorKind::StorageFull.into()));
             }
             self.unseen = 0;
@@ -227,7 +257,7 @@ mod tests {
     fn merges_begin_one_after_the_other_when_there_is_not_room_for_both() {
         let (dir, room) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
         room.hold_back();
-        let most = free(dir.path());
+        let most = free(dir.path()).bytes;
         room.begin_merge(dir.path(), most);
         std::thread::scope(|scope| {
             let second = scope.spawn(|| room.begin_merge(dir.path(), 1));
@@ -247,7 +277,7 @@ mod tests {
     fn an_import_takes_what_is_kept_only_when_it_gives_more_back() {
         let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
         room.hold_back();
-        room.keep(free(dir.path()) * 2);
+        room.keep(free(dir.path()).bytes * 2);
         assert!(room.fits_import(dir.path(), 10, 10));
         assert!(!room.fits_import(dir.path(), 11, 10));
         room.keep(0);
@@ -257,7 +287,7 @@ mod tests {
     #[test]
     fn a_batch_without_room_waits_until_the_node_stops() {
         let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
-        let more = free(dir.path()) * 2;
+        let more = free(dir.path()).bytes * 2;
         room.await_batch(dir.path(), more).unwrap();
         room.hold_back();
         room.await_batch(dir.path(), 1).unwrap();

@@ -1,7 +1,7 @@
 //! The store of one shard replica on Fjall.
 
 use std::path::Path;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::dirs::{remove_dir, sync_dir};
@@ -13,8 +13,8 @@ use super::pointer;
 use super::view::FjallView;
 use super::{checkpoint, journal, pointer::generation_dir, renew, restore};
 use crate::data::{
-    ApplicationDataStorage, CheckpointManifest, CheckpointRequest, DataImport, DataStatistics, DataView,
-    Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,
+    ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
+    DataView, Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,
 };
 use crate::disk::RealDisk;
 use crate::unpoisoned::Unpoisoned;
@@ -108,6 +108,8 @@ impl FjallData {
             writer: WriterLock::default(),
             checkpointing: Mutex::default(),
             operations: Arc::default(),
+            written_bytes: AtomicU64::new(0),
+            written_rows: AtomicU64::new(0),
             poison: OnceLock::new(),
             next_generation: AtomicU64::new(number + 1),
         };
@@ -208,6 +210,17 @@ impl ApplicationDataStorage for FjallData {
             tables: db.tables(),
             operations,
         }
+    }
+
+    fn churn(&self) -> Churn {
+        Churn {
+            bytes: self.inner.written_bytes.load(Ordering::Relaxed),
+            rows: self.inner.written_rows.load(Ordering::Relaxed),
+        }
+    }
+
+    fn stored_bytes(&self) -> Result<u64> {
+        self.inner.writable()?.db().stored_bytes()
     }
 
     fn flush(&self) -> Result<()> {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use super::frame::{LogOffset, SegmentHeader};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, Margin, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::mend::one_byte;
 use crate::unpoisoned::Unpoisoned;
@@ -23,8 +23,6 @@ const SPARE: &str = ".spare";
 const ZEROES: usize = 1 << 20;
 /// What a log begins with on a full disk, at most: more than votes and deletes take until there is room.
 const SMALL_BYTES: u64 = 1 << 20;
-/// What a log that can't go on leaves to others.
-const LEAST_LEFT: u64 = 8 << 20;
 
 /// A segment in use.
 #[derive(Debug)]
@@ -239,7 +237,11 @@ impl Segments {
     /// The same for a writer that waits. It may take what others need: until it goes on nothing is purged, and no delete
     /// is written, so that nobody could give room back.
     pub(super) fn prepare_for_writer(&self) -> Result<bool> {
-        if self.pool().ready.is_empty() { self.prepare_leaving(LEAST_LEFT) } else { self.prepare() }
+        if self.pool().ready.is_empty() {
+            self.prepare_leaving(Margin::Log.space().bytes)
+        } else {
+            self.prepare()
+        }
     }
 
     fn prepare_leaving(&self, keep: u64) -> Result<bool> {

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use uuid::Uuid;
 
 use super::format::Parser;
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, Margin};
 use crate::snapshot::{RetainPolicy, SnapshotInfo, SnapshotStoreOptions};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -17,9 +17,6 @@ use crate::{Error, Result};
 pub(super) const COMPLETE: &str = "snapshot";
 /// What the file of one that is being received ends in.
 pub(super) const RECEIVED: &str = "received";
-
-/// What snapshots leave free on the disk. They can be made or received again; data that can't be written end the node.
-const MARGIN: u64 = 6 << 20;
 
 /// What is behind a store.
 #[derive(Debug)]
@@ -106,7 +103,9 @@ impl Shared {
     /// [`Error::Full`] when so many more bytes of a snapshot would take what its node needs.
     pub(super) fn check_room(&self, path: &Path, bytes: usize) -> Result<()> {
         match self.disk.free_bytes(&self.dir) {
-            Ok(free) if free < bytes as u64 + MARGIN => Err(Error::Full { path: path.to_owned() }),
+            Ok(free) if free < bytes as u64 + Margin::Snapshot.space().bytes => {
+                Err(Error::Full { path: path.to_owned() })
+            }
             // A file system that does not say is one with room.
             _ => Ok(()),
         }

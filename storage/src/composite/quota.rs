@@ -1,0 +1,129 @@
+//! Detects limits that the file system does not report, such as the quota of a user or a group (`EDQUOT`).
+//!
+//! A small file is created and removed every second. When that fails although the file system reports free space, a probe
+//! allocates until it is refused, and so measures how much of the reported space is withheld. The node's own writes and
+//! removals change the reported figures, so the estimate stays valid until the next probe.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::ballast::remove_files;
+use super::directory::PROBE;
+use super::disk_space::DiskMeasurement;
+use crate::disk::{Disk, Margin, OpenMode, Space};
+use crate::log::LogSpace;
+use crate::{Error, Result};
+
+/// How often the small file is created.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_BYTES: u64 = 4096;
+/// How often the probe is repeated while clients are refused. It uses up the quota for a moment, so it does not run while
+/// they write.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// A quota that leaves this much more than the node needs is not tracked.
+const HEADROOM: Space = Space { bytes: 256 << 20, inodes: 256 };
+/// The smallest allocation of a probe.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// What is known about the quota on one data directory.
+#[derive(Debug)]
+pub(super) struct Quota {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    segment_bytes: u64,
+    withheld: Space,
+    check_at: Duration,
+    probe_at: Duration,
+}
+
+impl Quota {
+    /// `segment_bytes`: the size of a segment of the log, at most.
+    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Result<Self> {
+        let dir = dir.join(PROBE);
+        remove_files(&*disk, &dir)?;
+        let (check_at, probe_at) = (Duration::ZERO, Duration::ZERO);
+        Ok(Quota { disk, dir, segment_bytes, withheld: Space::default(), check_at, probe_at })
+    }
+
+    /// The part of the reported free space that this process cannot allocate. Ignores `measured.withheld`.
+    pub(super) fn withheld(&mut self, measured: &DiskMeasurement, now: Duration) -> Space {
+        let needed = DiskMeasurement { was_low: true, ..*measured }.kept();
+        // A probe must not take the last space of the file system itself.
+        if measured.total.bytes == u64::MAX || !measured.reported.covers(needed) || now < self.check_at {
+            return self.withheld;
+        }
+        self.check_at = now + CHECK_INTERVAL;
+        let log_is_refused = measured.log != LogSpace::Ample
+            && measured.reported.covers(needed.plus(Space::bytes(self.segment_bytes)));
+        let is_limited = log_is_refused || (measured.was_low && self.withheld != Space::default());
+        if (is_limited && now >= self.probe_at) || self.refuses_small_file() {
+            self.probe_at = now + PROBE_INTERVAL;
+            self.update(measured.reported, needed.plus(HEADROOM));
+        }
+        self.withheld
+    }
+
+    /// As [`Quota::withheld`], before anything is written. The previous process may have exited at the quota, and left space
+    /// for the small file but not for a start.
+    pub(super) fn withheld_at_start(&mut self, measured: &DiskMeasurement) -> Space {
+        if measured.total.bytes != u64::MAX && measured.reported.covers(Margin::Resume.space()) {
+            self.update(measured.reported, Margin::Client.space());
+        }
+        self.withheld
+    }
+
+    /// As [`Quota::withheld`], after files were removed. Their space may have been beyond a quota that was lowered.
+    pub(super) fn withheld_after_removal(&mut self, measured: &DiskMeasurement) -> Space {
+        if self.withheld != Space::default() {
+            self.update(measured.reported, measured.kept().plus(HEADROOM));
+        }
+        self.withheld
+    }
+
+    fn update(&mut self, reported: Space, wanted: Space) {
+        match self.probe(reported, wanted) {
+            Ok(withheld) => self.withheld = withheld,
+            Err(error) => tracing::warn!(%error, "failed to measure the disk quota"),
+        }
+    }
+
+    /// Other failures than a lack of space are left to the storage layers to report.
+    fn refuses_small_file(&self) -> bool {
+        let path = self.dir.join("check");
+        let created =
+            self.disk.create_dir_all(&self.dir).and_then(|()| self.disk.allocate(&path, CHECK_BYTES));
+        matches!(created.and(self.disk.remove(&path)), Err(Error::Full { .. }))
+    }
+
+    fn probe(&self, reported: Space, wanted: Space) -> Result<Space> {
+        let inodes = self.withheld_of(reported.inodes, wanted.inodes, |path, _| {
+            self.disk.open(path, OpenMode::Create).map(|_| 1)
+        })?;
+        let bytes = self.withheld_of(reported.bytes, wanted.bytes, |path, allocated| {
+            let bytes = STEP_BYTES.max(allocated / 4);
+            self.disk.allocate(path, bytes).map(|()| bytes)
+        })?;
+        Ok(Space { bytes, inodes })
+    }
+
+    /// Creates files until they amount to `wanted` or one is refused, then removes them. `create` gets the amount so far, and
+    /// returns that of its file.
+    fn withheld_of(
+        &self,
+        reported: u64,
+        wanted: u64,
+        create: impl Fn(&Path, u64) -> Result<u64>,
+    ) -> Result<u64> {
+        let wanted = wanted.min(reported / 2);
+        let (mut allocated, mut outcome) = (0, self.disk.create_dir_all(&self.dir));
+        while outcome.is_ok() && allocated < wanted {
+            outcome = create(&self.dir.join(allocated.to_string()), allocated).map(|more| allocated += more);
+        }
+        remove_files(&*self.disk, &self.dir)?;
+        match outcome {
+            Err(Error::Full { .. }) => Ok(reported.saturating_sub(allocated)),
+            other => other.map(|()| 0),
+        }
+    }
+}
