@@ -2,6 +2,7 @@
 //! nodes, and refuses keys that do not exist. Each shard answers for itself ([`shards`]).
 
 pub(crate) mod auto_join;
+mod check;
 mod collections;
 pub(crate) mod configured_collections;
 pub(crate) mod health;
@@ -24,7 +25,7 @@ use tokio::sync::mpsc;
 
 use self::request::{AdminRequest, respond};
 use crate::context::NodeContext;
-use crate::membership::system::SystemShard;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
 /// Requests that may wait. More are refused as busy.
 const QUEUE: usize = 64;
@@ -90,6 +91,8 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
         (["collections", name], Some("delete")) => collections::delete(context, system, name, &request).await,
         (["collections", name], Some("update")) => collections::update(context, system, name, &request).await,
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
+        (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
+        (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
         (["nodes"], None | Some("list")) => {
             Ok(nodes::list(context, &ClusterMap::read(&system.raft.view())?).await)
         }
@@ -118,7 +121,8 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))
         }
         _ => {
-            let allowed = "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION";
+            let allowed =
+                "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION, system";
             Err(Refusal::new(Code::InvalidKey, format!("allowed behind @admin/ are {allowed}")))
         }
     }

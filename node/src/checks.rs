@@ -135,6 +135,11 @@ fn shard_failures(context: &NodeContext, map: &ClusterMap) -> Vec<String> {
             failures.push(format!("shard {name}/{partition} does not run: {why}"));
         }
     }
+    if context.system().is_some_and(|system| system.raft.is_quarantined()) {
+        failures.push(
+            "the system shard differs from the majority: it is quarantined until it is rebuilt".to_owned(),
+        );
+    }
     for (_, running) in context.shards.all() {
         if let Some(failure) = &running.replica.state.status().borrow().failure {
             failures.push(format!("shard {}/{} failed: {failure}", running.collection, running.partition));

@@ -3,6 +3,7 @@
 mod access;
 mod administration;
 pub(crate) mod arguments;
+mod check;
 mod configuration;
 mod doctor;
 mod health;
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use arguments::{Access, Bench, Collection, Command, Config, Snapshot};
+use arguments::{Access, Bench, Cluster, Collection, Command, Config, Snapshot};
 pub use arguments::{BenchCompare, BenchEvents, BenchKv, BenchStorage, Cli, Common, EventsPart};
 pub(crate) use session::login;
 
@@ -82,6 +83,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Bench(bench) => measure(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
+        Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
         command => {
             match &command {
                 Command::Delete(delete) => objects::check_delete(delete)?,

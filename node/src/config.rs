@@ -136,6 +136,8 @@ pub struct ClusterOptions {
     /// A file with the secret that all nodes share; empty is none. While the secret changes, the file has the
     /// old one and the new one.
     pub secret_file: String,
+    /// How often the replicas of each Raft shard are compared in the background; `0s` is never. Default 6 h.
+    pub check_interval: Period,
 }
 
 impl Default for ClusterOptions {
@@ -149,6 +151,7 @@ impl Default for ClusterOptions {
             bootstrap: "odgm-0".into(),
             auto_join: false,
             secret_file: String::new(),
+            check_interval: Period::from_secs(6 * 3600),
         }
     }
 }

@@ -30,6 +30,7 @@ use self::other_clusters::OtherClusters;
 use self::shards::Shards;
 use crate::client_session::ClientSession;
 use crate::config::NodeConfig;
+use crate::consistency::state::Consistency;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Identity;
 use crate::membership::serving::ServingNodes;
@@ -73,6 +74,7 @@ pub(crate) struct NodeContext {
     /// Whether the node was ready when that was last checked.
     pub(crate) ready: AtomicBool,
     pub(crate) shards: Shards,
+    pub(crate) consistency: Consistency,
     pub(crate) limits: Limits,
     pub(crate) budget: Arc<Budget>,
     /// Cancelled when the node stops.
@@ -116,6 +118,7 @@ impl NodeContext {
             disk_probe: DiskProbe::default(),
             ready: AtomicBool::new(false),
             shards: Shards::default(),
+            consistency: Consistency::default(),
             limits: config.shard_limits(),
             budget: Budget::new(config.limits.inflight_bytes.bytes()),
             stop: CancellationToken::new(),

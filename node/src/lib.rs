@@ -16,6 +16,7 @@ pub mod node;
 
 // What a running node does.
 mod admin;
+mod consistency;
 mod message_handler;
 mod monitor;
 mod shards;

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
+use crate::consistency;
 use crate::context::NodeContext;
 use crate::membership::bootstrap;
 use crate::membership::system::{ChangeError, SystemShard};
@@ -141,6 +142,9 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
             Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
             None => NodeReply::Refused("no replica of the group runs here".into()),
         },
+        NodeRequest::Consistency { group, request } => {
+            NodeReply::Consistency(consistency::answer::answer(context, group, request).await)
+        }
         NodeRequest::Replicas => NodeReply::Replicas {
             replicas: context.replica_reports(),
             met: context.other_clusters.met(context.now()),

@@ -17,6 +17,8 @@ use odgm_transport::link::{Class, Links, PeerId};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
+use crate::consistency::messages::{CheckReply, CheckRequest};
+
 /// How long a node may take to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first byte of a node's message.
@@ -93,6 +95,13 @@ pub(crate) enum NodeRequest {
         /// The replica.
         replica: ReplicaId,
     },
+    /// A step of a consistency check, or of the rebuild of a replica.
+    Consistency {
+        /// The group.
+        group: GroupId,
+        /// The step.
+        request: CheckRequest,
+    },
     /// Which replicas do you run, and who votes in the groups that you serve?
     Replicas,
     /// What are the cluster's records now? Asked by a node that was removed, and gets no changes any more. For the node
@@ -132,6 +141,8 @@ pub(crate) enum NodeReply {
     Done,
     /// Not done.
     Refused(String),
+    /// The answer to a step of a consistency check.
+    Consistency(CheckReply),
     /// The log of a replica.
     Log(LogEnd),
     /// The replicas that a node runs, and the other clusters that it saw.

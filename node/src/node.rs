@@ -25,6 +25,7 @@ pub use crate::checks::Check;
 use crate::client_port::ClientPort;
 use crate::client_session::ClientSession;
 use crate::config::NodeConfig;
+use crate::consistency::{background, rebuild};
 pub use crate::context::Failure;
 use crate::context::NodeContext;
 use crate::membership::identity::{Identity, Membership};
@@ -122,6 +123,7 @@ impl Node {
         spawn_monitors(&context, &tasks, presence);
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
         if let Some(guarded) = guarded {
+            context.other_clusters.set_dialer(guarded.dialer());
             let (stop, names) = (context.stop.clone(), context.links.watch());
             let dialing = guarded.dial_new_nodes(context.config.clone(), names);
             tasks.spawn(async move { stop.run_until_cancelled(dialing).await });
@@ -293,6 +295,8 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     tracing::info!("starting the shards and answering clients");
     tasks.spawn(shards::follow(context.clone()));
     tasks.spawn(leader_balance::follow(context.clone()));
+    tasks.spawn(background::follow(context.clone()));
+    tasks.spawn(rebuild::follow(context.clone()));
     tasks.spawn(configured_collections::create(context.clone()));
     tasks.spawn(admin::serve(context.clone()));
     tasks.spawn(auto_join::follow(context.clone()));

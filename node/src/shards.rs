@@ -33,10 +33,16 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     let mut disk_is_known = false;
     loop {
         let present = map.borrow_and_update().clone();
-        if !disk_is_known {
-            disk_is_known = stop::find_unwanted(&context, &present).await;
-        }
-        let complete = reconcile(&context, &present).await && disk_is_known;
+        let complete = if system.raft.is_quarantined() {
+            // These records may be wrong: no replica is stopped or deleted because of them.
+            start_missing(&context, wanted(&context, &present)).await;
+            false
+        } else {
+            if !disk_is_known {
+                disk_is_known = stop::find_unwanted(&context, &present).await;
+            }
+            reconcile(&context, &present).await && disk_is_known
+        };
         if complete {
             context.shards.reconciled.store(present.revision, Ordering::Relaxed);
         }

@@ -188,5 +188,6 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "reasons": reasons,
         "shards": shards,
         "health": health,
+        "consistency": context.consistency.status(context.now()),
     })
 }

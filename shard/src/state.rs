@@ -6,6 +6,7 @@
 pub mod change;
 pub mod command;
 pub(crate) mod deletion;
+pub mod digest;
 pub(crate) mod executor;
 mod expiry;
 pub(crate) mod history;

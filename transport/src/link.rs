@@ -169,6 +169,11 @@ impl Links {
         self.inner.peers.names().borrow().clone()
     }
 
+    /// The [epoch](LinkOptions::epoch) of this node, or of the start of a peer that messages are sent to.
+    pub fn epoch_of(&self, node: PeerId) -> Option<u64> {
+        if node == self.me() { Some(self.inner.options.epoch) } else { self.inner.peers.epoch(node) }
+    }
+
     /// Watches the peers that are present.
     pub fn watch(&self) -> watch::Receiver<BTreeMap<PeerId, String>> {
         self.inner.peers.names()

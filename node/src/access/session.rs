@@ -97,6 +97,11 @@ impl GuardedSession {
         }
     }
 
+    /// The session with which this node logs in at the others.
+    pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
+        self.others.clone().map(|others| others as Arc<dyn Session>)
+    }
+
     fn all(&self) -> impl Iterator<Item = &dyn Session> {
         let others = self.others.iter().map(|others| &**others as &dyn Session);
         others.chain([&*self.clients])

@@ -46,6 +46,12 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
     let Some(map) = context.system().map(|system| system.map().borrow().clone()) else {
         return refuse(query, Refusal::new(Code::Unavailable, "the node belongs to no cluster yet"));
     };
+    if context.system().is_some_and(|system| system.raft.is_quarantined()) {
+        return refuse(
+            query,
+            Refusal::new(Code::Unavailable, "the system shard of this node is being rebuilt"),
+        );
+    }
     if map.counters.is_none() {
         return refuse(query, Refusal::new(Code::Unavailable, "the cluster is not bootstrapped yet"));
     }

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use crate::admin::check::check;
 use crate::admin::request::{self, AdminRequest, respond};
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
@@ -89,14 +90,16 @@ async fn answer(
             Ok(listed.iter().map(status::snapshot).collect())
         }
         Some("export") => Ok(status::snapshot(&raft(running, "op=export")?.export().await?)),
+        Some("check") => check(context, running.group, request.parameter("rid")).await,
         Some("read") => read(running, &request).await,
         Some("compact") => {
             compact(running, request.parameter("rid")).await?;
             Ok(describe(context, running))
         }
-        Some(op) => {
-            Err(request::unknown_op(op, "status, transfer, snapshot, snapshots, export, read or compact"))
-        }
+        Some(op) => Err(request::unknown_op(
+            op,
+            "status, transfer, snapshot, snapshots, export, read, compact or check",
+        )),
     }
 }
 

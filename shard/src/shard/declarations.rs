@@ -4,7 +4,7 @@
 //! |---|---|
 //! | serving | data, `@cmd` and `@ev` (queries, advanced subscribers' too), data (puts), the liveliness token |
 //! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to answer `UNAVAILABLE` |
-//! | any, until it stops | `@near` |
+//! | any, until it stops, unless it is quarantined | `@near` |
 //!
 //! Declaring talks to the network and may wait for it: it never runs on zenoh's receiving threads nor
 //! on those of the runtime.
@@ -64,6 +64,7 @@ impl KeyDeclarations {
         let mut may_refuse = false;
         loop {
             let role = status.borrow_and_update().role;
+            let is_quarantined = status.borrow().is_quarantined();
             if role == Role::Leaderless {
                 leaderless_since.get_or_insert_with(R::Instant::now);
             } else {
@@ -76,11 +77,13 @@ impl KeyDeclarations {
                 || (is_overdue && self.budget.admits_refuser(R::uptime()));
             let wanted = match role {
                 Role::Serving => DeclaredKeys::Serving,
-                Role::Leaderless if is_overdue && may_refuse => DeclaredKeys::Refusing,
+                Role::Leaderless if is_overdue && may_refuse && !is_quarantined => DeclaredKeys::Refusing,
                 Role::Following | Role::Leaderless => DeclaredKeys::None,
                 Role::Stopped => break,
             };
-            if near.is_empty() {
+            if is_quarantined {
+                undeclare::<R>(&mut near).await;
+            } else if near.is_empty() {
                 near = self.declare::<R>(Self::declare_near).await;
             }
             if wanted != DeclaredKeys::Serving {
@@ -101,7 +104,7 @@ impl KeyDeclarations {
                 self.metrics.serving.set(1.0);
             }
             self.answers.store(!answering.is_empty(), Ordering::Relaxed);
-            let failed = near.is_empty()
+            let failed = (near.is_empty() && !is_quarantined)
                 || (wanted != DeclaredKeys::None && answering.is_empty())
                 || (wanted == DeclaredKeys::Serving && serving.is_empty());
             let retry_after = if failed || (is_overdue && !may_refuse) {

@@ -70,6 +70,14 @@ pub enum Collection {
 pub enum Cluster {
     /// Print nodes, collections and who serves which shard.
     Status,
+    /// Compare the replicas of every shard while clients continue; a replica that differs is rebuilt.
+    ///
+    /// Exits with 1 when replicas differ, and with 3 when some could not be compared.
+    Check {
+        /// Check only this collection.
+        #[arg(value_parser = collection)]
+        collection: Option<CollectionName>,
+    },
 }
 
 /// `odgm node`.

@@ -19,6 +19,7 @@ use super::heartbeat::Heartbeats;
 use super::hibernation::Hibernation;
 use super::message::{self, Kind};
 use super::pull::Puller;
+use super::quarantine::Quarantine;
 use super::recovery::{Part, Recovery};
 use super::router::Request;
 use super::snapshot::SnapshotSet;
@@ -88,9 +89,11 @@ pub(crate) async fn serve_appends<R: Runtime>(
     contact: Arc<LeaderContact<R>>,
     hibernation: Arc<Hibernation<R>>,
     mut admission: Admission<R>,
+    quarantine: Arc<Quarantine>,
     mut mailbox: mpsc::Receiver<Box<Request>>,
 ) {
     let mut current: Option<AppendStream<R>> = None;
+    let mut paused = None;
     while let Some(request) = mailbox.recv().await {
         let sender = request.header.sender;
         let (stream, append) = match message::decode_append(request.body) {
@@ -100,6 +103,12 @@ pub(crate) async fn serve_appends<R: Runtime>(
                 continue;
             }
         };
+        // Later appends of a stream that was refused once would leave a gap.
+        if quarantine.refuses_appends() || paused == Some((sender, stream)) {
+            paused = Some((sender, stream));
+            request.reply.refuse("the replica is quarantined and waits for a snapshot".to_owned());
+            continue;
+        }
         if !admission.admits((sender, stream), &append) {
             request.reply.refuse("the disk of this node has no room".to_owned());
             continue;

@@ -223,6 +223,7 @@ impl<R: Runtime> Work<R> {
                 contact.clone(),
                 hibernation.clone(),
                 admission,
+                state.quarantine.clone(),
                 mailbox.appends,
             )),
             R::spawn(inbox::serve_requests(handler, mailbox.others)),
@@ -233,7 +234,7 @@ impl<R: Runtime> Work<R> {
                 hibernation.clone(),
                 options.clone(),
                 votes_from,
-                status,
+                (status, state.quarantine.clone()),
             )),
         ];
         let mut spawn = |task: BoxFuture<'static, ()>| {

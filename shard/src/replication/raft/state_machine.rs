@@ -21,6 +21,8 @@ use uuid::Uuid;
 
 use super::clocks::VoterClocks;
 use super::encode::{decode_batch, decode_membership, encode_membership};
+use super::pins::{MARKER, Pins};
+use super::quarantine::Quarantine;
 use super::snapshot::{Frozen, SnapshotHandle, SnapshotSet};
 use super::types::{
     Entry, EntryPayload, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, Types, io_error, log_id,
@@ -49,6 +51,8 @@ pub(crate) struct ReplicaState {
     applied: Mutex<Option<Position>>,
     pub(crate) snapshots: Arc<SnapshotSet>,
     pub(crate) growth: Growth,
+    pub(crate) pins: Pins,
+    pub(crate) quarantine: Arc<Quarantine>,
 }
 
 impl ReplicaState {
@@ -56,7 +60,9 @@ impl ReplicaState {
         let table = ObjectTable::open(snapshots.data())?;
         let views = RwLock::new(table.views());
         let applied = Mutex::new(table.applied());
-        Ok(ReplicaState { table: Mutex::new(table), views, applied, snapshots, growth })
+        let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
+        quarantine.load(&*snapshots.data())?;
+        Ok(ReplicaState { table: Mutex::new(table), views, applied, snapshots, growth, pins, quarantine })
     }
 
     /// The present state.
@@ -93,6 +99,7 @@ impl ReplicaState {
         *self.views.write().unpoisoned() = table.views();
         *self.table() = table;
         *self.applied.lock().unpoisoned() = applied;
+        self.quarantine.load(&*self.snapshots.data())?;
         Ok(applied)
     }
 
@@ -241,13 +248,19 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
     {
         let mut chunk = Chunk::<R>::default();
         while let Some((entry, responder)) = entries.try_next().await? {
+            let mut marker = None;
             if let EntryPayload::Normal(payload) = &entry.payload {
                 chunk.bytes += payload.0.len();
+                marker = (*payload == *MARKER).then(|| position(&entry.log_id));
             }
             chunk.entries.push(entry);
             chunk.responders.push(responder);
-            if chunk.entries.len() >= CHUNK_ENTRIES || chunk.bytes >= CHUNK_BYTES {
+            if marker.is_some() || chunk.entries.len() >= CHUNK_ENTRIES || chunk.bytes >= CHUNK_BYTES {
                 self.apply_chunk(&mut chunk).await?;
+            }
+            if let Some(marker) = marker {
+                let state = self.state.clone();
+                R::in_place(move || state.pins.marker_applied(marker, &*state.snapshots.data())).await;
             }
         }
         self.apply_chunk(&mut chunk).await

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::election_clock::ElectionClock;
 use super::hibernation::Hibernation;
 use super::options::RaftShardOptions;
+use super::quarantine::Quarantine;
 use super::state_machine::Raft;
 use super::types::{Types, position};
 use crate::object::{NodeId, ReplicaId};
@@ -55,7 +56,7 @@ pub(crate) async fn publish<R: Runtime>(
     hibernation: Arc<Hibernation<R>>,
     options: RaftShardOptions,
     votes_from: Option<R::Instant>,
-    status: watch::Sender<ShardStatus>,
+    (status, quarantine): (watch::Sender<ShardStatus>, Arc<Quarantine>),
 ) {
     let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
     let patience = options.patience();
@@ -102,6 +103,7 @@ pub(crate) async fn publish<R: Runtime>(
         );
         let check_after = check_after.into_iter().chain(calm).min();
         let is_steady = matches!(next.role, Role::Serving | Role::Following) && next.applied.is_some();
+        quarantine.restrict(&mut next);
         status.send_if_modified(|present| {
             let changed = *present != next;
             if changed {

@@ -1,0 +1,56 @@
+//! Which of two clusters stays on a network that they share.
+
+use uuid::Uuid;
+
+/// In milliseconds: ages that differ by less count as equal.
+const SAME_AGE_MS: u64 = 2_000;
+
+/// What decides which of two clusters stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Rank {
+    /// How many members it has. This comes before the age: a cluster that has just restarted as a whole is young, and
+    /// must not give way to a single node.
+    pub(super) nodes: usize,
+    /// For how long it has answered clients.
+    pub(super) age_ms: u64,
+    pub(super) cluster: Uuid,
+}
+
+impl Rank {
+    pub(super) fn parse(cluster: Uuid, text: &str) -> Option<Rank> {
+        let (nodes, age_ms) = text.split_once(' ')?;
+        Some(Rank { nodes: nodes.parse().ok()?, age_ms: age_ms.parse().ok()?, cluster })
+    }
+
+    /// Whether this cluster has more nodes than the other one, or as many and is older; `None` if they are equal in both.
+    pub(super) fn precedes(self, other: Rank) -> Option<bool> {
+        if self.nodes != other.nodes {
+            return Some(self.nodes > other.nodes);
+        }
+        (self.age_ms.abs_diff(other.age_ms) >= SAME_AGE_MS).then_some(self.age_ms > other.age_ms)
+    }
+
+    /// Whether this cluster has to give way to the other one. Both sides come to the same result.
+    pub(super) fn gives_way(self, other: Rank) -> bool {
+        !self.precedes(other).unwrap_or(self.cluster <= other.cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn of_two_clusters_one_gives_way_and_both_know_which() {
+        let rank = |nodes, age_ms, id| Rank { nodes, age_ms, cluster: Uuid::from_u128(id) };
+        let pairs = [
+            (rank(3, 0, 2), rank(1, 9_000, 1)),
+            (rank(1, 9_000, 2), rank(1, 10, 1)),
+            (rank(1, 500, 1), rank(1, 0, 2)),
+        ];
+        for (first, second) in pairs {
+            assert!(!first.gives_way(second), "{first:?} {second:?}");
+            assert!(second.gives_way(first), "{first:?} {second:?}");
+        }
+    }
+}

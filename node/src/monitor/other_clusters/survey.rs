@@ -1,0 +1,138 @@
+//! What nodes announce and ask each other on the clients' network.
+//!
+//! ```text
+//! ROOT/@cluster/{cluster}/{node}           announced by a node that answers clients. A query returns how many nodes its
+//!                                          cluster has, and for how many milliseconds it has answered: "3 86400000".
+//!                                          The attachment describes the process, in JSON
+//! ROOT/@cluster/{cluster}/{node}/{epoch}   announced too: a copy may have the name of its original
+//! ```
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::link::PeerId;
+use odgm_transport::session::{Call, Declaration, LivenessHandler, Query, QueryHandler, Sample};
+use odgm_transport::{KeyExpr, Session};
+use uuid::Uuid;
+
+use super::copies::{Answer, Process, Quorum};
+use super::rank::Rank;
+use crate::context::NodeContext;
+
+/// How long a node may take to answer.
+const ASK_TIMEOUT: Duration = Duration::from_millis(800);
+/// For how long after its start a node that is not connected to a majority counts as [`Quorum::Starting`].
+const STARTING: Duration = Duration::from_secs(15);
+
+pub(super) fn own_rank(context: &NodeContext, cluster: Uuid) -> Rank {
+    Rank {
+        nodes: context.records().nodes.len().max(1),
+        age_ms: context.other_clusters.age(context.now()),
+        cluster,
+    }
+}
+
+pub(super) fn own_process(context: &NodeContext) -> Process {
+    let me = context.links.me();
+    let connected: BTreeSet<PeerId> = context.links.peers().into_keys().chain([me]).collect();
+    let records = context.records();
+    let members = records.nodes.keys().filter(|node| connected.contains(&PeerId(node.0))).count();
+    let is_starting = records.nodes.is_empty() || context.now() < STARTING;
+    let quorum = match (2 * members > records.nodes.len(), is_starting) {
+        (true, _) => Quorum::Majority,
+        (false, true) => Quorum::Starting,
+        (false, false) => Quorum::Minority,
+    };
+    let lineage = context.other_clusters.lineage.get().map(|lineage| lineage.after(context.now()));
+    Process {
+        node: context.node,
+        epoch: context.links.epoch_of(me).unwrap_or_default(),
+        side: connected.into_iter().filter_map(|node| context.links.epoch_of(node)).collect(),
+        quorum,
+        lineage: lineage.unwrap_or_default(),
+        displaced: context.other_clusters.displaced.lock().unpoisoned().clone(),
+    }
+}
+
+/// Announces this node, answers questions about it, and watches the announcements of others. Waits for the network.
+pub(super) fn declare(
+    context: &Arc<NodeContext>,
+    cluster: Uuid,
+) -> anyhow::Result<Vec<Box<dyn Declaration>>> {
+    let root = format!("{}/@cluster", context.config.cluster.root);
+    let key = |text: String| KeyExpr::try_from(text).map_err(|error| anyhow::anyhow!("{error}"));
+    let own = key(format!("{root}/{}/{}", cluster.simple(), context.config.node.name))?;
+    let (watching, answering, answered) = (Arc::downgrade(context), Arc::downgrade(context), own.clone());
+    let prefix = format!("{root}/");
+    let seen: LivenessHandler = Arc::new(move |key, alive| {
+        let Some(context) = watching.upgrade() else { return };
+        let mut chunks = key.as_str().strip_prefix(&prefix).unwrap_or_default().split('/');
+        let (Some(Ok(other)), Some(node)) = (chunks.next().map(Uuid::try_parse), chunks.next()) else {
+            return;
+        };
+        let token = (other, node.to_owned(), chunks.next().and_then(|epoch| epoch.parse().ok()));
+        if other != cluster {
+            context.other_clusters.note(other, node, context.now());
+        }
+        let mut present = context.other_clusters.present.lock().unpoisoned();
+        if alive {
+            present.insert(token)
+        } else {
+            present.remove(&token)
+        };
+        drop(present);
+        context.other_clusters.changed.notify_one();
+    });
+    let describe: QueryHandler = Arc::new(move |query: Query| {
+        let Some(context) = answering.upgrade() else { return };
+        let rank = own_rank(&context, cluster);
+        let payload = Some(format!("{} {}", rank.nodes, rank.age_ms).into());
+        let attachment = serde_json::to_vec(&own_process(&context)).ok().map(Into::into);
+        let (encoding, key) = ("text/plain".to_owned(), answered.clone());
+        query.respond(Ok(Sample { key, payload, encoding, attachment, timestamp: None }));
+    });
+    let mut declared = vec![
+        context.client.serve(&own, false, describe)?,
+        context.client.announce(&own)?,
+        context.client.announce(&key(format!("{own}/{}", own_process(context).epoch))?)?,
+    ];
+    for session in sessions(context) {
+        declared.push(session.watch(&key(format!("{root}/**"))?, seen.clone())?);
+    }
+    Ok(declared)
+}
+
+/// Asks all nodes on the clients' network. This one may answer too, and a node may answer twice.
+pub(super) async fn ask_all(context: &NodeContext) -> Vec<Answer> {
+    let root = &context.config.cluster.root;
+    join_all(sessions(context).map(|session| ask(session, root))).await.concat()
+}
+
+fn sessions(context: &NodeContext) -> impl Iterator<Item = Arc<dyn Session>> + use<> {
+    context.other_clusters.dialer().into_iter().chain([context.client.clone()])
+}
+
+async fn ask(session: Arc<dyn Session>, root: &str) -> Vec<Answer> {
+    let mut answers = Vec::new();
+    let Ok(key) = KeyExpr::try_from(format!("{root}/@cluster/*/*")) else { return answers };
+    let mut call = Call::new(key, ASK_TIMEOUT);
+    call.all = true;
+    // The call may wait for a link.
+    if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
+        while let Some(reply) = replies.next().await {
+            answers.extend(reply.ok().and_then(|sample| parse(&sample)));
+        }
+    }
+    answers
+}
+
+fn parse(sample: &Sample) -> Option<Answer> {
+    let mut chunks = sample.key.as_str().rsplit('/');
+    let (name, cluster) = (chunks.next()?.to_owned(), Uuid::try_parse(chunks.next()?).ok()?);
+    let rank = Rank::parse(cluster, std::str::from_utf8(sample.payload.as_ref()?).ok()?)?;
+    let process = sample.attachment.as_ref().and_then(|json| serde_json::from_slice(json).ok());
+    Some(Answer { name, rank, process })
+}

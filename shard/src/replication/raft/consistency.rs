@@ -1,0 +1,75 @@
+//! What the node needs of a replica to compare it with the others, and to rebuild it when it differs.
+
+use std::sync::Arc;
+
+use odgm_transport::timer::BoxFuture;
+use openraft::ServerState;
+use openraft_rt::WatchReceiver;
+
+use super::pins::{MARKER, Pin};
+use super::quarantine::AppendsPaused;
+use super::shard::RaftShard;
+use super::types::position;
+use super::writes::refusal;
+use crate::replication::ShardState;
+use crate::runtime::Runtime;
+use crate::state::Position;
+use crate::{Error, Result};
+
+impl<R: Runtime> RaftShard<R> {
+    /// Pins the present view, and the views at the markers that follow. Does not wake a hibernating group. May wait for
+    /// the disk.
+    ///
+    /// # Errors
+    /// When the applied position cannot be read.
+    pub fn pin(&self) -> Result<Arc<Pin>> {
+        self.state.pins.pin(&*self.state.snapshots.data())
+    }
+
+    /// Commits a marker and returns its position. On the leader only.
+    ///
+    /// # Errors
+    /// As [`ShardState::write`].
+    pub fn write_marker(&self) -> BoxFuture<'static, Result<Position>> {
+        if self.router.refuses_commands() {
+            return Box::pin(async { Err(Error::Busy("the disk of this node is full")) });
+        }
+        // The barrier wakes a hibernating group and renews the lease, without which openraft refuses the write.
+        let (raft, barrier, deadline) = (self.raft.clone(), self.read_barrier(), self.options.deadline);
+        Box::pin(async move {
+            barrier.await?;
+            match R::timeout(deadline, raft.client_write(MARKER.clone())).await {
+                Ok(Ok(written)) => Ok(position(&written.log_id)),
+                Ok(Err(openraft::errors::RaftError::APIError(error))) => Err(refusal(error)),
+                Ok(Err(fatal)) => Err(Error::Unavailable(fatal.to_string())),
+                Err(_) => Err(Error::Timeout(deadline)),
+            }
+        })
+    }
+
+    /// Stops this replica from serving until a snapshot replaces its data. Durable when it returns; waits for the disk.
+    ///
+    /// # Errors
+    /// When the data layer rejects the write. The quarantine then lasts until the replica restarts.
+    pub fn quarantine(&self) -> Result<()> {
+        let stored = self.state.quarantine.begin(&*self.state.snapshots.data());
+        self.hibernation.changed.notify_one();
+        stored
+    }
+
+    /// Whether this replica is quarantined.
+    pub fn is_quarantined(&self) -> bool {
+        self.state.quarantine.is_active()
+    }
+
+    /// Makes a quarantined replica refuse appends, so that it falls behind and accepts a snapshot. The group must be
+    /// able to commit without it.
+    pub fn pause_appends(&self) -> AppendsPaused {
+        self.state.quarantine.pause_appends()
+    }
+
+    /// Whether this replica is the Raft leader. The status of a quarantined replica does not show that.
+    pub fn is_leader(&self) -> bool {
+        self.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+}
