@@ -10,6 +10,7 @@ use odgm_shard::replication::{Role, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 
 use crate::context::NodeContext;
+use crate::membership::restore_status;
 
 /// The checks of thousands of shards take a while: they get at most 1/50 of a processor's time.
 const SHARE: u32 = 50;
@@ -77,6 +78,8 @@ pub(crate) fn checks(context: &NodeContext) -> Vec<Check> {
     let failures = lacking.map(|spec| format!("collection {} is not created yet", spec.name)).collect();
     checks.push(Check { name: "collections", failures });
     checks.push(Check { name: "shards", failures: shard_failures(context, &map) });
+    let recovering = restore_status::failure(&context.volume.recovery());
+    checks.extend(recovering.map(|failure| Check { name: "restore", failures: vec![failure] }));
     let leaves = context.was_removed.load(Ordering::Relaxed);
     let leaves = leaves.then(|| "this node was removed: it ends when its replicas have moved".to_owned());
     checks.push(Check { name: "membership", failures: one(leaves) });

@@ -16,6 +16,7 @@ use odgm_shard::object::{GroupId, NodeId};
 use odgm_shard::quantity::Size;
 use odgm_shard::replication::mst::MstRouter;
 use odgm_shard::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
+use odgm_shard::replication::volume::VolumeGuard;
 use odgm_shard::replication::{Role, ShardFactory, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Budget, Limits, Quota};
@@ -66,6 +67,7 @@ pub(crate) struct NodeContext {
     /// To the other nodes.
     pub(crate) links: Arc<Links>,
     pub(crate) factory: ShardFactory<CoreRuntime>,
+    pub(crate) volume: Arc<VolumeGuard>,
     pub(crate) enrolment: Arc<Enrolment>,
     pub(crate) serving: ServingNodes,
     pub(crate) low_disks: LowDisks,
@@ -97,11 +99,13 @@ impl NodeContext {
         earlier_election_max: Duration,
     ) -> anyhow::Result<Self> {
         let (node, client) = (identity.node, clients.clone() as Arc<dyn Session>);
+        let raft_router = RaftRouter::new(links.clone());
         Ok(NodeContext {
             node,
+            volume: stores.volume_guard(&raft_router)?,
             factory: ShardFactory {
                 node,
-                raft_router: RaftRouter::new(links.clone()),
+                raft_router,
                 mst_router: MstRouter::new(links.clone()),
                 raft: RaftShardOptions { earlier_election_max, ..config.raft_options() },
                 writes: config.write_options(),

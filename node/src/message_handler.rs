@@ -27,7 +27,8 @@ const QUEUE: usize = 1024;
 pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let (raft, mst) = (context.factory.raft_router.clone(), context.factory.mst_router.clone());
-    context.links.serve(Arc::new(move |incoming| match incoming.payload.first() {
+    let volume = context.volume.clone();
+    let deliver = move |incoming: Incoming| match incoming.payload.first() {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
         Some(&messages::FAMILY) => {
@@ -35,7 +36,8 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
             let _ = sender.try_send(incoming);
         }
         _ => tracing::debug!(from = %incoming.from, "a message of an unknown family"),
-    }));
+    };
+    context.links.serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
     receiver
 }
 

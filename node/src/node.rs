@@ -36,7 +36,7 @@ use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{
     disk_probe, disk_space, full_followers, other_clusters, readiness, reclaim, storage_health, watchdog,
 };
-use crate::shards::{self, leader_balance, leadership, reconfigure};
+use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
 use crate::stores::Stores;
 use crate::tasks::Tasks;
 use crate::{checks, message_handler, open_files, status};
@@ -184,6 +184,12 @@ impl Node {
         failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node is gone".into()))
     }
 
+    /// Whether the node has failed only to rebuild its copy of the cluster's records. Stop it and start it again.
+    pub fn needs_restart(&self) -> bool {
+        let has_failed = matches!(*self.context.failure.borrow(), Some(Failure::Start(_)));
+        has_failed && self.context.volume.recovery().discard.contains(&SYSTEM_GROUP)
+    }
+
     /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.
     pub async fn stop(self) {
         self.context.stores.storage.stop_waiting();
@@ -199,6 +205,9 @@ impl Node {
         self.tasks.wait().await;
         if let Some(system) = self.context.system() {
             system.raft.close().await;
+        }
+        if !failed {
+            self.context.volume.flush::<CoreRuntime>().await;
         }
 
         tracing::info!("closing the log and the sessions");
@@ -262,6 +271,7 @@ fn read_secrets(path: &str) -> anyhow::Result<Secrets> {
 /// Starts the tasks that watch the node, whether it is a member yet or not.
 fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
     tasks.spawn(watchdog::watch(context.clone(), presence));
+    tasks.spawn(restore::watch(context.clone()));
     tasks.spawn(storage_health::watch(context.clone()));
     tasks.spawn(disk_space::watch(context.clone()));
     tasks.spawn(reclaim::follow(context.clone()));
@@ -287,6 +297,7 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
         system.raft.clone(),
         context.stop.clone(),
     ));
+    tasks.spawn(restore::watch_for_fork(context.clone(), system.raft.clone(), context.stop.clone()));
 
     tracing::info!("looking for other clusters with the same root on the clients' network");
     let announced = other_clusters::announce(&context, membership.cluster).await;
@@ -315,7 +326,9 @@ async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership
     context.links.set_cluster(membership.cluster);
 
     tracing::info!(cluster = %membership.cluster, "starting the system shard");
-    let system = SystemShard::start(context.stores.clone(), &context.factory, &membership).await?;
+    let is_restored = restore::before_system_shard(context).await?;
+    let system =
+        SystemShard::start(context.stores.clone(), &context.factory, &membership, is_restored).await?;
     context.system.get_or_init(|| system.clone());
     Ok((membership, system))
 }

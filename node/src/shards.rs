@@ -4,6 +4,7 @@ pub(crate) mod leader_balance;
 pub(crate) mod leadership;
 pub(crate) mod reconfigure;
 mod recovery;
+pub(crate) mod restore;
 mod start;
 mod stop;
 
@@ -31,7 +32,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
     let mut map = system.map();
     let mut disk_is_known = false;
-    loop {
+    while restore::before_reconcile(&context, &system).await {
         let present = map.borrow_and_update().clone();
         let complete = if system.raft.is_quarantined() {
             // These records may be wrong: no replica is stopped or deleted because of them.
@@ -46,10 +47,12 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         if complete {
             context.shards.reconciled.store(present.revision, Ordering::Relaxed);
         }
+        let complete = restore::after_reconcile(&context, &system, &present).await && complete;
         let pause = if complete { Duration::from_secs(3600) } else { RETRY_INTERVAL };
         tokio::select! {
             () = context.stop.cancelled() => return,
             changed = map.changed() => if changed.is_err() { return },
+            () = context.volume.changed() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }

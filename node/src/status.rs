@@ -14,6 +14,7 @@ use crate::availability::Availability;
 use crate::checks;
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
+use crate::membership::restore_status;
 use crate::membership::system::SYSTEM_GROUP;
 
 /// The status of a replica of a data shard.
@@ -189,5 +190,6 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "shards": shards,
         "health": health,
         "consistency": context.consistency.status(context.now()),
+        "restore": restore_status::status(&context.volume.recovery(), &map),
     })
 }

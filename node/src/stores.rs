@@ -7,8 +7,10 @@ use std::time::Instant;
 use anyhow::Context;
 use odgm_shard::cluster::tombstones::TombstonesSpec;
 use odgm_shard::object::{GroupId, ReplicaId};
-use odgm_shard::replication::raft::ReplicaData;
+use odgm_shard::replication::raft::{RaftRouter, ReplicaData};
+use odgm_shard::replication::volume::VolumeGuard;
 use odgm_shard::replication::{ChangeSink, ReplicaParts};
+use odgm_shard::runtime::CoreRuntime;
 use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
 use odgm_storage::disk::{Disk, OpenMode, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
@@ -16,6 +18,9 @@ use odgm_storage::log::AppendOnlyLogStorage;
 use crate::config::{LogBackend, NodeConfig};
 use crate::membership::identity::Identity;
 use crate::membership::installation;
+
+/// The file by which an operator tells that the data directory was restored from an earlier copy.
+const RESTORED: &str = "restored";
 
 /// The storage of one node.
 #[derive(Debug)]
@@ -70,6 +75,20 @@ impl Stores {
             );
         }
         self.storage.note_boot(&boot).context("noting the boot of the system")
+    }
+
+    /// Opens the guard against restored data directories, and takes over the operator's mark. Waits for the disk.
+    pub(crate) fn volume_guard(&self, router: &RaftRouter<CoreRuntime>) -> anyhow::Result<Arc<VolumeGuard>> {
+        let guard = VolumeGuard::open(self.disk.clone(), &self.dir, router)
+            .with_context(|| format!("reading the generation of {}", self.dir.display()))?;
+        let mark = self.dir.join(RESTORED);
+        if mark.is_file() {
+            guard.declare_restored();
+            guard.save().context("saving the state of the recovery")?;
+            let removed = self.disk.remove(&mark).and_then(|()| self.disk.sync_dir(&self.dir));
+            removed.with_context(|| format!("removing {}", mark.display()))?;
+        }
+        Ok(guard)
     }
 
     /// The directory that holds replicas, in use or set aside. No new cluster is made beside them.

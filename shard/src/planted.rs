@@ -35,11 +35,13 @@ pub enum Bug {
     ForgetEarlierPromise,
     /// A lease is measured with a clock that stops while the machine is suspended.
     LeaseClockStops,
+    /// A node that starts on an earlier copy of its disk votes as if it had lost nothing.
+    TrustRestoredVolume,
 }
 
 impl Bug {
     /// All of them.
-    pub const ALL: [Bug; 15] = [
+    pub const ALL: [Bug; 16] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -55,6 +57,7 @@ impl Bug {
         Bug::LeaseByOwnSetting,
         Bug::ForgetEarlierPromise,
         Bug::LeaseClockStops,
+        Bug::TrustRestoredVolume,
     ];
 
     /// Its name on a command line.
@@ -75,6 +78,7 @@ impl Bug {
             Bug::LeaseByOwnSetting => "lease-by-own-setting",
             Bug::ForgetEarlierPromise => "forget-earlier-promise",
             Bug::LeaseClockStops => "lease-clock-stops",
+            Bug::TrustRestoredVolume => "trust-restored-volume",
         }
     }
 

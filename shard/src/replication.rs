@@ -10,6 +10,7 @@ pub(crate) mod queue;
 pub mod raft;
 mod rid_window;
 mod room;
+pub mod volume;
 
 use std::fmt::Debug;
 use std::sync::Arc;

@@ -26,9 +26,11 @@ mod oracle;
 mod plan;
 mod replica;
 mod report;
+mod restore;
 mod runtime;
 mod state;
 mod surroundings;
+mod volume;
 mod world;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,6 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
 use odgm_transport::cores::Cores;
@@ -66,6 +67,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
             output::REFUSED
         }
     };
+    let needs_restart = code != output::DONE && node.needs_restart();
     crash::stopping();
     let is_forced = tokio::select! {
         () = node.stop() => false,
@@ -75,7 +77,21 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     stop.cancel();
     // It only waits for the token.
     let _ = upkeep.await;
+    if needs_restart && !is_forced {
+        return Err(Failure::Refused(format!("failed to restart: {}", restart())));
+    }
     Ok(code)
+}
+
+/// Replaces this process by a new one with the same arguments. Returns only when that fails.
+fn restart() -> std::io::Error {
+    tracing::info!("restarting");
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    }
 }
 
 fn read_token(path: &str) -> Result<Option<TokenFile>, Failure> {

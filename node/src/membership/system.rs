@@ -34,11 +34,13 @@ pub(crate) struct SystemShard {
 }
 
 impl SystemShard {
-    /// Opens the replica. An initial member also initializes the Raft group, with the same members on all of them.
+    /// Opens the replica. An initial member also initializes the Raft group, with the same members on all of them,
+    /// unless its replica is restored: the group exists then, and may have other members.
     pub(crate) async fn start(
         stores: Arc<Stores>,
         factory: &ShardFactory<CoreRuntime>,
         membership: &Membership,
+        is_restored: bool,
     ) -> anyhow::Result<Arc<Self>> {
         let changed = Arc::new(Notify::new());
         let notified = changed.clone();
@@ -52,7 +54,7 @@ impl SystemShard {
         let raft = odgm_shard::start::raft_shard(parts, factory.raft_router.clone(), raft)
             .await
             .context("starting the system shard")?;
-        if !membership.initial_members.is_empty() {
+        if !membership.initial_members.is_empty() && !is_restored {
             let members: BTreeMap<ReplicaId, NodeId> =
                 membership.initial_members.iter().map(|node| (node.system_replica, node.id)).collect();
             raft.initialize(members).await.context("initializing the system shard")?;
@@ -74,7 +76,8 @@ impl SystemShard {
         }
     }
 
-    fn refresh(&self) {
+    /// Reads the records that are applied here now.
+    pub(crate) fn refresh(&self) {
         match ClusterMap::read(&self.raft.view()) {
             Ok(map) => self.update(map),
             Err(error) => tracing::error!(%error, "the cluster's records can't be read"),

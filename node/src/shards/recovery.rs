@@ -4,13 +4,16 @@
 //! Such a replica does not vote until it has caught up with a leader. If a minority is incomplete, the others elect a
 //! leader, and nothing is lost. If a majority is incomplete, they can't: then the group continues with what its
 //! replicas have, led by the one with the longest log, and writes may be lost.
+//!
+//! The Raft replicas of a restored data directory are incomplete too, and recover by the same rule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use odgm_shard::cluster::ReplicaRecord;
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShard;
@@ -26,6 +29,8 @@ use crate::messages::{LogEnd, NodeReply, NodeRequest, ask};
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(60);
 /// How often the state of a group is looked at.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a restored replica only asks for a leader, before it judges by the voters that it knows.
+const WAIT_FOR_LEADER: Duration = Duration::from_secs(3);
 
 type Raft = RaftShard<CoreRuntime>;
 
@@ -47,7 +52,7 @@ pub(crate) async fn recover(
     incarnation: String,
     stop: CancellationToken,
 ) {
-    let Some(may_have_lost) = stop.run_until_cancelled(catch_up(&context, &raft)).await else { return };
+    let Some(may_have_lost) = stop.run_until_cancelled(catch_up(&context, &raft, &[])).await else { return };
     if may_have_lost || raft.status().borrow().voters.len() == 1 {
         let renewing = async {
             wait_until_complete(&context, &raft).await;
@@ -66,28 +71,64 @@ pub(crate) async fn recover(
     }
 }
 
+/// Brings a restored replica back into its group. `placement` stands in for the voters where its log names no others.
+pub(super) async fn rejoin(context: &NodeContext, raft: &Raft, placement: Vec<ReplicaRecord>) {
+    let placement: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
+    let was_in_time = raft.is_incomplete();
+    if !context.links.peers().is_empty() {
+        let _ = tokio::time::timeout(WAIT_FOR_LEADER, context.volume.rejoin(raft)).await;
+    }
+    let ((), may_have_lost) = join(context.volume.rejoin(raft), catch_up(context, raft, &placement)).await;
+    if may_have_lost || !was_in_time {
+        // The new incarnation restarts the replicas, and one that is incomplete then would need a leader without it.
+        let until = context.now() + WAIT_FOR_OTHERS;
+        let voters = raft.status().borrow().voters.clone();
+        while context.now() < until && logs(context, raft, &voters).await.values().any(|log| log.incomplete) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        report_loss(context, raft.group());
+    }
+    context.volume.set_rejoined(raft.group());
+}
+
+/// Logs and notes that a group continues from a restored data directory.
+pub(super) fn report_loss(context: &NodeContext, group: GroupId) {
+    tracing::warn!(%group, "the group continues from a restored data directory: acknowledged writes may be lost");
+    context.volume.set_lost(group);
+}
+
 /// Waits until the replica is complete; `true` when the group continued without entries that may be missing.
-async fn catch_up(context: &NodeContext, raft: &Raft) -> bool {
+async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, NodeId)]) -> bool {
     let begun = context.now();
     let mut may_have_lost = false;
     while raft.is_incomplete() {
         let status = raft.status().borrow().clone();
         if status.serving.is_none() {
-            let logs = logs(context, raft, &status.voters).await;
-            let voters: Vec<ReplicaId> = status.voters.iter().map(|(voter, _)| *voter).collect();
+            let members =
+                if status.voters.len() <= 1 && !placement.is_empty() { placement } else { &status.voters };
+            let logs = logs(context, raft, members).await;
+            let voters: Vec<ReplicaId> = members.iter().map(|(voter, _)| *voter).collect();
             let next =
                 next(raft.replica(), &voters, &logs, context.now().saturating_sub(begun) >= WAIT_FOR_OTHERS);
             match next {
                 Next::Wait => {}
                 Next::Vote => raft.vote_incomplete(),
-                Next::Campaign => raft.campaign_incomplete(),
+                Next::Campaign => {
+                    raft.campaign_incomplete();
+                    // The copy is older than the group, and no other replica has a log either.
+                    if raft.last_entry().is_none()
+                        && let Err(error) = raft.initialize(members.iter().copied().collect()).await
+                    {
+                        tracing::warn!(group = %raft.group(), %error, "failed to initialize the group");
+                    }
+                }
             }
             if next != Next::Wait && !may_have_lost {
                 may_have_lost = true;
                 tracing::warn!(
                     group = %raft.group(), replicas = logs.len(), voters = voters.len(),
-                    "most replicas of this group stopped with their machines (storage.log.sync: none): it goes on with \
-                     what they have, and the last writes may be lost"
+                    "most replicas of this group were restored, or stopped with their machines (storage.log.sync: none): \
+                     it continues with what they have, and the last writes may be lost"
                 );
             }
         }

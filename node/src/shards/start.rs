@@ -14,7 +14,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{reconfigure, recovery};
+use super::{reconfigure, recovery, restore};
 use crate::admin;
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
@@ -53,8 +53,14 @@ impl WantedReplica {
 pub(super) async fn start(
     context: &Arc<NodeContext>,
     group: GroupId,
-    wanted: WantedReplica,
+    mut wanted: WantedReplica,
 ) -> anyhow::Result<Arc<RunningReplica>> {
+    let (id, placement) = ((group, wanted.record.replica), wanted.shard.replicas.clone());
+    let is_restored = restore::before_start(context, id, wanted.replication, &placement).await?;
+    if is_restored {
+        // The group may exist already, with other members.
+        wanted.shard.founders.clear();
+    }
     let events = EventManager::new(wanted.settings.history.is_some());
     let (stores, sink) = (context.stores.clone(), events.sink());
     let replica = wanted.record.replica;
@@ -116,5 +122,6 @@ pub(super) async fn start(
         tasks.push(tokio::spawn(reconfigure::follow(context.clone(), group, raft, stop)));
     }
     running.tasks.lock().unpoisoned().extend(tasks);
+    restore::supervise(context, &running, is_restored.then_some(placement));
     Ok(running)
 }

@@ -40,6 +40,7 @@ mod ready;
 mod released;
 mod replace;
 mod replica_moves;
+mod restored_volume;
 mod secrets;
 mod sessions;
 mod shell;

@@ -1,6 +1,6 @@
 //! A watch that misses nothing. It begins with the retained changes from a revision on, and replays the missing ones
-//! whenever the revision jumps. Where the history does not reach back, or the collection was created again, it lists all
-//! keys and continues from there.
+//! whenever the revision jumps. Where the history does not reach back, the collection was created again, or the
+//! partition went back in time, it lists all keys and continues from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -137,7 +137,11 @@ impl Resumed<'_> {
                 }
                 Ok(Ok(None)) => return Ok(None),
                 Ok(Err(ClientError::Lagged)) | Err(_) => self.behind.extend(self.places.keys()),
-                Ok(Err(error)) => return Err(error),
+                Ok(Err(error)) => match self.live.went_back() {
+                    Some(partition) if self.places.contains_key(&partition) => self.list(partition),
+                    Some(_) => {}
+                    None => return Err(error),
+                },
             }
         }
     }
@@ -182,21 +186,28 @@ impl Resumed<'_> {
                 Ok(())
             }
             Err(ClientError::Refused(refused)) if refused.code == Code::Compacted => {
-                let selected = Selected {
-                    collection: self.collection.clone(),
-                    pattern: self.pattern.clone(),
-                    partition: Some(partition),
-                    values: true,
-                    consistency: Consistency::Strongest,
-                    page: PAGE,
-                    find: None,
-                };
-                self.places.insert(partition, Place { next: 0, incarnation: None });
-                self.listing = Some((partition, self.client.list(selected)));
+                self.list(partition);
                 Ok(())
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Starts again in a partition, with a list of its keys.
+    fn list(&mut self, partition: Partition) {
+        let selected = Selected {
+            collection: self.collection.clone(),
+            pattern: self.pattern.clone(),
+            partition: Some(partition),
+            values: true,
+            consistency: Consistency::Strongest,
+            page: PAGE,
+            find: None,
+        };
+        self.live.reset(partition);
+        self.places.insert(partition, Place { next: 0, incarnation: None });
+        self.behind.insert(partition);
+        self.listing = Some((partition, self.client.list(selected)));
     }
 
     /// Asks for the page that begins at a place.

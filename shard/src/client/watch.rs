@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 
 use super::{ClientError, Found, GridClient, Result, invalid, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
-use crate::protocol::{Keys, PartitionChunk, Plane};
+use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal};
 
 /// Events that wait to be taken; more are lost, and the watch says so.
 const QUEUE: usize = 65_536;
@@ -33,7 +33,10 @@ pub struct Watch {
     keys: Keys,
     events: mpsc::Receiver<Sample>,
     lost: Arc<AtomicBool>,
-    seen: HashMap<(Partition, [u8; 16]), u64>,
+    /// The revision and the commit time of the last event of each partition and incarnation.
+    seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
+    /// The first event after a partition went back in time, which follows the error that says so.
+    held: Option<Event>,
     _subscription: Box<dyn Declaration>,
 }
 
@@ -64,6 +67,7 @@ impl GridClient {
             events,
             lost,
             seen: HashMap::new(),
+            held: None,
             _subscription: subscription,
         })
     }
@@ -74,8 +78,12 @@ impl Watch {
     /// partition publishes again is dropped.
     ///
     /// # Errors
-    /// [`ClientError::Lagged`] once for events that were lost here.
+    /// [`ClientError::Lagged`] once for events that were lost here. `COMPACTED` once when the watch is ahead of a
+    /// partition, whose data were restored from an earlier copy: list it again. The watch continues after both.
     pub async fn next(&mut self) -> Result<Option<Event>> {
+        if let Some(event) = self.held.take() {
+            return Ok(Some(event));
+        }
         loop {
             if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
                 return Err(ClientError::Lagged);
@@ -85,10 +93,30 @@ impl Watch {
             let deleted = sample.payload.is_none();
             let found = Found::read(sample)?;
             let seen = self.seen.entry((partition, found.incarnation)).or_default();
-            if found.revision > *seen {
-                *seen = found.revision;
-                return Ok(Some(Event { partition, key, deleted, found }));
+            let (revision, time) = (found.revision, found.timestamp.map(|at| at.time));
+            let event = Event { partition, key, deleted, found };
+            if revision > seen.0 {
+                *seen = (revision, time);
+                return Ok(Some(event));
+            }
+            // An event that is published again has its first commit time. A later time means another change.
+            if time > seen.1 {
+                let message =
+                    format!("partition {partition} went back from revision {} to {revision}", seen.0);
+                (*seen, self.held) = ((revision, time), Some(event));
+                let refusal = Refusal::new(Code::Compacted, message).with("partition", partition.0);
+                return Err(ClientError::Refused(refusal));
             }
         }
+    }
+
+    /// The partition that went back in time, after [`Watch::next`] has returned `COMPACTED`.
+    pub(super) fn went_back(&self) -> Option<Partition> {
+        self.held.as_ref().map(|event| event.partition)
+    }
+
+    /// Forgets the position in a partition, which is listed again.
+    pub(super) fn reset(&mut self, partition: Partition) {
+        self.seen.retain(|(of, _), _| *of != partition);
     }
 }

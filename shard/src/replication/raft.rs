@@ -12,6 +12,7 @@ mod consistency;
 mod election_clock;
 mod election_turns;
 mod encode;
+mod fork;
 #[cfg(test)]
 mod golden;
 mod heartbeat;
@@ -32,6 +33,7 @@ mod quarantine;
 mod quorum_loss;
 mod reads;
 mod recovery;
+mod restored;
 mod router;
 mod shard;
 mod snapshot;
@@ -47,10 +49,12 @@ mod writes;
 
 #[cfg(feature = "sim")]
 pub(crate) use encode::decode_vote;
+pub(crate) use fork::Fork;
 pub use message::RAFT_MESSAGE;
 pub use options::{RaftShardOptions, ReadMode};
 pub use pins::Pin;
 pub use quarantine::AppendsPaused;
+pub(crate) use restored::RestoredGroups;
 pub use router::RaftRouter;
 pub use shard::{Progress, RaftShard};
 pub use snapshot::{ReplicaData, describe};

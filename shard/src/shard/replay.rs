@@ -57,8 +57,14 @@ impl<R: Runtime> RequestHandler<R> {
             let message = format!("changes from {} on are retained", history.oldest);
             return Err(self.compacted(message, history.oldest));
         }
+        // The caller has seen revisions that the partition does not have: its data went back in time.
+        if from > history.last + 1 {
+            let message =
+                format!("revision {} is ahead of the partition, which is at {}", from - 1, history.last);
+            return Err(self.compacted(message, history.oldest));
+        }
         let changes = view.changes(from, history.last, Direction::Forward);
-        let bounds = (history.last, from.max(history.last + 1));
+        let bounds = (history.last, history.last + 1);
         if replay.packed {
             // So little is left to be done for a reply that no other thread need read ahead.
             return self.send_steps(self.packs(changes, replay), replay, bounds, replies, deadline);

@@ -324,6 +324,18 @@ impl Cluster {
         Some((old, new))
     }
 
+    /// Begins a restore, which counts as a rebuild: a group survives the loss of one disk at a time.
+    pub(crate) fn begin_restore(&self) -> bool {
+        let mut state = self.lock();
+        state.served_once.len() as u64 == self.around.plan.shards
+            && !std::mem::replace(&mut state.rebuilding, true)
+    }
+
+    /// Changes something about a node, whether its process runs or not.
+    pub(crate) fn with_machine<T>(&self, id: u64, change: impl FnOnce(&mut Node) -> T) -> T {
+        change(self.lock().nodes.get_mut(&id).expect("it is one of them"))
+    }
+
     pub(crate) fn end_rebuild(&self) {
         self.lock().rebuilding = false;
     }

@@ -55,11 +55,13 @@ pub enum Kind {
     Suspend,
     /// Each process has its own heartbeat interval and election timeout.
     MixedTiming,
+    /// A node starts on an earlier copy of its disk.
+    RestoredVolume,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Kind; 26] = [
+    pub const ALL: [Kind; 27] = [
         Kind::Latency,
         Kind::Loss,
         Kind::Duplication,
@@ -86,5 +88,6 @@ impl Kind {
         Kind::HeldAnswers,
         Kind::Suspend,
         Kind::MixedTiming,
+        Kind::RestoredVolume,
     ];
 }

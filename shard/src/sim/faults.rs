@@ -15,7 +15,7 @@ use super::fault_kind::Kind;
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
-use super::{lease_faults, life, world};
+use super::{lease_faults, life, restore, world};
 use crate::object::{NodeId, ReplicaId};
 use crate::replication::Role;
 
@@ -80,6 +80,7 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
         Kind::HeldAnswers => lease_faults::hold_answers(cluster, until).await,
         Kind::MixedTiming => lease_faults::mix_timing(cluster, until).await,
         Kind::Suspend => lease_faults::suspend(cluster, until).await,
+        Kind::RestoredVolume => beside(restore::restore_volume(cluster.clone(), node, until)),
         Kind::Rebuild => {
             if let Some((old, new)) = cluster.begin_rebuild(node) {
                 cluster.fired(kind);

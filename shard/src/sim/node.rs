@@ -23,7 +23,7 @@ use super::plan::Plan;
 use super::replica::{Factory, Running, Starting, write_options};
 use super::runtime::{LifeTimer, SimulatedRuntime};
 use super::surroundings::{Surroundings, name};
-use super::world;
+use super::{volume, world};
 use crate::Result;
 use crate::cluster::Replication;
 use crate::object::NodeId;
@@ -31,6 +31,7 @@ use crate::planted::{Bug, planted};
 use crate::replication::Role;
 use crate::replication::mst::{MST_MESSAGE, MstRouter};
 use crate::replication::raft::{RaftRouter, RaftShardOptions};
+use crate::replication::volume::VolumeGuard;
 use crate::shard::Budget;
 
 /// How long the committer rests when nothing is queued.
@@ -43,10 +44,11 @@ pub(crate) struct Process {
     links: Option<Arc<Links>>,
     pub(super) factory: Option<Arc<Factory>>,
     pub(super) budget: Arc<Budget>,
+    pub(crate) volume: Option<Arc<VolumeGuard>>,
     /// By group; filled as they start.
     shards: Arc<Mutex<BTreeMap<u64, Running>>>,
     /// The data layers, which are there before their shards.
-    data: Arc<Mutex<BTreeMap<u64, Arc<CrashingData>>>>,
+    pub(crate) data: Arc<Mutex<BTreeMap<u64, Arc<CrashingData>>>>,
     failure: Arc<Mutex<Option<String>>>,
     /// How much longer an fsync takes, microseconds.
     pub(crate) disk_delay: Arc<AtomicU64>,
@@ -88,7 +90,7 @@ pub(crate) struct Node {
     pub(crate) disk: SimDisk,
     /// The id of its replicas.
     pub(crate) replica: u64,
-    remains: BTreeMap<u64, Remains>,
+    pub(crate) remains: BTreeMap<u64, Remains>,
     pub(crate) process: Option<Process>,
     pub(crate) wall_offset: i64,
     /// Something was done to the disk that may end the process.
@@ -127,6 +129,7 @@ impl Node {
             log: None,
             links: None,
             factory: None,
+            volume: None,
             budget: Budget::new(8 << 20),
             shards: Arc::default(),
             data: Arc::default(),
@@ -172,8 +175,15 @@ impl Node {
             writes: write_options(),
         });
         let (raft, mst) = (Arc::downgrade(&factory.raft_router), Arc::downgrade(&factory.mst_router));
-        let life = Life::current();
+        disk.create_dir_all(Path::new("/volume"))?;
+        let guard = VolumeGuard::open(disk.clone(), Path::new("/volume"), &factory.raft_router)?;
+        let host = volume::Host { log: log.clone(), shards: process.shards.clone() };
+        volume::spawn(guard.clone(), host, around.plan.shards, process.failure.clone());
+        let (life, volume) = (Life::current(), Arc::downgrade(&guard));
+        process.volume = Some(guard);
         links.serve(Arc::new(move |incoming: Incoming| {
+            let admit = || volume.upgrade()?.admit(incoming);
+            let Some(incoming) = life::within(life.clone(), admit) else { return };
             let Some((raft, mst)) = raft.upgrade().zip(mst.upgrade()) else { return };
             life::within(life.clone(), || match incoming.payload.first() {
                 Some(&MST_MESSAGE) => mst.receive(incoming),

@@ -53,6 +53,7 @@ impl Plan {
                     | Kind::HeldAnswers
                     | Kind::Suspend
                     | Kind::MixedTiming
+                    | Kind::RestoredVolume
             )
         };
         let early = Kind::ALL.into_iter().filter(|kind| !late(kind));
@@ -62,6 +63,7 @@ impl Plan {
             7 => faults.extend(vec![Kind::LeaderCutOff; faults.len() + 1]),
             5 => faults.push(Kind::ClockSet),
             3 | 6 => faults.push(Kind::Idle),
+            2 => faults.extend([Kind::RestoredVolume; 3]),
             _ => {}
         }
         let often = faults.len() + 1;
@@ -90,7 +92,8 @@ impl Plan {
             ..defaults
         };
         // Each takes some three seconds.
-        let longer = Duration::from_secs(if faults.contains(&Kind::LeaderCutOff) { 8 } else { 0 });
+        let is_slow = |kind: &Kind| matches!(kind, Kind::LeaderCutOff | Kind::RestoredVolume);
+        let longer = Duration::from_secs(if faults.iter().any(is_slow) { 8 } else { 0 });
         Plan {
             seed,
             kind: Replication::Raft,
@@ -139,6 +142,7 @@ impl Plan {
             | Kind::LeaderCutOff
             | Kind::HeldAnswers
             | Kind::MixedTiming
+            | Kind::RestoredVolume
             // Not drawn, as above.
             | Kind::ClockSet
             | Kind::Suspend

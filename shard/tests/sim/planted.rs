@@ -93,6 +93,11 @@ fn a_log_time_that_stands_still_is_found() {
 }
 
 #[test]
+fn a_restored_volume_that_is_trusted_is_found() {
+    finds(Bug::TrustRestoredVolume, 2, "leader completeness");
+}
+
+#[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_found() {
     finds(Bug::NoVoteDelay, 15, "read barrier");
 }

@@ -55,6 +55,8 @@ pub(crate) enum Kind {
     Suspend,
     /// A node restarts with other Raft timeouts, and then a leader is cut off.
     MixedTiming,
+    /// A node starts on an earlier copy of its data directory.
+    RestoredVolume,
 }
 
 impl Kind {

@@ -334,6 +334,11 @@ impl Grid {
         told.map(drop).map_err(|error| error.to_string())
     }
 
+    /// The directory of this run.
+    pub(crate) fn dir(&self) -> &Path {
+        self.nodes.dir()
+    }
+
     /// Where a node keeps its data.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
         self.disks.get(node).map_or_else(|| self.nodes[node].data_dir().to_owned(), Disk::data)

@@ -46,6 +46,7 @@ impl Nemesis {
             | Kind::HangingDisk
             | Kind::HeldAnswers
             | Kind::Suspend
+            | Kind::RestoredVolume
             | Kind::ClockBack => self.victim(leader),
         };
         match kind {
@@ -100,6 +101,7 @@ impl Nemesis {
             Kind::FullDisk => self.fill_disk(hit).await,
             Kind::FillDisks => self.fill_disks_by_data().await,
             Kind::HangingDisk => self.hang_disk(hit).await,
+            Kind::RestoredVolume => self.restore_volume(hit).await,
             Kind::Resize => self.resize().await,
             Kind::ClockBack => self.set_clock_back(hit).await,
             Kind::HeldAnswers => self.hold_answers(hit).await,

@@ -12,6 +12,7 @@ mod inflict;
 mod lease_faults;
 mod nemesis;
 mod report;
+mod restored_volume;
 mod run;
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! What the tasks of a divergent replica share: its table, its placement and its status.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -60,6 +60,8 @@ pub(super) struct MstContext {
     pub(super) placement_changed: AtomicBool,
     /// As of the last change of the table, so that reading it does not wait for a batch.
     pub(super) digest: Mutex<Digest>,
+    /// The highest floor known, as of the same moment.
+    pub(super) retired: AtomicU64,
 }
 
 impl MstContext {
@@ -167,6 +169,7 @@ impl MstContext {
 
     /// Updates the summary of what the table holds.
     pub(super) fn update_digest(&self, table: &MstTable) {
+        self.retired.store(table.retired(), Ordering::Relaxed);
         let root = table.root();
         let mut digest = self.digest.lock().unpoisoned();
         *digest = Digest {

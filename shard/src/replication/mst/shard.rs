@@ -9,7 +9,7 @@
 //! All access to the table runs where waiting for the disk is allowed, one call at a time.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -113,6 +113,7 @@ impl<R: Runtime> MstShard<R> {
             wake: Notify::new(),
             placement_changed: AtomicBool::new(false),
             digest: Mutex::default(),
+            retired: AtomicU64::new(0),
         });
         context.update_digest(&context.table.lock().unpoisoned());
         context.update_role();
@@ -158,6 +159,11 @@ impl<R: Runtime> MstShard<R> {
     /// A summary of what it holds.
     pub fn digest(&self) -> Digest {
         self.context.digest.lock().unpoisoned().clone()
+    }
+
+    /// The time up to which tombstones may have been removed, NTP64.
+    pub(crate) fn retired(&self) -> u64 {
+        self.context.retired.load(Ordering::Relaxed)
     }
 
     /// Sends all entries of this replica, which left the placement, to one that stays.

@@ -15,6 +15,7 @@ use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::mpsc;
 
 use super::admission::Admission;
+use super::fork::ForkCheck;
 use super::heartbeat::Heartbeats;
 use super::hibernation::Hibernation;
 use super::message::{self, Kind};
@@ -90,6 +91,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
     hibernation: Arc<Hibernation<R>>,
     mut admission: Admission<R>,
     quarantine: Arc<Quarantine>,
+    forks: Arc<ForkCheck<R>>,
     mut mailbox: mpsc::Receiver<Box<Request>>,
 ) {
     let mut current: Option<AppendStream<R>> = None;
@@ -107,6 +109,10 @@ pub(crate) async fn serve_appends<R: Runtime>(
         if quarantine.refuses_appends() || paused == Some((sender, stream)) {
             paused = Some((sender, stream));
             request.reply.refuse("the replica is quarantined and waits for a snapshot".to_owned());
+            continue;
+        }
+        if let Err(reason) = forks.admit_append(&append).await {
+            request.reply.refuse(reason);
             continue;
         }
         if !admission.admits((sender, stream), &append) {
@@ -148,6 +154,7 @@ pub(crate) struct RpcHandler<R: Runtime> {
     /// When this replica begins to vote; a transfer of leadership needs no delay.
     pub(crate) votes_from: Option<R::Instant>,
     pub(crate) recovery: Arc<Recovery>,
+    pub(crate) forks: Arc<ForkCheck<R>>,
 }
 
 /// Handles everything but appends until the mailbox is closed.
@@ -184,6 +191,9 @@ impl<R: Runtime> RpcHandler<R> {
             Kind::Append => Err("an append beside its stream".to_owned()),
             Kind::Heartbeat => match message::decode_append(body) {
                 Ok((stream, request)) => {
+                    if let Err(reason) = self.forks.admit_append(&request).await {
+                        return reply.refuse(reason);
+                    }
                     self.heartbeats.answer(stream, request).await.map(|answer| with_own_clock::<R>(&answer))
                 }
                 Err(malformed) => Err(malformed.to_string()),
@@ -220,6 +230,10 @@ impl<R: Runtime> RpcHandler<R> {
             },
             Kind::Install => match message::decode_install(body) {
                 Ok(install) => {
+                    let last = install.meta.last_log_id.as_ref();
+                    if let Err(reason) = self.forks.admit_snapshot(&install.vote, last).await {
+                        return reply.refuse(reason);
+                    }
                     let state = self.puller.offer(&self.raft, install, from, header.sender);
                     Ok(message::encode_install_state(&state))
                 }

@@ -16,6 +16,7 @@ use super::election_turns::ElectionTurns;
 use super::encode::Reader;
 use super::message::{Header, Kind};
 use super::pulse::Pulses;
+use super::restored::RestoredGroups;
 use crate::object::GroupId;
 use crate::replication::{DiskPolicy, Room};
 use crate::runtime::Runtime;
@@ -53,6 +54,7 @@ pub struct RaftRouter<R: Runtime> {
     room: Arc<Room>,
     pulses: Arc<Pulses<R>>,
     turns: Arc<ElectionTurns<R>>,
+    restored: Arc<RestoredGroups>,
 }
 
 impl<R: Runtime> RaftRouter<R> {
@@ -67,6 +69,7 @@ impl<R: Runtime> RaftRouter<R> {
             refuses_commands: AtomicBool::new(false),
             room: Arc::default(),
             turns: Arc::default(),
+            restored: Arc::default(),
         })
     }
 
@@ -86,6 +89,11 @@ impl<R: Runtime> RaftRouter<R> {
 
     pub(crate) fn turns(&self) -> &Arc<ElectionTurns<R>> {
         &self.turns
+    }
+
+    /// The groups whose replicas start as restored.
+    pub(crate) fn restored(&self) -> &Arc<RestoredGroups> {
+        &self.restored
     }
 
     /// How many replicas this node has.

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::clocks::VoterClocks;
+use super::fork::ForkCheck;
 use super::hibernation::Hibernation;
 use super::metrics::wait_until;
 use super::recovery::Recovery;
@@ -58,6 +59,7 @@ pub struct RaftShard<R: Runtime> {
     /// When it begins to take part in elections.
     pub(super) votes_from: Option<R::Instant>,
     pub(super) recovery: Arc<Recovery>,
+    pub(super) forks: Arc<ForkCheck<R>>,
     pub(super) hibernation: Arc<Hibernation<R>>,
     pub(super) log: Arc<dyn RaftLogStorage>,
     pub(super) raft: Raft<R>,

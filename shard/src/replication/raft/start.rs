@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::admission::Admission;
 use super::clocks::VoterClocks;
 use super::election_clock::ElectionClock;
+use super::fork::ForkCheck;
 use super::heartbeat::Heartbeats;
 use super::hibernation::Hibernation;
 use super::inbox::{self, RpcHandler};
@@ -96,7 +97,8 @@ async fn open<R: Runtime>(
     let has_voted = log.vote().filter(|_| !planted(Bug::NoVoteDelay));
     let votes_from = has_voted.map(|_| started + options.vote_delay());
     let adapter = Log::<R>::new(log.clone(), state.snapshots.restorable());
-    let config = config(&options, votes_from.is_none() && !options.incomplete)?;
+    let is_restored = router.restored().contains(group);
+    let config = config(&options, votes_from.is_none() && !options.incomplete && !is_restored)?;
     let raft = match Raft::<R>::new(replica.0, config, network, adapter, machine).await {
         Ok(raft) => raft,
         Err(fatal) => {
@@ -104,10 +106,15 @@ async fn open<R: Runtime>(
             return Err(Error::Internal(fatal.to_string()));
         }
     };
-    let alone = elect_if_alone(&raft, replica).await?;
+    // A restored replica may be alone only in a membership that was changed since.
+    let alone = !is_restored && elect_if_alone(&raft, replica).await?;
     let votes_from = votes_from.filter(|_| !alone);
     let part = if options.incomplete && !alone { Part::None } else { Part::Campaigns };
     let recovery = Arc::new(Recovery::new(part));
+    if is_restored {
+        recovery.set_restored();
+    }
+    let forks = ForkCheck::new(raft.clone(), log.clone(), state.clone(), recovery.clone());
 
     let (status_sender, status) = watch::channel(ShardStatus::unknown());
     let (writes, proposals) = queue::channel(options.inflight_bytes);
@@ -132,6 +139,7 @@ async fn open<R: Runtime>(
         started,
         votes_from,
         recovery: recovery.clone(),
+        forks: forks.clone(),
     };
     let work = Work {
         mailbox,
@@ -152,6 +160,7 @@ async fn open<R: Runtime>(
         options,
         votes_from,
         recovery,
+        forks,
         hibernation,
         log,
         raft,
@@ -224,6 +233,7 @@ impl<R: Runtime> Work<R> {
                 hibernation.clone(),
                 admission,
                 state.quarantine.clone(),
+                handler.forks.clone(),
                 mailbox.appends,
             )),
             R::spawn(inbox::serve_requests(handler, mailbox.others)),

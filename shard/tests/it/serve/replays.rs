@@ -148,6 +148,8 @@ async fn what_is_not_retained_or_of_another_incarnation_is_compacted() {
     assert_eq!((&refused["code"], &refused["oldest"]), (&"COMPACTED".into(), &oldest.into()));
     let kept = grid.get(&format!("odgm/@ev/users/0/**?from={oldest}")).await;
     assert_eq!(revisions(&kept), [oldest, oldest + 1, oldest + 2]);
+    let ahead = grid.one(&format!("odgm/@ev/users/0/**?from={}", oldest + 4)).await.refusal();
+    assert_eq!(ahead["code"], "COMPACTED", "the caller has seen a revision that the partition lacks");
     let other = format!("odgm/@ev/users/0/**?from={oldest};incarnation={}", "0".repeat(32));
     let refused = grid.one(&other).await.refusal();
     assert_eq!((&refused["code"], &refused["oldest"]), (&"COMPACTED".into(), &oldest.into()));

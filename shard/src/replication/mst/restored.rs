@@ -1,0 +1,81 @@
+//! The table of a replica whose data directory was restored from an earlier copy.
+//!
+//! It may hold keys that were deleted since, and whose tombstones the others have removed. So it takes part in no
+//! exchange. It hands its entries over as a replica does that leaves the placement, is deleted, and is filled again.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use super::exchange::Exchange;
+use super::message;
+use super::router::{MstRouter, Route};
+use super::table::MstTable;
+use crate::Result;
+use crate::cluster::ReplicaRecord;
+use crate::object::{GroupId, ReplicaId};
+use crate::runtime::Runtime;
+
+/// How long the other replica may take for one batch of entries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The table of a replica that does not run.
+#[derive(Debug)]
+pub(crate) struct RestoredTable {
+    group: GroupId,
+    replica: ReplicaId,
+    table: Arc<Mutex<MstTable>>,
+}
+
+impl RestoredTable {
+    pub(crate) async fn open<R: Runtime>(
+        data: Arc<dyn ApplicationDataStorage>,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<Self> {
+        let table = R::blocking(move || MstTable::open(data, replica)).await?;
+        Ok(RestoredTable { group, replica, table: Arc::new(Mutex::new(table)) })
+    }
+
+    /// The logical clock at the time of the copy.
+    pub(crate) fn clock(&self) -> u64 {
+        self.table.lock().unpoisoned().clock()
+    }
+
+    /// Sends all entries to another replica; they are durable there when it returns.
+    pub(crate) async fn hand_over<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
+        let route = Route { group: self.group, target: heir.replica, sender: self.replica };
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            let table = self.table.clone();
+            let (batch, rest) =
+                R::blocking(move || message::inheritance(&table.lock().unpoisoned(), from)).await?;
+            router.request(heir.node, route, &batch, REQUEST_TIMEOUT).await?;
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Gets all entries of another replica, in one exchange.
+    pub(crate) async fn copy_from<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
+        let route = Route { group: self.group, target: heir.replica, sender: self.replica };
+        let (mut exchange, mut response) = (Exchange::new(heir.replica), None::<Bytes>);
+        loop {
+            let table = self.table.clone();
+            let (stepped, request) = R::blocking(move || {
+                let mut table = table.lock().unpoisoned();
+                if let Some(response) = response {
+                    exchange.answered(&mut table, &response, R::wall_clock())?;
+                }
+                exchange.next(&mut table, false, R::wall_clock()).map(|request| (exchange, request))
+            })
+            .await?;
+            let Some(request) = request else { return Ok(()) };
+            response = Some(router.request(heir.node, route, &request, REQUEST_TIMEOUT).await?);
+            exchange = stepped;
+        }
+    }
+}
