@@ -68,9 +68,9 @@ impl Plan {
         }
         let often = faults.len() + 1;
         match seed % 16 {
-            2 => faults.extend(vec![Kind::HeldAnswers; often]),
             4 => faults.extend(vec![Kind::MixedTiming; often]),
-            10 => faults.extend(vec![Kind::Suspend; often]),
+            8 => faults.extend(vec![Kind::HeldAnswers; often]),
+            9 => faults.extend(vec![Kind::Suspend; often]),
             12 => faults.extend([Kind::HeldAnswers, Kind::Suspend, Kind::MixedTiming, Kind::Idle]),
             _ => {}
         }
