@@ -1,5 +1,6 @@
 //! This node as a member of its cluster: who it is, how it becomes a member, and the records that all members share.
 
+pub(crate) mod abandoned_records;
 pub(crate) mod bootstrap;
 pub(crate) mod enrolment;
 pub(crate) mod identity;

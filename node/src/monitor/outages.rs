@@ -31,18 +31,23 @@ struct OutageLog {
     since: Option<Duration>,
     /// The time and the problems of its last warning.
     warned: Option<(Duration, Vec<String>)>,
+    /// How many shards had no majority at the last check.
+    without_majority: Option<usize>,
 }
 
 impl OutageLog {
-    /// `grace`: how long an outage may last before its first warning.
-    fn note(&mut self, problems: &[String], grace: Duration, now: Duration) -> Option<Entry> {
+    /// A shard that loses its majority is logged at once, whatever was logged before.
+    fn note(&mut self, view: &Availability, now: Duration) -> Option<Entry> {
+        let (problems, count) = (view.problems.as_slice(), view.without_majority.len());
+        let has_lost_majority = self.without_majority.replace(count).is_some_and(|before| count > before);
         if problems.is_empty() {
             let (since, warned) = (self.since.take(), self.warned.take());
             return warned.and(since).map(|since| Entry::Recovery(now.saturating_sub(since)));
         }
         let since = *self.since.get_or_insert(now);
         let due = match &self.warned {
-            None => since + grace,
+            _ if has_lost_majority => now,
+            None => since + GRACE_PERIOD,
             Some((at, known)) if known == problems => *at + REPEAT_INTERVAL,
             Some((at, _)) => *at + CHANGE_INTERVAL,
         };
@@ -61,9 +66,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         let begun = Instant::now();
         let view = Availability::of(&context);
         let pause = checks::pause(begun, CHECK_INTERVAL);
-        let has_lost_majority = context.client_reach.was_ready() && !view.without_majority.is_empty();
-        let grace = if has_lost_majority { Duration::ZERO } else { GRACE_PERIOD };
-        match log.note(&view.problems, grace, context.now()) {
+        match log.note(&view, context.now()) {
             Some(Entry::Warning) => {
                 tracing::warn!(problems = view.problems.join("; "), "the cluster is degraded")
             }
@@ -88,7 +91,19 @@ mod tests {
     use super::*;
 
     fn note(log: &mut OutageLog, problem: Option<&str>, second: u64) -> Option<Entry> {
-        log.note(problem.map(str::to_owned).as_slice(), GRACE_PERIOD, Duration::from_secs(second))
+        let problems = problem.map(str::to_owned).into_iter().collect();
+        log.note(&Availability { problems, ..Availability::default() }, Duration::from_secs(second))
+    }
+
+    #[test]
+    fn a_lost_majority_is_logged_at_once_also_right_after_another_warning() {
+        let mut log = OutageLog::default();
+        note(&mut log, Some("election"), 0);
+        assert_eq!(note(&mut log, Some("election"), 5), Some(Entry::Warning));
+        let (problems, without_majority) = (vec!["no majority".to_owned()], vec!["x/0".to_owned()]);
+        let view = Availability { problems, without_majority, ..Availability::default() };
+        assert_eq!(log.note(&view, Duration::from_secs(6)), Some(Entry::Warning));
+        assert_eq!(log.note(&view, Duration::from_secs(7)), None);
     }
 
     #[test]

@@ -23,8 +23,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const COMPACT_RATIO: u64 = 64;
 /// The least time between two rounds while space is not short.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// Counting live rows gets at most one part in this many of the time.
-const COUNT_SHARE: u32 = 20;
+/// Counting live rows reads at most this much on average. In bytes, so that a busy machine does not postpone the next round.
+const COUNT_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// Reclaims space until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
@@ -45,9 +45,10 @@ pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard::Result<()> 
 
 async fn in_background(context: &NodeContext) {
     let mut known: BTreeMap<(GroupId, ReplicaId), Garbage> = BTreeMap::new();
-    let mut counting = Duration::ZERO;
+    let mut counted_bytes = 0;
     loop {
-        tokio::time::sleep(BACKGROUND_INTERVAL.max(std::mem::take(&mut counting) * COUNT_SHARE)).await;
+        let pause = Duration::from_secs(std::mem::take(&mut counted_bytes) / COUNT_BYTES_PER_SECOND);
+        tokio::time::sleep(BACKGROUND_INTERVAL.max(pause)).await;
         let mut before = std::mem::take(&mut known);
         // A replica that is removed during the round must not be held open.
         let groups: Vec<GroupId> = context.shards.all().into_iter().map(|(group, _)| group).collect();
@@ -59,7 +60,7 @@ async fn in_background(context: &NodeContext) {
             let has_space = context.stores.storage.disk_measurement().shortage().is_none();
             if garbage.observe(running.data.churn(), context.now())
                 && has_space
-                && let Err(error) = collect(context, &running, garbage, &mut counting).await
+                && let Err(error) = collect(context, &running, garbage, &mut counted_bytes).await
                 && !running.stop.is_cancelled()
             {
                 tracing::warn!(group = %running.group, %error, "failed to reclaim the space of deleted data");
@@ -68,12 +69,13 @@ async fn in_background(context: &NodeContext) {
     }
 }
 
-/// Counts the live rows of a replica if that is due, adding the time to `counting`, and rewrites it if they are few.
+/// Counts the live rows of a replica if that is due, and rewrites it if they are few. What is read in vain is added to
+/// `counted_bytes`.
 async fn collect(
     context: &NodeContext,
     running: &RunningReplica,
     garbage: &mut Garbage,
-    counting: &mut Duration,
+    counted_bytes: &mut u64,
 ) -> odgm_shard::Result<()> {
     let data = running.data.clone();
     let (mut stored_bytes, [rows, ..]) =
@@ -84,9 +86,9 @@ async fn collect(
     if !garbage.is_due(stored_bytes, rows, context.now()) {
         return Ok(());
     }
-    let (data, began) = (running.data.clone(), Instant::now());
+    let data = running.data.clone();
     let is_obsolete = blocking(move || is_mostly_obsolete(&*data.view(), stored_bytes)).await;
-    *counting += began.elapsed();
+    *counted_bytes += if matches!(is_obsolete, Ok(false)) { stored_bytes / 2 } else { 0 };
     // A failure backs off like a rewrite that did not help.
     garbage.note_count(!matches!(is_obsolete, Ok(false)), context.now());
     if is_obsolete? {

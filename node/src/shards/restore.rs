@@ -29,9 +29,10 @@ use tokio_util::sync::CancellationToken;
 use super::recovery;
 use crate::context::shards::RunningReplica;
 use crate::context::{Failure, NodeContext};
+use crate::membership::abandoned_records;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::message_handler::ask_system_shard;
-use crate::messages::{NodeReply, NodeRequest, ask};
+use crate::messages::NodeRequest;
 
 /// How long a starting node waits for the first comparison with the other nodes.
 const FIRST_COMPARISON: Duration = Duration::from_millis(300);
@@ -93,26 +94,32 @@ pub(crate) async fn watch_for_fork(
         "acknowledged writes were lost: the group continued without entries that this replica had committed, because \
          another data directory was restored or lost writes; this replica is deleted and rebuilt from the leader"
     );
-    if raft.group() == SYSTEM_GROUP {
-        stop.run_until_cancelled(abandon_unknown_groups(&context)).await;
-    }
     context.volume.set_forked(raft.group());
 }
 
-/// Reports the replicas of collections that exist only in the abandoned records: their group ids will be used again.
-async fn abandon_unknown_groups(context: &NodeContext) {
-    for peer in context.links.peers().into_keys() {
-        let Ok(NodeReply::Records(current)) = ask(&context.links, peer, &NodeRequest::Records).await else {
-            continue;
-        };
-        let identities = |map: &ClusterMap| -> BTreeSet<_> {
-            map.shards().map(|(name, _, partition, shard)| (shard.group, name.clone(), partition)).collect()
-        };
-        for (group, ..) in identities(&context.records()).difference(&identities(&current)) {
-            context.volume.set_forked(*group);
-        }
-        return;
+/// Prepares the restart in which the forked system replica is rebuilt.
+async fn abandon_records(context: &NodeContext) -> anyhow::Result<()> {
+    let (stores, records) = (context.stores.clone(), context.records());
+    tokio::task::spawn_blocking(move || abandoned_records::save(&stores.disk, &stores.dir, &records))
+        .await??;
+    save(context).await
+}
+
+/// Reports the replicas of collections that existed only in the abandoned records. Returns whether there were such records.
+async fn abandon_foreign_groups(context: &NodeContext) -> anyhow::Result<bool> {
+    if context.volume.recovery().incident.is_none() || context.was_removed.load(Ordering::Relaxed) {
+        return Ok(false);
     }
+    let (stores, volume, records) = (context.stores.clone(), context.volume.clone(), context.records());
+    tokio::task::spawn_blocking(move || {
+        let Some(groups) = abandoned_records::foreign_groups(&stores.dir, &records)? else {
+            return Ok(false);
+        };
+        groups.into_iter().for_each(|group| volume.set_forked(group));
+        volume.save()?;
+        abandoned_records::remove(&stores.disk, &stores.dir).map(|()| true)
+    })
+    .await?
 }
 
 /// Acts on what was detected, before replicas are started or stopped. Waits while the system replica recovers, since its
@@ -124,7 +131,7 @@ pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &System
         let forked = volume.recovery().discard;
         if forked.contains(&SYSTEM_GROUP) {
             let reason = "the cluster has abandoned this node's copy of its records: the node must restart to rebuild it";
-            context.fail(match save(context).await {
+            context.fail(match abandon_records(context).await {
                 Ok(()) => Failure::Start(reason.to_owned()),
                 Err(error) => Failure::Storage(format!("{error:#}")),
             });
@@ -136,7 +143,14 @@ pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &System
             }
         }
         if !volume.is_restored(SYSTEM_GROUP) {
-            return true;
+            match abandon_foreign_groups(context).await {
+                Ok(true) => continue,
+                Ok(false) => return true,
+                Err(error) => {
+                    context.fail(Failure::Storage(format!("{error:#}")));
+                    return false;
+                }
+            }
         }
         let members = context.enrolment.membership().borrow().clone().map(|known| known.initial_members);
         let members = members.iter().flatten();

@@ -137,16 +137,24 @@ async fn replicas_converge_after_a_restore_that_no_running_node_could_detect() {
     put(&client, "later", "later").await;
     put(&client, "default", "later").await;
     cluster[0].launch();
-    until("the third node is rebuilt", || restore(&cluster[0])["state"] == "recovered");
+    // An election decides which history stays, for each shard by itself.
+    await_equal(&cluster, "default", |node| {
+        let has_collection = ["later", "lost"].map(|name| node.shard(name).is_some());
+        json!([shown(node, "default", "revision"), has_collection])
+    });
     await_new_incarnation(&cluster[0], "default", &incarnation);
-    for name in ["default", "later"] {
-        await_equal(&cluster, name, |node| shown(node, name, "revision"));
-        let transfer = ["shard", "transfer", &format!("{name}/0"), "--to", "odgm-0"];
-        until("the rebuilt replica leads", || cluster[0].run(&transfer).status.success());
-        assert!(has(&client, name, "later").await && !has(&client, name, "lost-0").await);
+    let stayed = if cluster[0].shard("later").is_some() { "later" } else { "lost" };
+    await_equal(&cluster, stayed, |node| shown(node, stayed, "revision"));
+    let mut seen = Vec::new();
+    for leader in ["odgm-0", "odgm-2"] {
+        let transfer = ["shard", "transfer", "default/0", "--to", leader];
+        until("leadership is transferred", || cluster[0].run(&transfer).status.success());
+        seen.push((has(&client, "default", "later").await, has(&client, "default", "lost-0").await));
     }
-    assert_eq!(restore(&cluster[0])["may_have_lost_writes"][0], "@system/0");
-    assert!(cluster[0].log().contains("acknowledged writes were lost"));
+    assert!(seen[0] == seen[1] && seen[0].0 != seen[0].1, "{seen:?}");
+    assert_eq!(has(&client, stayed, "later").await, stayed == "later");
+    let reports = |node: &Node| restore(node)["may_have_lost_writes"][0] == "@system/0";
+    assert!(cluster.iter().any(|node| reports(node) && node.log().contains("acknowledged writes were lost")));
     client.session().close().unwrap();
 }
 

@@ -94,7 +94,7 @@ fn a_log_time_that_stands_still_is_found() {
 
 #[test]
 fn a_restored_volume_that_is_trusted_is_found() {
-    finds(Bug::TrustRestoredVolume, 2, "leader completeness");
+    finds(Bug::TrustRestoredVolume, 2, "election safety");
 }
 
 #[test]
