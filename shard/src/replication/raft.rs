@@ -36,6 +36,7 @@ mod recovery;
 mod restored;
 mod router;
 mod shard;
+mod slow_heartbeats;
 mod snapshot;
 mod start;
 mod state_machine;

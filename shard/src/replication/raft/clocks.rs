@@ -33,10 +33,19 @@ impl<R: Runtime> VoterClocks<R> {
         VoterClocks { heard: Mutex::default(), log: LogClock::new(log_time, R::uptime(), SLOWDOWN) }
     }
 
-    /// Notes the clock in front of an answer that came just now; what is left is the answer.
-    pub(crate) fn take_clock(&self, replica: u64, bytes: Bytes) -> Result<Bytes, Malformed> {
+    /// Notes the clock in front of the answer to a request that was `sent` then, and returns the rest of the answer. A clock
+    /// in a slow answer would seem to be behind, so it does not replace an earlier one.
+    pub(crate) fn take_clock(
+        &self,
+        replica: u64,
+        bytes: Bytes,
+        sent: R::Instant,
+    ) -> Result<Bytes, Malformed> {
         let (wall, answer) = message::split_clock(bytes)?;
-        self.lock().insert(replica, (wall, R::Instant::now()));
+        let mut heard = self.lock();
+        if sent.elapsed() < TOLERANCE || !heard.contains_key(&replica) {
+            heard.insert(replica, (wall, R::Instant::now()));
+        }
         Ok(answer)
     }
 

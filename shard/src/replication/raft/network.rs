@@ -26,6 +26,7 @@ use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft_rt::Instant;
 
 use super::clocks::VoterClocks;
 use super::lease::Acknowledgements;
@@ -33,6 +34,7 @@ use super::message::{self, Header, Install, InstallState, Kind};
 use super::pipeline::{Committed, Pipeline, PipelineOptions, Sent};
 use super::quorum_loss::QuorumLoss;
 use super::router::RaftRouter;
+use super::slow_heartbeats::HeartbeatsInFlight;
 use super::snapshot::SnapshotHandle;
 use super::types::{Member, Snapshot, Types};
 use crate::object::{GroupId, NodeId};
@@ -60,6 +62,8 @@ pub(crate) struct Network<R: Runtime> {
     pub(crate) replica: u64,
     pub(crate) window_bytes: usize,
     pub(crate) committed: Committed,
+    /// How long the answer to a heartbeat is waited for.
+    pub(crate) heartbeat_timeout: Duration,
     /// What the followers have answered, for reads.
     pub(crate) acknowledgements: Arc<Acknowledgements<R>>,
     /// Tells the append streams of this process apart.
@@ -82,6 +86,7 @@ impl<R: Runtime> Network<R> {
             committed: self.committed.clone(),
             window_bytes: self.window_bytes,
             acknowledgements: self.acknowledgements.clone(),
+            heartbeats: HeartbeatsInFlight::new(self.heartbeat_timeout),
             streams: self.streams.clone(),
             clocks: self.clocks.clone(),
             quorum_loss: self.quorum_loss.clone(),
@@ -113,6 +118,7 @@ pub(crate) struct Peer<R: Runtime> {
     window_bytes: usize,
     committed: Committed,
     acknowledgements: Arc<Acknowledgements<R>>,
+    heartbeats: Arc<HeartbeatsInFlight<R>>,
     streams: Arc<AtomicU64>,
     clocks: Arc<VoterClocks<R>>,
     quorum_loss: Arc<OnceLock<QuorumLoss<R>>>,
@@ -158,9 +164,11 @@ impl<R: Runtime> Peer<R> {
         option: RPCOption,
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
         let message = message::encode_vote_request(self.header(kind), request);
+        let sent = R::Instant::now();
         let answer = self.request(Class::Control, message, option.hard_ttl()).await;
         let answer = answer.map_err(|error| self.error(RPCTypes::Vote, &error))?;
-        let response = self.clocks.take_clock(self.target, answer).and_then(message::decode_vote_response);
+        let response =
+            self.clocks.take_clock(self.target, answer, sent).and_then(message::decode_vote_response);
         response.map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
@@ -178,7 +186,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _: RPCOption,
     ) -> openraft::base::BoxFuture<
         's,
         Result<BoxStream<'s, Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>>, RPCError<Types<R>>>,
@@ -187,7 +195,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
         S: Stream<Item = AppendEntriesRequest<Types<R>>> + OptionalSend + Unpin + 'static,
     {
         let beats = self.kind == Kind::Heartbeat;
-        let timeout = if beats { option.hard_ttl() } else { APPEND_TIMEOUT };
+        let timeout = if beats { self.heartbeats.timeout } else { APPEND_TIMEOUT };
         let class = if beats { Class::Control } else { Class::Log };
         let hold = if beats { Duration::ZERO } else { HOLD_EMPTY };
         let flow = PipelineOptions {
@@ -214,10 +222,11 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let (failed, answer) =
                 (peer.failed(RPCTypes::AppendEntries), peer.request(class, message, timeout));
             let (clocks, target) = (peer.clocks.clone(), peer.target);
+            let sent = R::Instant::now();
             let answer = async move {
                 let bytes = answer.await.map_err(|error| failed(&error))?;
                 // A heartbeat comes back with the follower's clock.
-                let result = if beats { clocks.take_clock(target, bytes) } else { Ok(bytes) };
+                let result = if beats { clocks.take_clock(target, bytes, sent) } else { Ok(bytes) };
                 let result = result.and_then(message::decode_append_result);
                 let (result, promise) =
                     result.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
@@ -226,7 +235,8 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
                 }
                 Ok(result)
             };
-            Sent { bytes, answer: Box::pin(answer) }
+            let answer: BoxFuture<'static, _> = Box::pin(answer);
+            Sent { bytes, answer: if beats { peer.heartbeats.add(answer) } else { answer } }
         };
         let pipeline = Pipeline::<R, _, _>::new(flow, peer.committed.clone(), input, transmit);
         Box::pin(async move {

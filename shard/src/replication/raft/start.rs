@@ -88,6 +88,7 @@ async fn open<R: Runtime>(
         replica: replica.0,
         window_bytes: options.window_bytes,
         committed: Arc::new(move || own_log.committed().map(|at| at.index)),
+        heartbeat_timeout: options.election_max,
         acknowledgements: Arc::clone(&acknowledgements),
         streams: Arc::new(AtomicU64::new(R::random())),
         clocks: clocks.clone(),

@@ -1,4 +1,5 @@
-//! A node that leads hibernating groups loses its links one after the other. Runs in virtual time.
+//! A connected majority has a leader: after a node that leads hibernating groups has lost its links one after the other, and
+//! while answers are slow. Runs in virtual time.
 //!
 //! `ODGM_CUT_SEEDS` sets the number of schedules.
 
@@ -16,7 +17,7 @@ use odgm_storage::log::{AppendOnlyLogStorage, MemoryLog};
 use odgm_storage::snapshot::file::FileSnapshots;
 use odgm_storage::snapshot::{RetainPolicy, SnapshotStoreOptions};
 use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
-use odgm_transport::sim::SimNetwork;
+use odgm_transport::sim::{Faults, SimNetwork};
 use odgm_transport::timer::TokioTimer;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -152,4 +153,22 @@ async fn the_majority_elects_a_leader_after_a_hibernating_one_lost_its_links_one
         longest = longest.max(lose_both_links(seed).await);
     }
     eprintln!("{seeds} schedules: writes were acknowledged at most {longest:?} after the second cut");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_stays_and_reads_while_answers_take_longer_than_the_heartbeat_interval() {
+    let cluster = Cluster::start(0).await;
+    let group = &cluster.groups[0];
+    await_write(group, &NODES, 0).await;
+    let leader = leader(group, &NODES).unwrap();
+    let term = status(leader).term;
+    let latency = Duration::from_millis(70)..=Duration::from_millis(130);
+    cluster.network.set_faults(Faults { latency, ..Faults::default() });
+    for _ in 0..40 {
+        leader.read_barrier().await.unwrap();
+        sleep(Duration::from_millis(100)).await;
+    }
+    leader.write(put("alice", "2")).await.unwrap();
+    assert_eq!(status(leader).term, term);
+    cluster.stop().await;
 }
