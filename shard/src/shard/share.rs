@@ -25,12 +25,14 @@ pub(super) struct ShareProposer {
     partitions: u32,
     /// The formats that all nodes read.
     formats: Arc<AtomicU32>,
-    /// What was proposed last, and in which term: another leader may have proposed another share since.
-    proposed: Arc<Mutex<Option<(u64, Share)>>>,
+    proposed: LastProposal,
 }
 
+/// What was proposed last, and in which term: another leader may have proposed another share since.
+type LastProposal = Arc<Mutex<Option<(u64, Share)>>>;
+
 /// Has the share proposed again unless its command is known to be applied.
-struct Unconfirmed(Option<Arc<Mutex<Option<(u64, Share)>>>>);
+struct Unconfirmed(Option<LastProposal>);
 
 impl Drop for Unconfirmed {
     fn drop(&mut self) {

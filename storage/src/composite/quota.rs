@@ -93,7 +93,8 @@ impl Quota {
         let path = self.dir.join("check");
         let created =
             self.disk.create_dir_all(&self.dir).and_then(|()| self.disk.allocate(&path, CHECK_BYTES));
-        matches!(created.and(self.disk.remove(&path)), Err(Error::Full { .. }))
+        let removed = self.disk.remove(&path);
+        matches!(created.and(removed), Err(Error::Full { .. }))
     }
 
     fn probe(&self, reported: Space, wanted: Space) -> Result<Space> {

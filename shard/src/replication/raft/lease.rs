@@ -71,7 +71,7 @@ impl<R: Runtime> Acknowledgements<R> {
     /// Records that a follower accepted the leader of `term` in its answer to the message with this stamp.
     pub(crate) fn record(&self, follower: u64, term: u64, stamp: Stamp, promise: Option<Duration>) {
         let (stamp, promise) = if planted(Bug::CreditLateAnswers) {
-            (self.stamp(), promise.or(Some(RaftShardOptions::default().election_max)))
+            (self.stamp(), promise.or_else(|| Some(RaftShardOptions::default().election_max)))
         } else if planted(Bug::LeaseByOwnSetting) {
             // Only openraft's limit remains, which is the leader's own.
             (stamp, promise.map(|_| Duration::from_secs(60)))
