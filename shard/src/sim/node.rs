@@ -175,8 +175,8 @@ impl Node {
             writes: write_options(),
         });
         let (raft, mst) = (Arc::downgrade(&factory.raft_router), Arc::downgrade(&factory.mst_router));
-        disk.create_dir_all(Path::new("/volume"))?;
-        let guard = VolumeGuard::open(disk.clone(), Path::new("/volume"), &factory.raft_router)?;
+        disk.create_dir_all(Path::new(volume::DIR))?;
+        let guard = VolumeGuard::open(disk.clone(), Path::new(volume::DIR), &factory.raft_router)?;
         let host = volume::Host { log: log.clone(), shards: process.shards.clone() };
         volume::spawn(guard.clone(), host, around.plan.shards, process.failure.clone());
         let (life, volume) = (Life::current(), Arc::downgrade(&guard));
@@ -286,7 +286,8 @@ impl Node {
 
     /// Empties the disk; the replicas that come back are others.
     pub(crate) fn wipe(&mut self, around: &Surroundings, replica: u64) {
-        self.disk = SimDisk::new(world::random());
+        let lost = std::mem::replace(&mut self.disk, SimDisk::new(world::random()));
+        volume::keep_ledger(&lost, &self.disk).expect("a new disk does not fail");
         self.full = false;
         self.remains.clear();
         self.replica = replica;

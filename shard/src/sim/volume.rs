@@ -1,9 +1,11 @@
 //! What a simulated node does about restored data directories: the part of the node around its [`VolumeGuard`].
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_storage::disk::{Disk, OpenMode, SimDisk};
 use odgm_storage::log::{AppendLog, AppendOnlyLogStorage};
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::AsyncRuntime;
@@ -16,6 +18,8 @@ use crate::object::GroupId;
 use crate::replication::mst::MstShard;
 use crate::replication::volume::{VolumeGuard, VolumeHost};
 
+/// Where a node keeps its ledger.
+pub(super) const DIR: &str = "/volume";
 /// How often a process checks whether its replicas have started.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -39,6 +43,21 @@ impl VolumeHost<SimulatedRuntime> for Host {
     fn mst(&self, _: GroupId) -> Option<Arc<MstShard<SimulatedRuntime>>> {
         None
     }
+}
+
+/// Copies the ledger of a lost disk to the new one. A real node with a new disk gets a new id, so nobody takes it for restored.
+/// A simulated node keeps its id, and would be.
+pub(super) fn keep_ledger(lost: &SimDisk, new: &SimDisk) -> odgm_storage::Result<()> {
+    let dir = Path::new(DIR);
+    new.create_dir_all(dir)?;
+    for path in ["generation.0", "generation.1"].map(|name| dir.join(name)) {
+        if let Some(bytes) = lost.bytes(&path) {
+            let file = new.open(&path, OpenMode::Create)?;
+            file.write_at(&bytes, 0)?;
+            file.sync_all()?;
+        }
+    }
+    new.sync_dir(dir)
 }
 
 /// Starts the tasks in the current process, which has the groups 1 to `groups`. Every simulated restore can be detected in
