@@ -5,11 +5,12 @@
 //! and all later ones [delete the expired keys that they name](super::write). The time at which it was sent is then the
 //! horizon of all reads, until that is too old. While the cleanup keeps up, nothing is sent and nothing is hidden.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use odgm_storage::unpoisoned::Unpoisoned;
 
-use super::handler::RequestHandler;
+use super::deadline::EarliestDeadline;
+use crate::replication::ShardState;
 use crate::runtime::Runtime;
 use crate::state::{Command, Horizon, Operation, Upkeep};
 use crate::{Error, Result};
@@ -32,19 +33,23 @@ struct Checked {
     horizon: Option<Horizon>,
 }
 
-impl<R: Runtime> RequestHandler<R> {
-    /// The horizon of a read without a barrier.
-    pub(super) fn local_horizon(&self) -> Option<Horizon> {
-        let earliest = self.deadlines.earliest()?;
-        Some(self.state.log_time().horizon(MAX_LAG_MS)).filter(|horizon| horizon.unix_ms() >= earliest)
-    }
+/// The horizon of a read without a barrier.
+pub(super) fn local(state: &dyn ShardState, deadlines: &EarliestDeadline) -> Option<Horizon> {
+    let earliest = deadlines.earliest()?;
+    Some(state.log_time().horizon(MAX_LAG_MS)).filter(|horizon| horizon.unix_ms() >= earliest)
+}
 
+impl ReadHorizon {
     /// The horizon of reads that have passed their barrier; advances it when it is too old.
-    pub(super) async fn linearizable_horizon(&self) -> Result<Option<Horizon>> {
-        let Some(earliest) = self.deadlines.earliest() else { return Ok(None) };
-        let (now, term) = (self.state.log_time(), Some(self.status.borrow().term));
+    pub(super) async fn linearizable<R: Runtime>(
+        &self,
+        state: &Arc<dyn ShardState>,
+        deadlines: &EarliestDeadline,
+    ) -> Result<Option<Horizon>> {
+        let Some(earliest) = deadlines.earliest() else { return Ok(None) };
+        let (now, term) = (state.log_time(), Some(state.status().borrow().term));
         {
-            let mut checked = self.horizon.0.lock().unpoisoned();
+            let mut checked = self.0.lock().unpoisoned();
             // The wall clock of a divergent replica was set back.
             if checked.until_ms > now.unix_ms {
                 *checked = Checked::default();
@@ -58,17 +63,17 @@ impl<R: Runtime> RequestHandler<R> {
             }
         }
         let next = now.horizon(MIN_LAG_MS);
-        let (state, until_ms) = (self.state.clone(), next.unix_ms());
-        let lags = !R::blocking(move || state.view().due(earliest, until_ms, 1)).await?.is_empty();
+        let (viewed, until_ms) = (state.clone(), next.unix_ms());
+        let lags = !R::blocking(move || viewed.view().due(earliest, until_ms, 1)).await?.is_empty();
         if lags {
             let fence = Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(Vec::new())) };
-            match self.state.write(fence).await {
+            match state.write(fence).await {
                 // A replica that rejects writes, as on a full disk, still answers reads.
                 Ok(_) | Err(Error::Busy(_)) => {}
                 Err(error) => return Err(error),
             }
         }
-        let mut checked = self.horizon.0.lock().unpoisoned();
+        let mut checked = self.0.lock().unpoisoned();
         (checked.term, checked.until_ms) = (term, checked.until_ms.max(until_ms));
         if lags && checked.horizon.as_ref().is_none_or(|horizon| horizon.unix_ms() < until_ms) {
             checked.horizon = Some(next);

@@ -31,7 +31,7 @@ impl<R: Runtime> RequestHandler<R> {
         let (barrier, this) = (self.state.read_barrier(), self.clone());
         let mut barrier = pin!(async move {
             barrier.await?;
-            this.linearizable_horizon().await
+            this.horizon.linearizable::<R>(&this.state, &this.deadlines).await
         });
         let passed: Result<Option<Horizon>> = loop {
             let Some(first) = reads.iter().map(|read| read.deadline).min() else { break Ok(None) };

@@ -79,7 +79,7 @@ impl<R: Runtime> Worker<R> {
             }
         }
         if !local.is_empty() {
-            let horizon = self.handler.local_horizon();
+            let horizon = super::horizon::local(&*self.handler.state, &self.handler.deadlines);
             self.under_way.extend(self.handler.clone().serve(local, horizon));
         }
         if !self.waiting.is_empty() && self.barriers < BARRIERS {

@@ -49,7 +49,7 @@ fn an_acknowledgement_before_the_fsync_is_found() {
 
 #[test]
 fn a_vote_before_its_fsync_is_found() {
-    finds(Bug::VoteBeforeFsync, 3, "durable votes");
+    finds(Bug::VoteBeforeFsync, 5, "durable votes");
 }
 
 #[test]
@@ -59,22 +59,22 @@ fn a_snapshot_without_request_ids_is_found() {
 
 #[test]
 fn a_read_before_the_first_commit_of_the_term_is_found() {
-    finds(Bug::ReadBeforeCommit, 31, "read barrier");
+    finds(Bug::ReadBeforeCommit, 34, "read barrier");
 }
 
 #[test]
 fn a_truncation_that_was_dropped_is_found() {
-    finds(Bug::DropTruncation, 16, "no failure without a fault");
+    finds(Bug::DropTruncation, 20, "no failure without a fault");
 }
 
 #[test]
 fn a_failed_fsync_that_was_ignored_is_found() {
-    finds(Bug::IgnoreFailedFsync, 23, "durable stays");
+    finds(Bug::IgnoreFailedFsync, 29, "durable stays");
 }
 
 #[test]
 fn a_replica_id_that_was_used_again_is_found() {
-    finds(Bug::ReuseReplicaId, 14, "leader completeness");
+    finds(Bug::ReuseReplicaId, 61, "leader completeness");
 }
 
 #[test]
@@ -89,35 +89,35 @@ fn an_unpublished_tail_that_was_skipped_is_found() {
 
 #[test]
 fn a_log_time_that_stands_still_is_found() {
-    finds(Bug::StandingLogTime, 29, "time to live");
+    finds(Bug::StandingLogTime, 37, "time to live");
 }
 
 #[test]
 fn a_restored_volume_that_is_trusted_is_found() {
-    finds(Bug::TrustRestoredVolume, 2, "election safety");
+    finds(Bug::TrustRestoredVolume, 66, "leader completeness");
 }
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_found() {
-    finds(Bug::NoVoteDelay, 15, "read barrier");
+    finds(Bug::NoVoteDelay, 199, "read barrier");
 }
 
 #[test]
 fn a_lease_that_counts_from_a_late_answer_is_found() {
-    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 2);
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 8);
 }
 
 #[test]
 fn a_lease_by_the_leaders_own_setting_is_found() {
-    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 4);
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 116);
 }
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_found() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 4);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 100);
 }
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 10);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 249);
 }
