@@ -6,7 +6,9 @@
 //! [`RetainPolicy`] says; on a nearly full disk only while it is read. All calls may wait for the disk: they belong off the runtime's threads.
 
 use std::fmt;
+use std::fs::Metadata;
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -138,6 +140,8 @@ struct State {
     superseded: Vec<(HeldSnapshot, Duration)>,
     /// The size of the data when the last checkpoint was taken; not known after a start.
     checkpoint_bytes: Option<u64>,
+    /// Bytes that only that checkpoint held when it was taken.
+    unshared_bytes: u64,
 }
 
 /// The snapshots of one replica.
@@ -192,7 +196,7 @@ impl SnapshotSet {
         let current = found.pop();
         set.restorable.set(current.as_ref().and_then(|held| held.meta.position));
         let superseded = found.into_iter().map(|held| (held, Duration::ZERO)).collect();
-        *set.state.lock().unpoisoned() = State { current, superseded, checkpoint_bytes: None };
+        *set.state.lock().unpoisoned() = State { current, superseded, ..State::default() };
         Ok(set)
     }
 
@@ -222,13 +226,16 @@ impl SnapshotSet {
         };
         let bytes = data.size_bytes();
         let has_file = self.store.list()?.iter().any(|info| info.meta.id == current.id);
-        Ok(has_file || self.state.lock().unpoisoned().checkpoint_bytes != Some(bytes))
+        // A merge of tables without obsolete rows replaces them, and leaves the size of the data as it was.
+        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
+        let state = self.state.lock().unpoisoned();
+        Ok(has_file || state.checkpoint_bytes != Some(bytes) || unshared > state.unshared_bytes)
     }
 
     /// Bytes of the files of the current checkpoint.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
         let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
-        path.map_or(0, |path| directory_bytes(&path))
+        path.map_or(0, |path| directory_bytes(&path, |_| true))
     }
 
     /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
@@ -239,7 +246,10 @@ impl SnapshotSet {
                 let target = checkpoints::path(&self.dir, meta.id);
                 let before = data.size_bytes();
                 data.checkpoint(&target)?;
-                self.state.lock().unpoisoned().checkpoint_bytes = Some(before);
+                let unshared = directory_bytes(&target, is_unshared);
+                let mut state = self.state.lock().unpoisoned();
+                (state.checkpoint_bytes, state.unshared_bytes) = (Some(before), unshared);
+                drop(state);
                 checkpoints::write_note(&self.dir, &meta)?;
                 Ok(Frozen { set: self.clone(), meta, data: FrozenData::Checkpoint(target) })
             }
@@ -372,11 +382,16 @@ impl SnapshotSet {
     }
 }
 
-/// Bytes of the files below a directory. What is removed meanwhile counts as nothing.
-fn directory_bytes(dir: &Path) -> u64 {
+/// Whether a file has no other hard link.
+fn is_unshared(file: &Metadata) -> bool {
+    file.nlink() == 1
+}
+
+/// Bytes of the files that count below a directory. What is removed meanwhile counts as nothing.
+fn directory_bytes(dir: &Path, counts: fn(&Metadata) -> bool) -> u64 {
     let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => directory_bytes(&entry.path()),
-        found => found.map_or(0, |file| file.len()),
+        Ok(found) if found.is_dir() => directory_bytes(&entry.path(), counts),
+        found => found.ok().filter(counts).map_or(0, |file| file.len()),
     };
     std::fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
 }
