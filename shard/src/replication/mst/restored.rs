@@ -73,7 +73,10 @@ impl RestoredTable {
                 exchange.next(&mut table, false, R::wall_clock()).map(|request| (exchange, request))
             })
             .await?;
-            let Some(request) = request else { return Ok(()) };
+            let Some(request) = request else {
+                let table = self.table.clone();
+                return R::blocking(move || table.lock().unpoisoned().assume_removed_up_to_floor()).await;
+            };
             response = Some(router.request(heir.node, route, &request, REQUEST_TIMEOUT).await?);
             exchange = stepped;
         }

@@ -76,6 +76,14 @@ impl MstTable {
         self.apply_to_tree(&deltas)
     }
 
+    /// For a table that was copied from another replica: that replica may have removed any tombstone up to its floor, so this
+    /// one must not inherit older entries either.
+    pub(in crate::replication::mst) fn assume_removed_up_to_floor(&mut self) -> Result<()> {
+        let mut agreed = self.agreed.clone();
+        agreed.dropped = agreed.dropped.max(agreed.retired);
+        self.agree(agreed, WriteBatch::default(), Durability::Now)
+    }
+
     fn remove(&mut self, agreed: Agreement) -> Result<u64> {
         // The steps of a delete need its tombstone.
         if self.counters.has_deletions() {
