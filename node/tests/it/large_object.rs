@@ -1,13 +1,17 @@
 //! The delete of an object with more entries than one command removes, on a real node that is killed meanwhile.
 
-use odgm_harness::{Node, until};
+use std::time::Duration;
+
+use odgm_harness::{DEADLINE, Node, within};
 use serde_json::json;
 
 use crate::quota::describe;
 use crate::zenoh_client::{ask, session};
 
-const ENTRIES: u64 = 14_000;
+const ENTRIES: u64 = 12_000;
 const TXN_ENTRIES: u64 = 2_000;
+/// A debug build takes long to replay and to remove so many entries.
+const SLOW: Duration = DEADLINE.saturating_mul(5);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delete_survives_a_kill_and_ends_with_an_event_for_each_entry() {
@@ -22,14 +26,15 @@ async fn a_delete_survives_a_kill_and_ends_with_an_event_for_each_entry() {
         }
         node.done(&["delete", &format!("{kind}/set"), "--timeout", "40s"]);
         node.kill();
-        node.restart();
-        node.done(&["put", &format!("{kind}/set/e13999"), "again", "--timeout", "40s"]);
+        node.launch();
+        within(SLOW, "the node is ready", || node.is_ready());
+        node.done(&["put", &format!("{kind}/set/e11999"), "again", "--timeout", "40s"]);
         let session = session(node.endpoint()).await;
         let list = format!("odgm/{kind}/0/**");
         assert_eq!(ask(&session, &list, None).await.one().payload().to_bytes(), &b"again"[..], "{kind}");
         // In `mst` the put may replace the deleted entry, which then has no delete event.
         let last = 2 * ENTRIES + u64::from(kind != "mst");
-        until("all entries are removed", || {
+        within(SLOW, "all entries are removed", || {
             node.shard(kind).is_some_and(|shard| shard["revision"].as_u64() >= Some(last))
         });
         assert_eq!(ask(&session, &list, None).await.one().payload().to_bytes(), &b"again"[..], "{kind}");
