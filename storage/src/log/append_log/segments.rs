@@ -392,8 +392,8 @@ pub(super) fn open_segment(
     let corrupt = |what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
     let file = disk.open(path, OpenMode::Write)?;
     let len = usize::try_from(file.len()?).map_err(|_| corrupt("segment length"))?;
-    into.clear();
-    into.resize(len, 0);
+    // `resize` writes each byte, which takes seconds for a segment in a debug build.
+    *into = vec![0; len];
     let read = file.read_at(into, 0)?;
     into.truncate(read);
     let is_sound =
