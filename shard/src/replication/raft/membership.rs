@@ -83,8 +83,8 @@ impl<R: Runtime> RaftShard<R> {
         remove: BTreeSet<ReplicaId>,
     ) -> Result<()> {
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
-        let present: BTreeSet<u64> = membership.get_joint_config().last().cloned().unwrap_or_default();
-        let mut target = present;
+        // The voters of both sets, as the status shows them: an interrupted change may have to be taken back.
+        let mut target: BTreeSet<u64> = membership.membership().voter_ids().collect();
         target.extend(add.iter().map(|replica| replica.0));
         target.retain(|replica| !remove.contains(&ReplicaId(*replica)));
         if self.settled_voters().as_ref() == Some(&target) {
