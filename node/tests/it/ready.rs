@@ -55,7 +55,11 @@ async fn a_node_that_was_away_is_ready_when_it_has_what_was_written_meanwhile() 
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     assert_eq!(cluster[2].terminate(), Some(0));
     let client = cluster.client(0).await;
-    fill(&client, "default", (0..40).map(|number| (format!("o{number}"), vec![0; 1 << 20]))).await;
+    // A few at a time: on a busy machine, the repeats of 40 large puts crowd each other out.
+    for first in (0..40).step_by(4) {
+        fill(&client, "default", (first..first + 4).map(|number| (format!("o{number}"), vec![0; 1 << 20])))
+            .await;
+    }
     let applied = |node: usize| cluster[node].shard("default").unwrap()["applied"].as_u64().unwrap();
     let written = applied(0).max(applied(1));
     cluster[2].restart();
