@@ -5,6 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metrics::gauge;
+use odgm_shard::cluster::formats::common_formats;
+use odgm_shard::cluster::program::BOUNDED_COMMANDS;
 use odgm_shard::object::NodeId;
 use odgm_shard::replication::{DiskFacts, DiskPolicy, DiskReport, Reclaim, Role};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
@@ -81,6 +83,18 @@ fn apply(context: &NodeContext, policy: &DiskPolicy, measured: &DiskMeasurement)
     context.factory.raft_router.apply_disk_policy(policy);
     context.factory.mst_router.room().allow(policy.allowance.clone());
     context.low_disks.want_reclaim(policy.reclaim);
+    // An earlier version would not take over, and nobody would serve.
+    let mut avoided = policy.low_nodes();
+    if !avoided.is_empty() && common_formats(&context.records()) < BOUNDED_COMMANDS {
+        avoided.clear();
+    }
+    if context.factory.mst_router.avoid(avoided) {
+        let replicas = context.shards.all();
+        replicas
+            .iter()
+            .filter_map(|(_, running)| running.replica.mst.as_ref())
+            .for_each(|mst| mst.update_role());
+    }
 }
 
 fn update_metrics(measured: &DiskMeasurement) {

@@ -175,6 +175,36 @@ async fn a_divergent_replica_with_less_room_takes_the_deletes_and_then_the_rest(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let mount = |name| SmallDisk::mount(dir.path().join(name), THIRD_DISK_MIB);
+    let (Some(first), Some(second)) = (mount("first"), mount("second")) else {
+        return println!("skipped, no small file system can be mounted");
+    };
+    let disks = [first, second];
+    let mut settings = SMALL_BUFFERS.map(str::to_owned).to_vec();
+    settings.push("collections=[{name: default, partitions: 1, replicas: 2, replication: mst}]".to_owned());
+    let mut nodes = Cluster::prepare(&Setup { nodes: 2, settings, ..Setup::default() });
+    for (node, disk) in nodes.iter_mut().zip(&disks) {
+        node.set(&format!("node.data_dir={}", disk.data().join("data").display()));
+    }
+    nodes.restart();
+    until("one node serves", || nodes.iter().map(|node| node.served("default")).sum::<usize>() == 1);
+    let full = nodes.await_serving("default");
+    let is_served_by =
+        |node: usize| nodes[node].served("default") == 1 && nodes[1 - node].served("default") == 0;
+
+    let filler = disks[full].data().join("filler");
+    let free = rustix::fs::statvfs(disks[full].data()).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    std::fs::write(&filler, vec![1; free as usize - (14 << 20)]).unwrap();
+    until("the other node serves", || is_served_by(1 - full));
+    put(&nodes[full].client().await, &collection("default"), 0).await.unwrap();
+
+    std::fs::remove_file(filler).unwrap();
+    until("the first node serves again, with the value", || is_served_by(full) && are_equal(&nodes));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn values_are_refused_when_the_majority_needs_a_follower_without_room() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {

@@ -96,6 +96,11 @@ impl DiskPolicy {
         }
     }
 
+    /// The nodes that refuse values, this one included. A divergent partition is served by another node, if it has one.
+    pub fn low_nodes(&self) -> BTreeSet<NodeId> {
+        self.low_peers.iter().copied().chain(self.report.is_low.then_some(self.node)).collect()
+    }
+
     /// Whether [`DiskPolicy::blocking_voters`] can name any node.
     pub fn has_low_peers(&self) -> bool {
         !self.low_peers.is_empty()

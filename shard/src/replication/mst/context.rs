@@ -110,11 +110,12 @@ impl MstContext {
         Route { group: self.group, target, sender: self.me }
     }
 
-    /// Updates the role: the first reachable replica of the placement serves. During a network partition there is one on
-    /// each side.
+    /// Updates the role: the first reachable replica of the placement serves, preferring those with free disk space. During
+    /// a network partition there is one on each side.
     pub(super) fn update_role(&self) {
         let placement = self.placement.lock().unpoisoned().clone();
-        let serving = placement.iter().find(|record| self.router.sees(record.node));
+        let reachable = placement.iter().filter(|record| self.router.sees(record.node));
+        let serving = reachable.min_by_key(|record| self.router.is_avoided(record.node));
         let role = match serving {
             Some(record) if record.replica == self.me => Role::Serving,
             Some(_) => Role::Following,

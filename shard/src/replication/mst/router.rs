@@ -2,7 +2,7 @@
 //!
 //! It runs on the receiving thread of the links: it only decodes the header and queues the message.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
@@ -51,6 +51,8 @@ pub struct MstRouter {
     links: Arc<Links>,
     slots: RwLock<HashMap<GroupId, Slot>>,
     room: Room,
+    /// The nodes whose replicas serve only when no other one is in sight.
+    avoided: RwLock<BTreeSet<NodeId>>,
 }
 
 /// The group, target and sender of a message.
@@ -89,7 +91,12 @@ impl MstRouter {
     /// A router without groups, over the links of this node. The caller sets the links' handler and
     /// passes to [`MstRouter::receive`] what begins with [`MST_MESSAGE`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
-        Arc::new(MstRouter { links, slots: RwLock::default(), room: Room::default() })
+        Arc::new(MstRouter {
+            links,
+            slots: RwLock::default(),
+            room: Room::default(),
+            avoided: RwLock::default(),
+        })
     }
 
     /// The links it sends over.
@@ -100,6 +107,17 @@ impl MstRouter {
     /// The room for the values that come.
     pub fn room(&self) -> &Room {
         &self.room
+    }
+
+    /// Sets the nodes whose replicas serve only when no other one is in sight. All nodes must come to the same set. Returns
+    /// whether it has changed: each replica must then [update its role](super::MstShard::update_role).
+    pub fn avoid(&self, nodes: BTreeSet<NodeId>) -> bool {
+        let mut avoided = self.avoided.write().unpoisoned();
+        std::mem::replace(&mut *avoided, nodes) != *avoided
+    }
+
+    pub(super) fn is_avoided(&self, node: NodeId) -> bool {
+        self.avoided.read().unpoisoned().contains(&node)
     }
 
     /// Takes a message whose payload begins with [`MST_MESSAGE`]. Never blocks: what finds its queue

@@ -149,6 +149,11 @@ impl<R: Runtime> MstShard<R> {
         }
     }
 
+    /// Decides again whether this replica serves, without waiting for an exchange to finish.
+    pub fn update_role(&self) {
+        self.context.update_role();
+    }
+
     /// Sets how long tombstones are kept; without effect on a replica that keeps them until the others have them.
     pub fn remember(&self, deletions: Duration) {
         if let ExchangePolicy::OnReconnect { retain } = &mut *self.context.policy.lock().unpoisoned() {
