@@ -118,7 +118,9 @@ async fn await_recovery(cluster: &Cluster, node: u64) {
         let running = cluster.running(Spot { node, group });
         running.is_some_and(|running| running.raft().is_some_and(|raft| raft.has_caught_up()))
     };
-    while !(1..=cluster.around.plan.shards).all(has_caught_up) {
+    // A node that is killed before its ledger says so recovers again. With the next victim it would be a majority.
+    let is_saved = || guard(cluster, node).is_some_and(|guard| guard.has_saved_recovery());
+    while !((1..=cluster.around.plan.shards).all(has_caught_up) && is_saved()) {
         SimulatedRuntime::sleep(POLL_INTERVAL).await;
     }
 }

@@ -93,12 +93,20 @@ async fn recover(guard: &VolumeGuard, replicas: &[Arc<Shard>]) {
         };
         guard.quarantine(quarantine).await;
         let restored = replicas.iter().filter(|raft| guard.is_restored(raft.group()));
-        futures_util::future::join_all(restored.map(|raft| async move {
-            guard.rejoin(raft).await;
-            guard.set_rejoined(raft.group());
-        }))
-        .await;
-        guard.finish_restore(replicas.iter().map(|raft| raft.group()));
-        guard.changed().await;
+        let recovering = async {
+            futures_util::future::join_all(restored.map(|raft| async move {
+                guard.rejoin(raft).await;
+                guard.set_rejoined(raft.group());
+            }))
+            .await;
+            guard.finish_restore(replicas.iter().map(|raft| raft.group()));
+            std::future::pending().await
+        };
+        // As in a real node: a second restore may be detected during the recovery, and admits no peer until it is handled.
+        tokio::select! {
+            biased;
+            () = recovering => {}
+            () = guard.changed() => {}
+        }
     }
 }

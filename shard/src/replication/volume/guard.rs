@@ -305,6 +305,12 @@ impl VolumeGuard {
         generation.map_or(0, |generation| generation.sequence)
     }
 
+    /// Whether a restart would find nothing left to recover.
+    #[cfg(feature = "sim")]
+    pub(crate) fn has_saved_recovery(&self) -> bool {
+        self.state().saved.recovery.is_complete()
+    }
+
     /// Makes the ledger durable, if it has changed. Waits for the disk.
     ///
     /// # Errors
