@@ -208,6 +208,35 @@ async fn two_restored_nodes_recover_from_the_third_and_bring_no_deleted_key_back
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_rebuilt_accepts_no_deleted_key_from_the_next_restored_one() {
+    let mut cluster = cluster_of(&[RAFT, "{name: mst, partitions: 1, replicas: 2, replication: mst}"]);
+    let holders: Vec<usize> = (0..3).filter(|node| cluster[*node].shard("mst").is_some()).collect();
+    let client = cluster.client((0..3).find(|node| !holders.contains(node)).unwrap()).await;
+    let await_items = |cluster: &Cluster, items: u64| {
+        let holds = |node: &usize| shown(&cluster[*node], "mst", "digest")["items"] == items;
+        until(&format!("both replicas hold {items} items"), || holders.iter().all(holds));
+    };
+    put(&client, "mst", "deleted").await;
+    put(&client, "mst", "kept").await;
+    await_items(&cluster, 2);
+    let copies: Vec<_> = holders.iter().map(|node| (*node, take_copy(&cluster[*node]))).collect();
+    client.delete(&collection("mst"), &key("deleted"), None, None).await.unwrap();
+    holders.iter().for_each(|node| make_copy_outdated(&cluster, *node, "default"));
+    await_items(&cluster, 1);
+    // The second one hands its entries to the first, which has never seen the tombstone.
+    for (node, copy) in copies {
+        cluster[node].kill();
+        put_back(&cluster[node], copy);
+        cluster[node].restart();
+        until("the restore is detected", || restore(&cluster[node]).is_object());
+        until("it has recovered", || ledger(&cluster[node])["recovery"]["restored"] == false);
+        await_items(&cluster, 1);
+    }
+    assert!(has(&client, "mst", "kept").await && !has(&client, "mst", "deleted").await);
+    client.session().close().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watchers_that_are_ahead_of_a_restored_single_node_start_again() {
     let mut node =
         Node::start_with(None, &["collections=[{name: default, partitions: 1, replicas: 1}]", SMALL_LOG]);

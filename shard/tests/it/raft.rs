@@ -8,6 +8,7 @@ mod hibernation;
 mod incomplete;
 mod room;
 mod transfer;
+mod voters;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
