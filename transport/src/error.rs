@@ -18,6 +18,12 @@ pub enum Error {
     /// Configuration that zenoh does not take.
     #[error("invalid zenoh configuration: {0}")]
     Configuration(String),
+    /// A file with a certificate or a private key is missing or unusable.
+    #[error("{0}")]
+    Credentials(String),
+    /// A login or a certificate was not accepted, by either side. A retry cannot succeed.
+    #[error("{0}")]
+    Rejected(String),
     /// No answer before the deadline: the outcome is unknown.
     #[error("no answer within {0:?}")]
     Timeout(std::time::Duration),

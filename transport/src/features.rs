@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 /// The protocols of links that are built in.
-const PROTOCOLS: [&str; 4] = ["tcp", "tls", "quic", "udp"];
+pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "tls", "quic", "udp"];
 
 /// From which value on a key is refused.
 #[derive(Clone, Copy)]
@@ -86,7 +86,7 @@ fn says_something(value: &Value) -> bool {
     }
 }
 
-fn at<'a>(config: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
+pub(crate) fn at<'a>(config: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
     let mut steps = key.split('/');
     let first = config.get(steps.next()?)?;
     steps.try_fold(first, |value, step| value.get(step))

@@ -1,4 +1,4 @@
-//! A port that a test keeps, so that whoever listens on it can end and begin again.
+//! A port that a test or a benchmark keeps, so that whoever listens on it can end and begin again.
 
 use std::net::Ipv4Addr;
 
@@ -21,13 +21,19 @@ impl HeldPort {
     /// # Panics
     /// When there is none.
     pub fn any() -> Self {
-        let bound = TcpSocket::new_v4().and_then(|socket| {
-            socket.set_reuseaddr(true)?;
-            socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-            Ok((socket.local_addr()?.port(), socket))
-        });
-        let (number, socket) = bound.expect("a free port");
-        HeldPort { endpoint: format!("tcp/127.0.0.1:{number}"), number, _socket: socket }
+        HeldPort::bind().expect("a free port")
+    }
+
+    /// Any port that is free.
+    ///
+    /// # Errors
+    /// When there is none.
+    pub fn bind() -> std::io::Result<Self> {
+        let socket = TcpSocket::new_v4()?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+        let number = socket.local_addr()?.port();
+        Ok(HeldPort { endpoint: format!("tcp/127.0.0.1:{number}"), number, _socket: socket })
     }
 
     /// Its number.

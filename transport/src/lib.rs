@@ -15,13 +15,14 @@ pub mod cores;
 pub mod endpoint;
 pub mod error;
 mod features;
-#[cfg(feature = "testing")]
 pub mod held_port;
 pub mod link;
 pub mod login;
 pub mod node_identity;
 pub mod options;
 pub mod proof;
+pub mod redact;
+pub mod relay;
 pub mod secrets;
 pub mod session;
 #[cfg(feature = "testing")]

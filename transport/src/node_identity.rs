@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use serde_json::json;
 use sha2::Sha256;
 
@@ -59,13 +60,25 @@ impl NodeIdentity {
         &self.password
     }
 
-    /// Its certificate, signed by itself, and the private key, in PEM.
-    fn certificate(&self) -> std::result::Result<(String, String), rcgen::Error> {
+    /// Its self-signed certificate, and the private key.
+    pub(crate) fn certificate(
+        &self,
+    ) -> std::result::Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), rcgen::Error> {
+        let (certificate, key) = self.sign()?;
+        Ok((certificate.into(), key.serialize_der().into()))
+    }
+
+    /// The same in PEM.
+    fn certificate_pem(&self) -> std::result::Result<(String, String), rcgen::Error> {
+        self.sign().map(|(certificate, key)| (certificate.pem(), key.serialize_pem()))
+    }
+
+    fn sign(&self) -> std::result::Result<(rcgen::Certificate, KeyPair), rcgen::Error> {
         let key = KeyPair::try_from([&PKCS8_HEAD[..], &self.private_key].concat())?;
         let mut certificate = CertificateParams::new(Vec::new())?;
         certificate.distinguished_name = DistinguishedName::new();
         certificate.distinguished_name.push(DnType::CommonName, self.user.as_str());
-        Ok((certificate.self_signed(&key)?.pem(), key.serialize_pem()))
+        Ok((certificate.self_signed(&key)?, key))
     }
 }
 
@@ -80,14 +93,15 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 impl SessionOptions {
-    /// A session that only nodes with one of these identities can connect to: over QUIC, where both ends show their
-    /// certificate. Endpoints of `tcp` become such of `quic`, not of `tls`: zenoh reads and writes a TLS stream on two threads at
-    /// once, which breaks its memory under load (zenoh issue 2557).
+    /// A session that only nodes with one of these identities can connect to: over TLS, where both ends present their
+    /// certificate. Endpoints of `tcp` become such of `tls`. One with options of zenoh's links does not go through the
+    /// [relay](crate::relay), and becomes one of `quic`: zenoh's own TLS link is unsafe under load.
     ///
     /// # Errors
     /// When there is no identity, or no certificate can be made.
     pub fn between(mut self, identities: &[NodeIdentity]) -> Result<Self> {
-        let made: std::result::Result<Vec<_>, _> = identities.iter().map(NodeIdentity::certificate).collect();
+        let made: std::result::Result<Vec<_>, _> =
+            identities.iter().map(NodeIdentity::certificate_pem).collect();
         let made = made.map_err(|error| Error::Configuration(format!("the nodes' certificate: {error}")))?;
         let Some((certificate, key)) = made.first() else {
             return Err(Error::Configuration("the nodes have no secret to know each other by".into()));
@@ -109,9 +123,11 @@ impl SessionOptions {
         );
         // zenoh trusts everybody whose certificate a public authority has signed, when it dials.
         self.certified = identities.iter().map(|identity| identity.user.clone()).collect();
+        self.identities = identities.to_vec();
         for endpoint in self.listen.iter_mut().chain(&mut self.connect) {
             if let Some(address) = endpoint.strip_prefix("tcp/") {
-                *endpoint = format!("quic/{address}");
+                let protocol = if address.contains(['?', '#']) { "quic" } else { "tls" };
+                *endpoint = format!("{protocol}/{address}");
             }
         }
         Ok(self)
@@ -138,7 +154,7 @@ mod tests {
     fn zenoh_takes_the_settings_of_a_session_between_nodes() {
         let options = SessionOptions::cluster(vec!["tcp/127.0.0.1:1".into()], vec!["tcp/a:2".into()]);
         let options = options.between(&[NodeIdentity::derive(b"a"), NodeIdentity::derive(b"b")]).unwrap();
-        assert_eq!((&options.listen[0][..], &options.connect[0][..]), ("quic/127.0.0.1:1", "quic/a:2"));
+        assert_eq!((&options.listen[0][..], &options.connect[0][..]), ("tls/127.0.0.1:1", "tls/a:2"));
         assert_eq!(options.validate(), Ok(()));
         assert!(SessionOptions::default().between(&[]).is_err());
     }

@@ -10,8 +10,10 @@ use serde_json::{Map, Value, json};
 use zenoh::config::EndPoint;
 
 use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
+use crate::node_identity::NodeIdentity;
+use crate::relay::{LOCAL_PROTOCOL, Route};
 use crate::zenoh::said;
-use crate::{Error, Result, endpoint, features};
+use crate::{Error, Result, endpoint, features, redact};
 
 /// What a session is to the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -60,6 +62,10 @@ pub struct SessionOptions {
     /// The names in the certificates that others must show; empty is any, and none.
     #[serde(skip)]
     pub certified: Vec<String>,
+    /// The identities of the nodes of a cluster with access control, the own one first; empty for any other session. Over
+    /// TLS and QUIC such sessions recognize each other by them.
+    #[serde(skip)]
+    pub identities: Vec<NodeIdentity>,
     /// Fail to open when nothing of `connect` answers for this long; `None` opens at once and goes
     /// on trying in the background.
     #[serde(skip)]
@@ -76,6 +82,7 @@ impl Default for SessionOptions {
             sessions: MOST_SESSIONS,
             config: Map::new(),
             certified: Vec::new(),
+            identities: Vec::new(),
             connect_timeout: None,
         }
     }
@@ -122,6 +129,43 @@ impl SessionOptions {
         map.insert(last.to_owned(), value);
     }
 
+    /// One of zenoh's own keys, `a/b/c`, if it is given.
+    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
+        features::at(&self.config, key).filter(|value| !value.is_null())
+    }
+
+    /// The endpoints of `connect` that do not lead back to `listen`.
+    pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
+        self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to))
+    }
+
+    /// Whether only nodes may connect: see [`SessionOptions::between`].
+    pub(crate) fn is_between_nodes(&self) -> bool {
+        !self.certified.is_empty() && !self.identities.is_empty()
+    }
+
+    /// The endpoints that zenoh's own links serve and dial, instead of the [relay](crate::relay).
+    pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {
+        let listen = self.listen.iter().filter(|endpoint| Route::listened(self, endpoint).is_none());
+        let connect = self.others().filter(|endpoint| Route::dialed(self, endpoint).is_none());
+        (listen.collect(), connect.collect())
+    }
+
+    /// How many connections may be in their handshake at once.
+    pub(crate) fn pending_handshakes(&self) -> usize {
+        (self.sessions / 4).clamp(1, 1_000)
+    }
+
+    /// How long one endpoint may take to open a connection. A client leaves time for its other endpoints.
+    pub(crate) fn open_timeout(&self) -> Duration {
+        match (self.mode, self.connect_timeout) {
+            (Mode::Client, Some(limit)) => {
+                limit / u32::try_from(self.others().count()).unwrap_or(u32::MAX).max(1)
+            }
+            _ => Duration::from_secs(10),
+        }
+    }
+
     /// Refuses what zenoh would not take.
     ///
     /// # Errors
@@ -146,8 +190,13 @@ impl SessionOptions {
             .collect())
     }
 
-    /// The whole zenoh configuration.
+    /// The whole zenoh configuration, with the endpoints as they are given.
     pub(crate) fn to_zenoh(&self) -> Result<zenoh::Config> {
+        self.to_zenoh_at(self.listen.clone(), self.others().cloned().collect())
+    }
+
+    /// The same with the endpoints that zenoh itself listens on and dials.
+    pub(crate) fn to_zenoh_at(&self, listen: Vec<String>, connect: Vec<String>) -> Result<zenoh::Config> {
         for (key, endpoints) in [("listen", &self.listen), ("connect", &self.connect)] {
             for endpoint in endpoints {
                 endpoint.parse::<EndPoint>().map_err(|error| refused(key, &json!(endpoint), &error))?;
@@ -163,38 +212,42 @@ impl SessionOptions {
             return Err(Error::Configuration(format!("config.{}: {reason}", dotted(&key))));
         }
         let mut config = zenoh::Config::default();
-        for (key, value) in self.defaults() {
+        // Without the relay, gossip must not make zenoh dial a Unix socket.
+        let is_relayed = !self.identities.is_empty()
+            || listen.iter().chain(&connect).any(|endpoint| endpoint.starts_with(LOCAL_PROTOCOL));
+        for (key, value) in self.defaults(listen, connect) {
             config.insert_json5(key, &value.to_string()).map_err(|error| refused(key, &value, &error))?;
         }
         for (key, value) in &self.config {
             merge(&mut config, key, value)?;
         }
+        let key = "transport/link/protocols";
+        let mut protocols = self.get(key).cloned().unwrap_or_else(|| json!(features::PROTOCOLS));
+        if let Some(protocols) = protocols.as_array_mut().filter(|_| is_relayed) {
+            protocols.push(LOCAL_PROTOCOL.into());
+        }
+        merge(&mut config, key, &protocols)?;
         Ok(config)
     }
 
     /// Where zenoh's own defaults do not fit a node.
-    fn defaults(&self) -> Vec<(&'static str, Value)> {
-        let connect: Vec<&String> =
-            self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to)).collect();
+    fn defaults(&self, listen: Vec<String>, connect: Vec<String>) -> Vec<(&'static str, Value)> {
         // Both peers dial each other within the first second of their transport (`zenoh/links.rs`), also when one of
         // them was away for long.
         let retry = json!({
             "period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2,
         });
         let millis = |limit: Duration| i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
-        let mut timeout_ms = self.connect_timeout.map_or(-1, millis);
-        let mut open_timeout_ms = 10_000;
-        if let (Mode::Client, Some(limit)) = (self.mode, self.connect_timeout) {
-            // With a time limit zenoh never comes to a client's second endpoint: `ZenohSession::open` repeats instead, and
-            // one that does not answer leaves time for the others.
-            timeout_ms = 0;
-            open_timeout_ms = millis(limit) / i64::try_from(connect.len()).unwrap_or(i64::MAX).max(1);
-        }
+        let timeout_ms = match (self.mode, self.connect_timeout) {
+            // With a time limit zenoh never comes to a client's second endpoint: `ZenohSession::open` repeats instead.
+            (Mode::Client, Some(_)) => 0,
+            (_, limit) => limit.map_or(-1, millis),
+        };
         let is_beside_nodes = self.mode != Mode::Client && (self.is_dialed || !connect.is_empty());
         let wait = if is_beside_nodes { WAIT_BESIDE_NODES } else { WAIT_BEFORE_CLOSE };
         vec![
             ("mode", json!(self.mode.name())),
-            ("listen/endpoints", json!(self.listen)),
+            ("listen/endpoints", json!(listen)),
             ("listen/exit_on_failure", json!(true)),
             ("listen/timeout_ms", json!(0)),
             ("connect/endpoints", json!(connect)),
@@ -222,9 +275,9 @@ impl SessionOptions {
                 json!(u64::try_from(wait.as_micros()).unwrap_or(u64::MAX)),
             ),
             ("transport/link/rx/max_message_size", json!(LARGEST_REQUEST)),
-            ("transport/unicast/open_timeout", json!(open_timeout_ms)),
+            ("transport/unicast/open_timeout", json!(millis(self.open_timeout()))),
             ("transport/unicast/max_sessions", json!(self.sessions)),
-            ("transport/unicast/accept_pending", json!((self.sessions / 4).clamp(1, 1_000))),
+            ("transport/unicast/accept_pending", json!(self.pending_handshakes())),
         ]
     }
 }
@@ -259,7 +312,14 @@ fn merge(config: &mut zenoh::Config, key: &str, value: &Value) -> Result<()> {
 }
 
 fn refused(key: &str, value: &Value, reason: &dyn std::fmt::Display) -> Error {
-    Error::Configuration(format!("{}: {value} is refused: {}", dotted(key), said(reason)))
+    let (key, value) = (dotted(key), value.to_string());
+    // zenoh's reason may quote the value.
+    if [&key, &value].iter().any(|text| redact::names_secret(text) || redact::is_key_material(text)) {
+        return Error::Configuration(format!(
+            "{key}: unknown key or invalid value (not shown: it may be secret)"
+        ));
+    }
+    Error::Configuration(format!("{key}: {value} is refused: {}", said(reason)))
 }
 
 fn dotted(key: &str) -> String {

@@ -266,6 +266,11 @@ pub trait Session: Send + Sync + Debug {
         true
     }
 
+    /// Whether this is a client with a login, whose requests a node may drop for lack of permission.
+    fn has_login(&self) -> bool {
+        false
+    }
+
     /// Closes the session and everything declared on it.
     fn close(&self) -> Result<()>;
 }

@@ -12,6 +12,7 @@ mod dialing;
 mod error;
 mod large;
 mod links;
+mod opening;
 mod presence;
 mod publisher;
 mod replies;
@@ -20,12 +21,11 @@ mod succession;
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::unbounded_channel;
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::Wait;
-use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
+use zenoh::internal::runtime::Runtime;
 use zenoh::qos::CongestionControl;
 use zenoh::query::{ConsolidationMode, QueryTarget, Selector};
 use zenoh::sample::Locality;
@@ -35,11 +35,13 @@ use self::delivery::Delivery;
 pub(crate) use self::error::{said, session_error};
 use self::large::LargeSamples;
 use self::links::{AllOrNone, Follower};
+use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyPool;
 pub use self::replies::ReplyStats;
 pub use self::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
 use crate::options::{Mode, SessionOptions};
+use crate::relay::{Aliases, Gateway, LOCAL_PROTOCOL, LocalSocket, Tunnels};
 use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler, Session,
@@ -52,9 +54,6 @@ use crate::{Error, KeyExpr, Result, wire};
 /// finds the batch still locked by the writer (zenoh-transport, pipeline.rs). A message that has no company to be
 /// batched with is sent at once.
 const ALONE: usize = 2;
-
-/// How long a client that reached no node waits before it tries again.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Replies that are handed to the caller at once, when it expects many.
 const GROUP: usize = 64;
@@ -69,6 +68,12 @@ pub struct ZenohSession {
     calls: Arc<()>,
     large: LargeSamples,
     links: Arc<AllOrNone>,
+    has_login: bool,
+    tunnels: Tunnels,
+    /// Where a gateway reaches this session.
+    socket: Option<Arc<LocalSocket>>,
+    /// The gateway, if it closes with this session.
+    gateway: Option<Gateway>,
     _clients: Option<ClientWatch>,
     _dialing: AbortOnDropHandle<()>,
 }
@@ -78,10 +83,40 @@ impl ZenohSession {
     ///
     /// # Errors
     /// [`Error::Configuration`] for options that zenoh does not take; [`Error::Session`] when it
-    /// cannot listen, or nothing answered within `connect_timeout`.
+    /// cannot listen, or nothing answered within `connect_timeout`; [`Error::Credentials`] for an unusable
+    /// certificate file; [`Error::Rejected`] when a client's login or a certificate is not accepted.
     pub async fn open(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
+        options.validate()?;
+        let gateway = Gateway::bind(options).await?;
+        let session = ZenohSession::start(options, name, gateway).await?;
+        if let Some(gateway) = &session.gateway {
+            session.attach(gateway, Aliases::new());
+        }
+        Ok(session)
+    }
+
+    /// Opens a session for a [`Gateway`] that was bound with the same endpoints, and outlives it. Connections arrive after
+    /// [`ZenohSession::attach`].
+    ///
+    /// # Errors
+    /// As [`ZenohSession::open`].
+    pub async fn open_detached(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
+        ZenohSession::start(options, name, None).await
+    }
+
+    /// Has a gateway pass its new connections to this session.
+    pub fn attach(&self, gateway: &Gateway, aliases: Aliases) {
+        if let Some(socket) = &self.socket {
+            gateway.forward_to(socket.clone(), aliases);
+        }
+    }
+
+    async fn start(
+        options: &SessionOptions,
+        name: &str,
+        gateway: Option<Gateway>,
+    ) -> Result<Arc<ZenohSession>> {
         let config = options.to_zenoh()?;
-        let patience = options.connect_timeout.filter(|_| options.mode == Mode::Client).unwrap_or_default();
         let (tell, opened) = unbounded_channel();
         let links = Arc::new(AllOrNone::new(
             (options.mode != Mode::Client).then_some(tell),
@@ -93,8 +128,8 @@ impl ZenohSession {
             sessions: sessions.unwrap_or(usize::MAX),
             nodes: options.connect.iter().filter(|to| !options.listen.contains(to)).count(),
         });
-        let (runtime, session) =
-            Box::pin(start(config, links.clone(), patience)).await.map_err(session_error)?;
+        let Started { runtime, session, tunnels, socket } =
+            Box::pin(opening::start(options, links.clone())).await?;
         let dialing = tokio::spawn(dialing::follow(runtime.clone(), opened, links.clone()));
         Ok(Arc::new(ZenohSession {
             name: name.to_owned(),
@@ -106,12 +141,18 @@ impl ZenohSession {
             large: LargeSamples::new(),
             _clients: room.map(|room| ClientWatch::start(links.clone(), room, name)).transpose()?,
             links,
+            has_login: options.mode == Mode::Client && options.get("transport/auth/usrpwd/user").is_some(),
+            tunnels,
+            socket,
+            gateway,
         }))
     }
 
     /// Where the session listens, with the ports that the system chose.
     pub fn locators(&self) -> Vec<String> {
-        self.session.info().locators().wait().iter().map(ToString::to_string).collect()
+        let own = self.session.info().locators().wait().into_iter().map(|locator| locator.to_string());
+        let relayed = self.gateway.iter().flat_map(|gateway| gateway.locators().iter().cloned());
+        relayed.chain(own.filter(|locator| !locator.starts_with(LOCAL_PROTOCOL))).collect()
     }
 
     /// zenoh's id of this session, in hexadecimal.
@@ -156,35 +197,16 @@ impl ZenohSession {
 
     /// Connects to one more endpoint as soon as somebody listens there, and again whenever the connection is lost.
     pub async fn dial(&self, endpoint: String) {
-        dialing::dial(&self.runtime, endpoint).await;
+        match self.tunnels.endpoint(&endpoint) {
+            Ok(dialed) => dialing::dial(&self.runtime, dialed).await,
+            Err(error) => tracing::warn!(endpoint, %error, "failed to dial a peer"),
+        }
     }
 
     /// What became of the replies.
     pub fn stats(&self) -> ReplyStats {
         self.replies.stats()
     }
-}
-
-/// As `zenoh::open`, with an eye on the links. For as long as `patience` lasts it tries all endpoints again, in order.
-async fn start(
-    config: zenoh::Config,
-    links: Arc<AllOrNone>,
-    patience: Duration,
-) -> zenoh::Result<(Runtime, zenoh::Session)> {
-    let mut runtime = RuntimeBuilder::new(config).build().await?;
-    let shared = DynamicRuntime::from(runtime.clone());
-    links.attach(&runtime);
-    shared.new_handler(links);
-    // What listens and dials finds a session behind it.
-    let session = zenoh::session::init(shared).await?;
-    let begun = Instant::now();
-    while let Err(error) = runtime.start().await {
-        if begun.elapsed() >= patience {
-            return Err(error);
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-    Ok((runtime, session))
 }
 
 impl Drop for ZenohSession {
@@ -342,12 +364,19 @@ impl Session for ZenohSession {
         presence::watch(&self.session, &wire::carried(key)?, handler)
     }
 
+    fn has_login(&self) -> bool {
+        self.has_login
+    }
+
     fn close(&self) -> Result<()> {
+        self.tunnels.stop_dialing();
         // On a thread of its own: zenoh waits in place, which some runtimes do not allow.
         let (session, runtime) = (self.session.clone(), self.runtime.clone());
         let close = move || session.close().wait().and_then(|()| runtime.close().wait());
         let closed = std::thread::spawn(close).join();
         self.replies.close();
+        self.tunnels.drain();
+        self.gateway.iter().for_each(Gateway::close);
         match closed {
             Ok(result) => result.map_err(session_error),
             Err(_) => Err(Error::Session("closing panicked".into())),

@@ -50,7 +50,6 @@ struct Unlisted {
 /// Follows the transports of a session until it closes.
 pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opened>, links: Arc<AllOrNone>) {
     let own = u128::from_le_bytes(runtime.zid().to_le_bytes());
-    let ports: Vec<u16> = runtime.get_locators().iter().filter_map(port).collect();
     let mut unlisted = HashMap::<u128, Unlisted>::new();
     let mut look = tokio::time::interval(LOOK_INTERVAL);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -60,8 +59,9 @@ pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opene
                 let Some(Opened { peer, links: all }) = opened else { return };
                 // The process has dialed itself, under an address that it did not know for its own.
                 let is_self = peer == sibling(own);
-                let is_own = |link: &Link| port(&link.src).is_none_or(|port| !ports.contains(&port));
-                let (dialed, others): (Vec<Link>, Vec<Link>) = all.into_iter().partition(is_own);
+                let listeners = runtime.get_locators();
+                let (others, dialed): (Vec<Link>, Vec<Link>) =
+                    all.into_iter().partition(|link| was_accepted(link, &listeners));
                 if !dialed.is_empty()
                     && let Some(found) = note(&runtime, dialed, is_self || !others.is_empty() && own < peer).await
                     && !is_self
@@ -150,6 +150,14 @@ async fn who_listens(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
     // It ends in any case.
     let _ = session.close().await;
     found.map(|id| u128::from_le_bytes(id.to_le_bytes()))
+}
+
+/// A listener on all addresses accepts on any of them, so ports are compared. A Unix socket has none.
+fn was_accepted(link: &Link, listeners: &[Locator]) -> bool {
+    listeners.iter().any(|own| match port(own) {
+        Some(own) => port(&link.src) == Some(own),
+        None => own.address() == link.src.address(),
+    })
 }
 
 fn port(locator: &Locator) -> Option<u16> {

@@ -10,7 +10,7 @@ pub(crate) fn session_error(error: zenoh::Error) -> Error {
 
 /// What an error of zenoh says, without the places in zenoh's source.
 pub(crate) fn said(error: &dyn fmt::Display) -> String {
-    let text = error.to_string();
+    let text = crate::redact::without_private_keys(&error.to_string());
     let mut parts = text.split(" at /");
     let mut said = parts.next().unwrap_or_default().trim_end().to_owned();
     for part in parts {

@@ -29,6 +29,7 @@ use zenoh_transport::{
 };
 
 use super::succession::{self, Succession, Tenure};
+use crate::relay::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
 
 /// How long after its first link others may join a transport: peers dial each other at about the same time. Less than
@@ -308,7 +309,9 @@ impl TransportPeerEventHandler for Watched {
             return self.refuse(new, reason);
         }
         let name = new.auth_identifier.get_cert_common_name();
-        if !self.certified.is_empty() && !self.certified.iter().any(|known| Some(known.as_str()) == name) {
+        // The relay has verified the certificates of its connections.
+        let is_checked = self.certified.is_empty() || new.dst.protocol().as_str() == LOCAL_PROTOCOL;
+        if !is_checked && !self.certified.iter().any(|known| Some(known.as_str()) == name) {
             return self.refuse(new, "its certificate is none of a node");
         }
         let stands = self.standing(|known| known.push(new.clone())).is_some();

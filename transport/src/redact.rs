@@ -1,0 +1,55 @@
+//! Recognizes passwords and private keys in configuration text, so that no message repeats them.
+
+/// Parts of the names of keys that hold a secret, and of common misspellings.
+const SECRET_WORDS: [&str; 8] =
+    ["passw", "pasw", "passphrase", "pwd", "private", "secret", "token", "credential"];
+/// No path has a component of this length without a separator, but every key in base64 has.
+const MIN_KEY_CHARS: usize = 120;
+
+/// Whether a key of a configuration, or text in which keys occur, may hold a secret.
+pub fn names_secret(text: &str) -> bool {
+    let text = text.to_ascii_lowercase();
+    SECRET_WORDS.iter().any(|word| text.contains(word))
+}
+
+/// Whether text looks like a private key, in PEM or base64, where something else is expected.
+pub fn is_key_material(text: &str) -> bool {
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=');
+    let is_encoded = |run: &str| run.len() >= MIN_KEY_CHARS && run.matches('/').count() * 16 < run.len();
+    text.contains("PRIVATE KEY") || text.split(|c| !is_base64(c)).any(is_encoded)
+}
+
+/// Text without the private keys that endpoints in it carry as options.
+pub fn without_private_keys(text: &str) -> String {
+    let mut kept = String::new();
+    let mut rest = text;
+    while let Some(at) = ["private_key_raw=", "private_key_base64="]
+        .iter()
+        .filter_map(|key| Some(rest.find(key)? + key.len()))
+        .min()
+    {
+        kept.push_str(&rest[..at]);
+        kept.push_str("***");
+        rest = &rest[at..];
+        rest = &rest[rest.find([';', ',', ']', '"']).unwrap_or(rest.len())..];
+    }
+    kept + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_private_keys_of_endpoints_are_left_out() {
+        let text = "[tls/a:1#connect_private_key_base64=AAAA;iface=lo, tls/b:1#listen_private_key_raw=BB BB";
+        let expected = "[tls/a:1#connect_private_key_base64=***;iface=lo, tls/b:1#listen_private_key_raw=***";
+        assert_eq!(without_private_keys(text), expected);
+    }
+
+    #[test]
+    fn a_long_path_is_no_key() {
+        assert!(!is_key_material(&"/directory".repeat(30)));
+        assert!(is_key_material(&"LS0tLS1CRUdJTiBQUklWQVRF".repeat(6)));
+    }
+}

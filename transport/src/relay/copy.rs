@@ -1,0 +1,105 @@
+//! Copies bytes between a remote connection and zenoh's local socket, until both have closed.
+
+use std::io;
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
+use tokio::net::UnixStream;
+use tokio::net::unix::{ReadHalf, WriteHalf};
+use tokio::time::timeout;
+
+use super::stream::Stream;
+
+/// How long one side may take to read the rest after the other side has closed. zenoh's own links linger as long.
+const LINGER: Duration = Duration::from_secs(10);
+/// The buffer of an idle connection. It doubles whenever a read fills it.
+const MIN_BUFFER_BYTES: usize = 2 << 10;
+/// One batch of zenoh.
+const MAX_BUFFER_BYTES: usize = 64 << 10;
+
+/// Delivers everything that either side wrote before it closed, unless the other side stops reading.
+pub(super) async fn both_ways(remote: Stream, mut local: UnixStream) {
+    let (from_remote, to_remote) = tokio::io::split(remote);
+    let (from_local, to_local) = local.split();
+    let mut inward = pin!(copy_inward(from_remote, to_local));
+    let mut outward = pin!(copy_outward(from_local, to_remote));
+    // An error of either direction means that the connection is lost, which zenoh learns when its socket closes.
+    let _ = tokio::select! {
+        _ = &mut inward => timeout(LINGER, outward).await,
+        _ = &mut outward => timeout(LINGER, inward).await,
+    };
+}
+
+async fn copy_inward(mut remote: impl AsyncRead + Unpin, mut local: WriteHalf<'_>) -> io::Result<()> {
+    let mut buffer = Vec::new();
+    while read(&mut remote, &mut buffer).await.is_ok_and(|bytes| bytes > 0) {
+        // After zenoh has closed, the rest is discarded: unread bytes would reset the connection, and with it what is
+        // still on its way out.
+        let _ = local.write_all(&buffer).await;
+    }
+    local.shutdown().await
+}
+
+async fn copy_outward(mut local: ReadHalf<'_>, mut remote: impl AsyncWrite + Unpin) -> io::Result<()> {
+    let mut buffer = Vec::new();
+    while read(&mut local, &mut buffer).await.is_ok_and(|bytes| bytes > 0) {
+        let mut writing = pin!(async {
+            remote.write_all(&buffer).await?;
+            remote.flush().await
+        });
+        loop {
+            match timeout(LINGER, &mut writing).await {
+                Ok(written) => break written?,
+                Err(_) if has_closed(&local) => return Err(io::ErrorKind::TimedOut.into()),
+                Err(_) => {}
+            }
+        }
+    }
+    timeout(LINGER, remote.shutdown()).await?
+}
+
+/// Whether zenoh has closed its side, although bytes remain to be read.
+fn has_closed(local: &ReadHalf<'_>) -> bool {
+    let ready = futures_util::FutureExt::now_or_never(local.ready(Interest::READABLE));
+    ready.is_some_and(|ready| ready.map_or(true, |ready| ready.is_read_closed()))
+}
+
+/// Replaces the content of the buffer with the next bytes.
+async fn read(from: &mut (impl AsyncRead + Unpin), buffer: &mut Vec<u8>) -> io::Result<usize> {
+    let was_filled = buffer.len() == buffer.capacity();
+    buffer.clear();
+    if was_filled {
+        buffer.reserve_exact((2 * buffer.capacity()).clamp(MIN_BUFFER_BYTES, MAX_BUFFER_BYTES));
+    }
+    from.read_buf(buffer).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn what_was_written_before_a_close_arrives() {
+        let ((mut peer, remote), (mut zenoh, local)) = (tokio::io::duplex(64), UnixStream::pair().unwrap());
+        let copying = tokio::spawn(both_ways(Box::new(remote), local));
+        zenoh.write_all(&[7; 100_000]).await.unwrap();
+        drop(zenoh);
+        peer.write_all(b"too late").await.unwrap();
+        let mut received = Vec::new();
+        peer.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received.len(), 100_000);
+        drop(peer);
+        copying.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_that_reads_nothing_is_dropped_once_zenoh_has_closed() {
+        let ((_peer, remote), (mut zenoh, local)) = (tokio::io::duplex(64), UnixStream::pair().unwrap());
+        let mut copying = pin!(both_ways(Box::new(remote), local));
+        zenoh.write_all(&[7; 10_000]).await.unwrap();
+        assert!(timeout(10 * LINGER, &mut copying).await.is_err());
+        drop(zenoh);
+        assert!(timeout(10 * LINGER, copying).await.is_ok());
+    }
+}

@@ -1,0 +1,97 @@
+//! Counts the failed logins and TLS handshakes of a gateway, and logs them at a limited rate.
+
+use std::collections::HashSet;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::unpoisoned::Unpoisoned;
+
+/// Within this time the same failure from the same host is logged once.
+const WINDOW: Duration = Duration::from_secs(60);
+/// The most failures that are logged in a window.
+const MAX_LINES: usize = 20;
+/// Longer names are truncated in the log. No user has one.
+const MAX_NAME_CHARS: usize = 64;
+
+/// How many connections a gateway has refused.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FailureCounts {
+    /// With a wrong login, or without one.
+    pub logins: u64,
+    /// In the TLS handshake, by either side.
+    pub handshakes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Failures(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    counts: FailureCounts,
+    window_began: Option<Instant>,
+    logged: HashSet<(IpAddr, String)>,
+    suppressed: u64,
+}
+
+impl Failures {
+    /// `user` is `None` for a client without a login.
+    pub(super) fn login(&self, address: SocketAddr, user: Option<&str>) {
+        let user: Option<String> = user.map(|user| user.chars().take(MAX_NAME_CHARS).collect());
+        let mut state = self.0.lock().unpoisoned();
+        state.counts.logins += 1;
+        let Some(suppressed) = state.admit(address, format!("{user:?}")) else { return };
+        drop(state);
+        match user {
+            // Quoted and escaped: anybody can send any name.
+            Some(user) => {
+                tracing::warn!(?user, %address, suppressed, "login failed: unknown user or wrong password");
+            }
+            None => tracing::warn!(%address, suppressed, "login failed: the client has no user and password"),
+        }
+    }
+
+    pub(super) fn handshake(&self, address: SocketAddr, reason: String) {
+        let mut state = self.0.lock().unpoisoned();
+        state.counts.handshakes += 1;
+        let Some(suppressed) = state.admit(address, reason.clone()) else { return };
+        drop(state);
+        tracing::warn!(%address, ?reason, suppressed, "TLS handshake failed");
+    }
+
+    pub(super) fn counts(&self) -> FailureCounts {
+        self.0.lock().unpoisoned().counts
+    }
+}
+
+impl State {
+    /// Whether to log a failure; if so, how many were not logged since the last line.
+    fn admit(&mut self, address: SocketAddr, what: String) -> Option<u64> {
+        if self.window_began.is_none_or(|began| began.elapsed() >= WINDOW) {
+            self.window_began = Some(Instant::now());
+            self.logged.clear();
+        }
+        if self.logged.len() < MAX_LINES && self.logged.insert((address.ip(), what)) {
+            return Some(std::mem::take(&mut self.suppressed));
+        }
+        self.suppressed += 1;
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn repeats_and_floods_are_counted_instead_of_logged() {
+        let (mut state, address) = (State::default(), SocketAddr::from(([127, 0, 0, 1], 1)));
+        let mut admit = |user: usize| state.admit(address, user.to_string());
+        assert_eq!([0, 0, 0, 1].map(&mut admit), [Some(0), None, None, Some(2)]);
+        assert_eq!((2..100).filter_map(&mut admit).count(), MAX_LINES - 2);
+        tokio::time::advance(WINDOW).await;
+        assert_eq!(admit(0), Some(100 - MAX_LINES as u64));
+    }
+}

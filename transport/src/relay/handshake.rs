@@ -1,0 +1,140 @@
+//! Passes the four messages that open a zenoh transport, and reads from them who logs in and whether that succeeds.
+//!
+//! The opener sends `InitSyn` and `OpenSyn`; the acceptor answers each, or sends `Close`. On a byte stream each message has
+//! a length of 16 bits, little-endian, and is never compressed.
+
+use std::io;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use zenoh::internal::buffers::{HasReader, HasWriter, ZBuf};
+use zenoh_codec::{RCodec, WCodec, Zenoh080};
+use zenoh_protocol::common::{ZExtBody, ZExtUnknown, iext};
+use zenoh_protocol::transport::{OpenSyn, TransportBody, TransportMessage, close};
+
+/// zenoh's login by user and password among the authentication extensions.
+const USER_PASSWORD: u8 = 0x2;
+/// The first bytes of a TLS alert, which a TLS server sends to a client that speaks no TLS.
+const TLS_ALERT: [u8; 2] = [0x15, 0x03];
+
+/// How a handshake ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Opened,
+    /// The acceptor requires a login, and the opener has none.
+    LoginMissing,
+    /// The opener has a login, and the acceptor has no access control.
+    LoginUnexpected,
+    /// The user is unknown, or the password is wrong.
+    LoginRejected {
+        user: String,
+    },
+    /// The acceptor expects TLS.
+    TlsExpected,
+    /// Closed for another reason, such as too many sessions.
+    Closed,
+}
+
+/// One message with its length.
+#[derive(Debug)]
+pub(super) struct Frame(Vec<u8>);
+
+impl Frame {
+    pub(super) async fn read(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Frame> {
+        let mut header = [0; 2];
+        from.read_exact(&mut header).await?;
+        let mut frame = header.to_vec();
+        // A truncated frame is passed on too: the receiver notices.
+        from.take(u16::from_le_bytes(header).into())
+            .read_to_end(&mut frame)
+            .await
+            .or_else(|error| if header == TLS_ALERT { Ok(0) } else { Err(error) })?;
+        Ok(Frame(frame))
+    }
+
+    async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        to.write_all(&self.0).await?;
+        to.flush().await
+    }
+
+    fn decode(&self) -> Option<TransportBody> {
+        let message: TransportMessage = Zenoh080::new().read(&mut self.0.get(2..)?.reader()).ok()?;
+        Some(message.body)
+    }
+
+    fn encode(body: TransportBody) -> Option<Frame> {
+        let mut bytes = Vec::new();
+        Zenoh080::new().write(&mut bytes.writer(), &TransportMessage::from(body)).ok()?;
+        Some(Frame([&u16::try_from(bytes.len()).ok()?.to_le_bytes()[..], &bytes].concat()))
+    }
+}
+
+/// Relays the handshake that begins with `init`. `suffix` is appended to the name of the user, which the proof of the
+/// password does not depend on.
+pub(super) async fn relay(
+    init: Frame,
+    opener: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    acceptor: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    suffix: Option<&str>,
+    report: impl FnOnce(&Outcome),
+) -> io::Result<Outcome> {
+    let has_login = matches!(init.decode(), Some(TransportBody::InitSyn(syn)) if syn.ext_auth.is_some());
+    init.write(acceptor).await?;
+    let mut answer = Frame::read(acceptor).await?;
+    let outcome = match answer.decode() {
+        Some(TransportBody::InitAck(ack)) if has_login && ack.ext_auth.is_none() => Outcome::LoginUnexpected,
+        Some(TransportBody::InitAck(_)) => {
+            answer.write(opener).await?;
+            let (open, user) = with_suffix(Frame::read(opener).await?, suffix);
+            open.write(acceptor).await?;
+            answer = Frame::read(acceptor).await?;
+            match (answer.decode(), user) {
+                (Some(TransportBody::OpenAck(_)), _) => Outcome::Opened,
+                (Some(body), Some(user)) if is_rejection(&body) => Outcome::LoginRejected { user },
+                _ => Outcome::Closed,
+            }
+        }
+        Some(body) if !has_login && is_rejection(&body) => Outcome::LoginMissing,
+        _ if answer.0.starts_with(&TLS_ALERT) => Outcome::TlsExpected,
+        _ => Outcome::Closed,
+    };
+    // Before the opener learns of it, and asks why.
+    report(&outcome);
+    answer.write(opener).await?;
+    Ok(outcome)
+}
+
+/// zenoh closes with this reason when an extension fails, and with others for limits and for malformed messages.
+fn is_rejection(body: &TransportBody) -> bool {
+    matches!(body, TransportBody::Close(closed) if closed.reason == close::reason::GENERIC)
+}
+
+/// The frame with the suffix in its user's name, and the name without it.
+fn with_suffix(frame: Frame, suffix: Option<&str>) -> (Frame, Option<String>) {
+    let Some(TransportBody::OpenSyn(mut open)) = frame.decode() else { return (frame, None) };
+    let Some((user, proof)) = login(&open) else { return (frame, None) };
+    let renamed = suffix.and_then(|suffix| {
+        let (codec, mut login, mut extensions) = (Zenoh080::new(), Vec::new(), Vec::new());
+        codec.write(&mut login.writer(), &[&user, suffix.as_bytes()].concat()[..]).ok()?;
+        codec.write(&mut login.writer(), &proof[..]).ok()?;
+        let extension = ZExtUnknown::new(USER_PASSWORD, false, ZExtBody::ZBuf(login.into()));
+        codec.write(&mut extensions.writer(), &[extension][..]).ok()?;
+        open.ext_auth.as_mut()?.value = ZBuf::from(extensions);
+        Frame::encode(TransportBody::OpenSyn(open))
+    });
+    (renamed.unwrap_or(frame), Some(String::from_utf8_lossy(&user).into_owned()))
+}
+
+/// The name of the user, and the proof of the password.
+fn login(open: &OpenSyn) -> Option<(Vec<u8>, Vec<u8>)> {
+    let codec = Zenoh080::new();
+    let extensions: Vec<ZExtUnknown> = codec.read(&mut open.ext_auth.as_ref()?.value.reader()).ok()?;
+    let login = extensions.iter().find(|extension| iext::mid(extension.id) == USER_PASSWORD)?;
+    let ZExtBody::ZBuf(body) = &login.body else { return None };
+    let mut reader = body.reader();
+    // As `ZBuf`, a field is no longer than the message, whatever length it claims.
+    let mut field = || {
+        let field: ZBuf = codec.read(&mut reader).ok()?;
+        Some(field.zslices().flat_map(|slice| slice.iter().copied()).collect())
+    };
+    Some((field()?, field()?))
+}

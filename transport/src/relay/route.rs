@@ -1,0 +1,152 @@
+//! Decides which endpoints of a session go through the relay. zenoh keeps those for which it needs to see the real link.
+
+use serde_json::Value;
+
+use crate::options::{Mode, SessionOptions};
+
+/// What the relay does anyway.
+const SINGLE_STREAM: &str = "multistream=0";
+/// Keys by which zenoh's rules select links. Behind the relay all links look alike.
+const LINK_SELECTORS: [&str; 3] = ["cert_common_names", "interfaces", "link_protocols"];
+
+/// How a connection is carried.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Tcp,
+    Tls,
+    Quic,
+}
+
+/// An endpoint that the relay can serve or dial.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub(crate) protocol: Protocol,
+    /// A name or an IP address, without brackets.
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+impl Route {
+    /// `None` for another protocol, and for an endpoint with options of zenoh's links.
+    pub(crate) fn parse(endpoint: &str) -> Option<Route> {
+        let plain = endpoint.strip_suffix(SINGLE_STREAM).and_then(|rest| rest.strip_suffix('?'));
+        let (protocol, address) = plain.unwrap_or(endpoint).split_once('/')?;
+        let protocol = match protocol {
+            "tcp" => Protocol::Tcp,
+            "tls" => Protocol::Tls,
+            "quic" => Protocol::Quic,
+            _ => return None,
+        };
+        let (host, port) = address.rsplit_once(':').filter(|_| !address.contains(['?', '#']))?;
+        Some(Route { protocol, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
+    }
+
+    /// The route of an endpoint to listen on, if the relay serves it. With access control it serves plain TCP too.
+    pub(crate) fn listened(options: &SessionOptions, endpoint: &str) -> Option<Route> {
+        let has_access_control = !options.identities.is_empty();
+        let route = Route::parse(endpoint).filter(|_| is_relayed(options))?;
+        (route.protocol != Protocol::Tcp || has_access_control).then_some(route)
+    }
+
+    /// The route of an endpoint to connect to, if the relay dials it.
+    pub(crate) fn dialed(options: &SessionOptions, endpoint: &str) -> Option<Route> {
+        Route::parse(endpoint).filter(|route| route.protocol != Protocol::Tcp && is_relayed(options))
+    }
+}
+
+impl std::fmt::Display for Route {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Route { protocol, host, port } = self;
+        let protocol = match protocol {
+            Protocol::Tcp => "tcp",
+            Protocol::Tls => "tls",
+            Protocol::Quic => "quic",
+        };
+        match host.contains(':') {
+            true => write!(f, "{protocol}/[{host}]:{port}"),
+            false => write!(f, "{protocol}/{host}:{port}"),
+        }
+    }
+}
+
+/// Whether a session can do without zenoh's view of its links. Gossip announces only zenoh's own listeners; nodes with
+/// access control never dial by gossip, and their rules name users.
+fn is_relayed(options: &SessionOptions) -> bool {
+    let has_access_control = !options.identities.is_empty();
+    let mut sections =
+        options.config.iter().filter(|(key, _)| !has_access_control || *key != "access_control");
+    let gossip = options.get("scouting/gossip/enabled").is_none_or(|on| *on != false && on != "false");
+    let is_in_mesh = options.mode != Mode::Client && (options.is_dialed || !options.connect.is_empty());
+    !sections.any(|(_, section)| selects_links(section)) && (has_access_control || !gossip || !is_in_mesh)
+}
+
+fn selects_links(value: &Value) -> bool {
+    match value {
+        Value::Object(fields) => fields.iter().any(|(key, value)| {
+            LINK_SELECTORS.contains(&key.as_str()) && !value.is_null() || selects_links(value)
+        }),
+        Value::Array(items) => items.iter().any(selects_links),
+        _ => false,
+    }
+}
+
+/// An endpoint that zenoh handles itself, with one QUIC stream unless it asks for something else.
+pub(crate) fn single_stream(endpoint: &str) -> String {
+    let (locator, config) = endpoint.split_at(endpoint.find('#').unwrap_or(endpoint.len()));
+    let metadata = locator.split_once('?').map(|(_, metadata)| metadata);
+    let has_chosen =
+        |metadata: &str| metadata.split(';').any(|item| item.starts_with("multistream=") || item == "rel=0");
+    if !endpoint.starts_with("quic/") || metadata.is_some_and(has_chosen) {
+        return endpoint.to_owned();
+    }
+    format!("{locator}{}{SINGLE_STREAM}{config}", if metadata.is_some() { ';' } else { '?' })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::node_identity::NodeIdentity;
+
+    #[test]
+    fn zenoh_keeps_the_endpoints_that_it_must_see() {
+        let alone = SessionOptions::default();
+        let mesh = SessionOptions { is_dialed: true, ..alone.clone() };
+        let with = |options: &SessionOptions, key, value| {
+            let mut options = options.clone();
+            options.set(key, value);
+            options
+        };
+        let guarded = SessionOptions { identities: vec![NodeIdentity::derive(b"a")], ..mesh.clone() };
+        let rules = || json!({"subjects": [{"cert_common_names": ["a"]}]});
+        for (options, endpoint, is_relayed) in [
+            (alone.clone(), "tls/a:1", true),
+            (alone.clone(), "quic/[::1]:1?multistream=0", true),
+            (alone.clone(), "quic/a:1?multistream=1", false),
+            (alone.clone(), "tls/a:1#iface=lo", false),
+            (alone.clone(), "tcp/a:1", false),
+            (with(&alone, "access_control", rules()), "tls/a:1", false),
+            (mesh.clone(), "tls/a:1", false),
+            (with(&mesh, "scouting/gossip/enabled", json!(false)), "tls/a:1", true),
+            (guarded.clone(), "tcp/a:1", true),
+            (guarded.clone(), "udp/a:1", false),
+            (with(&guarded, "access_control", rules()), "tls/a:1", true),
+        ] {
+            assert_eq!(Route::listened(&options, endpoint).is_some(), is_relayed, "{endpoint} {options:?}");
+        }
+    }
+
+    #[test]
+    fn quic_has_one_stream_unless_the_endpoint_says_otherwise() {
+        for (given, expected) in [
+            ("quic/a:1", "quic/a:1?multistream=0"),
+            ("quic/a:1?prio=1-7#iface=lo", "quic/a:1?prio=1-7;multistream=0#iface=lo"),
+            ("quic/a:1?multistream=1", "quic/a:1?multistream=1"),
+            ("quic/a:1?rel=0", "quic/a:1?rel=0"),
+            ("tls/a:1", "tls/a:1"),
+        ] {
+            assert_eq!(single_stream(given), expected);
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! TCP sockets and QUIC connections as byte streams.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use super::route::Route;
+
+/// The application protocols of zenoh over a single QUIC stream: since version 1.9, and before.
+pub(super) const QUIC_PROTOCOLS: [&[u8]; 2] = [b"zenoh", b"hq-29"];
+/// Connections that wait to be accepted.
+const BACKLOG: u32 = 1024;
+
+/// A connection to another process.
+pub(super) type Stream = Box<dyn ByteStream>;
+
+pub(super) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
+
+/// The sizes of the kernel's buffers; `None` leaves one to the kernel.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SocketBuffers {
+    pub(super) send_bytes: Option<u32>,
+    pub(super) receive_bytes: Option<u32>,
+}
+
+impl SocketBuffers {
+    fn socket(self, address: SocketAddr) -> io::Result<TcpSocket> {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        self.send_bytes.map_or(Ok(()), |bytes| socket.set_send_buffer_size(bytes))?;
+        self.receive_bytes.map_or(Ok(()), |bytes| socket.set_recv_buffer_size(bytes))?;
+        // Accepted connections inherit it.
+        socket.set_nodelay(true)?;
+        Ok(socket)
+    }
+}
+
+/// The first success at one of the addresses of a route, or the last failure.
+pub(super) async fn at_any_address<T, F: Future<Output = io::Result<T>>>(
+    route: &Route,
+    attempt: impl Fn(SocketAddr) -> F,
+) -> io::Result<T> {
+    let mut last = Err(io::Error::other("the name has no address"));
+    for address in resolve(route).await? {
+        last = attempt(address).await;
+        if last.is_ok() {
+            break;
+        }
+    }
+    last
+}
+
+async fn resolve(route: &Route) -> io::Result<Vec<SocketAddr>> {
+    Ok(tokio::net::lookup_host((route.host.as_str(), route.port)).await?.collect())
+}
+
+pub(super) fn listen_tcp(address: SocketAddr, buffers: SocketBuffers) -> io::Result<TcpListener> {
+    let socket = buffers.socket(address)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
+pub(super) async fn connect_tcp(route: &Route, buffers: SocketBuffers) -> io::Result<TcpStream> {
+    at_any_address(route, |address| async move { buffers.socket(address)?.connect(address).await }).await
+}
+
+/// One stream, which the client opens.
+fn one_stream() -> Arc<quinn::TransportConfig> {
+    let mut transport = quinn::TransportConfig::default();
+    transport.max_concurrent_bidi_streams(1_u8.into()).max_concurrent_uni_streams(0_u8.into());
+    transport.datagram_receive_buffer_size(None);
+    Arc::new(transport)
+}
+
+pub(super) fn quic_server(mut tls: rustls::ServerConfig) -> io::Result<quinn::ServerConfig> {
+    tls.alpn_protocols = QUIC_PROTOCOLS.map(<[u8]>::to_vec).into();
+    let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
+    let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
+    config.transport_config(one_stream());
+    Ok(config)
+}
+
+/// Tries all addresses at once: an address where nobody listens does not fail, but stays silent.
+pub(super) async fn connect_quic(
+    route: &Route,
+    mut tls: rustls::ClientConfig,
+) -> io::Result<quinn::Connection> {
+    tls.alpn_protocols.extend(QUIC_PROTOCOLS.map(<[u8]>::to_vec));
+    let crypto = QuicClientConfig::try_from(tls).map_err(io::Error::other)?;
+    let mut config = quinn::ClientConfig::new(Arc::new(crypto));
+    config.transport_config(one_stream());
+    let mut attempts = Vec::new();
+    let mut last = io::Error::other("the name has no address");
+    for address in resolve(route).await? {
+        match begin_quic(address, &route.host, config.clone()) {
+            Ok(connecting) => attempts.push(connecting),
+            Err(error) => last = error,
+        }
+    }
+    if attempts.is_empty() {
+        return Err(last);
+    }
+    futures_util::future::select_all(attempts).await.0.map_err(io::Error::other)
+}
+
+fn begin_quic(address: SocketAddr, host: &str, config: quinn::ClientConfig) -> io::Result<quinn::Connecting> {
+    let any = if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    quinn::Endpoint::client(SocketAddr::new(any, 0))?
+        .connect_with(config, address, host)
+        .map_err(io::Error::other)
+}
+
+/// The connection stays open while the stream exists.
+pub(super) fn quic_stream((send, receive): (quinn::SendStream, quinn::RecvStream)) -> Stream {
+    Box::new(tokio::io::join(receive, send))
+}

@@ -1,0 +1,255 @@
+//! The dialing side of the relay: for each remote endpoint a local socket, which zenoh dials in its place.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use rustls::pki_types::{CertificateDer, ServerName};
+use tokio::io::AsyncReadExt;
+use tokio::net::{UnixListener, UnixStream};
+use tokio_rustls::TlsConnector;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::handshake::{self, Frame, Outcome};
+use super::local::{LOCAL_PROTOCOL, LocalSocket, SocketDirectory};
+use super::refusal::{self, TlsFailure};
+use super::route::{Protocol, Route, single_stream};
+use super::stream::{self, Stream};
+use super::{certificate, copy, runtime, settings, tls, wait_for};
+use crate::options::SessionOptions;
+use crate::unpoisoned::Unpoisoned;
+use crate::{Error, Result};
+
+/// How long a node tries TLS alone before it also tries QUIC, which is all that earlier versions listen on.
+const QUIC_DELAY: Duration = Duration::from_millis(500);
+/// After this time a node resolves the name of a silent peer again: a pod that was replaced has another address.
+const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// Between the attempts of a node to connect by TLS, and after a failed accept.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// How long connections may take to deliver their last bytes when the session closes.
+const DRAIN: Duration = Duration::from_secs(1);
+
+/// The tunnels of one session.
+#[derive(Debug)]
+pub(crate) struct Tunnels {
+    shared: Arc<Shared>,
+    /// By the remote endpoint.
+    sockets: Mutex<BTreeMap<String, LocalSocket>>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    options: SessionOptions,
+    /// By the remote endpoint: why the last connection failed.
+    failures: Mutex<BTreeMap<String, Failure>>,
+    connections: TaskTracker,
+    /// Nothing is dialed any more.
+    closing: CancellationToken,
+    closed: CancellationToken,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Failure {
+    Refused(String),
+    Unreachable(String),
+}
+
+/// A connection whose TLS handshake is done, with the expiry of the server's certificates.
+type Connected = (Stream, Option<SystemTime>);
+
+impl Tunnels {
+    /// # Errors
+    /// [`Error::Credentials`] when a tunnel is needed, and a certificate file is unusable.
+    pub(crate) fn new(options: &SessionOptions) -> Result<Self> {
+        if options.connect.iter().any(|endpoint| Route::dialed(options, endpoint).is_some()) {
+            tls::client(options)?;
+        }
+        let shared = Shared {
+            options: options.clone(),
+            failures: Mutex::default(),
+            connections: TaskTracker::new(),
+            closing: CancellationToken::new(),
+            closed: CancellationToken::new(),
+        };
+        Ok(Tunnels { shared: Arc::new(shared), sockets: Mutex::default() })
+    }
+
+    /// What zenoh must dial to reach an endpoint.
+    pub(crate) fn endpoint(&self, remote: &str) -> Result<String> {
+        match Route::dialed(&self.shared.options, remote) {
+            Some(route) => self.open(route),
+            None => Ok(single_stream(remote)),
+        }
+    }
+
+    /// The local endpoint of the tunnel for a route, which is opened if there is none yet.
+    pub(crate) fn open(&self, route: Route) -> Result<String> {
+        let (mut sockets, remote) = (self.sockets.lock().unpoisoned(), route.to_string());
+        if !sockets.contains_key(&remote) {
+            let runtime = runtime()?;
+            let _context = runtime.enter();
+            let bind = |directory: SocketDirectory| {
+                Ok((UnixListener::bind(directory.path())?, directory.into_socket()))
+            };
+            let failed = |error| Error::Session(format!("failed to create a local socket: {error}"));
+            let (listener, socket) = SocketDirectory::create().and_then(bind).map_err(failed)?;
+            let accepting = self.shared.clone().accept(listener, route);
+            runtime.spawn(self.shared.closing.clone().run_until_cancelled_owned(accepting));
+            sockets.insert(remote.clone(), socket);
+        }
+        Ok(format!("{LOCAL_PROTOCOL}/{}", sockets[&remote].path()))
+    }
+
+    /// Why an endpoint refused the last connection, if one did.
+    pub(crate) fn refusal(&self) -> Option<Error> {
+        self.shared.failures.lock().unpoisoned().iter().find_map(|(remote, failure)| match failure {
+            Failure::Refused(cause) => Some(Error::Rejected(format!("{remote}: {cause}"))),
+            Failure::Unreachable(_) => None,
+        })
+    }
+
+    /// Why the last connection to an endpoint failed.
+    pub(crate) fn failure(&self, remote: &str) -> Option<String> {
+        let failure =
+            self.shared.failures.lock().unpoisoned().get(&Route::parse(remote)?.to_string())?.clone();
+        let (Failure::Refused(cause) | Failure::Unreachable(cause)) = failure;
+        Some(cause)
+    }
+
+    /// Aborts the connections that are being made, for which zenoh would wait before it closes.
+    pub(crate) fn stop_dialing(&self) {
+        self.shared.closing.cancel();
+    }
+
+    /// Blocks until what zenoh wrote before it closed has been delivered, or for [`DRAIN`].
+    pub(crate) fn drain(&self) {
+        let connections = self.shared.connections.clone();
+        connections.close();
+        if !connections.is_empty() {
+            wait_for(async move { connections.wait().await }, DRAIN);
+        }
+    }
+}
+
+impl Drop for Tunnels {
+    fn drop(&mut self) {
+        self.shared.closing.cancel();
+        self.shared.closed.cancel();
+    }
+}
+
+impl Shared {
+    async fn accept(self: Arc<Self>, listener: UnixListener, route: Route) {
+        loop {
+            match listener.accept().await {
+                Ok((local, _)) => {
+                    let serving = self.clone().serve(local, route.clone());
+                    self.connections.spawn(self.closed.clone().run_until_cancelled_owned(serving));
+                }
+                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, mut local: UnixStream, route: Route) {
+        match self.closing.run_until_cancelled(Box::pin(self.open(&mut local, &route))).await {
+            Some(Ok((remote, expiry))) => {
+                let closes = settings::flag(&self.options, "close_link_on_expiration") == Some(true);
+                tokio::select! {
+                    () = copy::both_ways(remote, local) => {}
+                    () = certificate::expired(expiry.filter(|_| closes)) => {}
+                }
+            }
+            Some(Err(error)) => self.note(&route, Some(Failure::of(&error))),
+            None => {}
+        }
+    }
+
+    /// Connects, and passes zenoh's handshake.
+    async fn open(&self, local: &mut UnixStream, route: &Route) -> io::Result<Connected> {
+        let init = Frame::read(local).await?;
+        // zenoh sends nothing before it is answered, and closes its socket at its own timeout.
+        let (mut remote, expiry) = tokio::select! {
+            connected = self.connect(route) => connected?,
+            _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
+        };
+        let report = |outcome: &Outcome| self.note(route, refusal::of_login(outcome).map(Failure::Refused));
+        let handshake = handshake::relay(init, local, &mut remote, None, report);
+        tokio::time::timeout(self.options.open_timeout(), handshake).await??;
+        Ok((remote, expiry))
+    }
+
+    async fn connect(&self, route: &Route) -> io::Result<Connected> {
+        if route.protocol == Protocol::Tcp {
+            let buffers = settings::socket_buffers(&self.options, "tcp");
+            return Ok((Box::new(stream::connect_tcp(route, buffers).await?), None));
+        }
+        // For each connection, as zenoh does: the files may have been renewed.
+        let options = self.options.clone();
+        let config =
+            tokio::task::spawn_blocking(move || tls::client(&options)).await?.map_err(io::Error::other)?;
+        if route.protocol == Protocol::Quic {
+            return connect_quic(route, config).await;
+        }
+        if self.options.identities.is_empty() {
+            return self.connect_tls(route, config).await;
+        }
+        let by_tls = async {
+            loop {
+                match self.connect_tls(route, config.clone()).await {
+                    Err(error) if TlsFailure::of(&error).is_none() => {
+                        tokio::time::sleep(RETRY_INTERVAL).await
+                    }
+                    decided => return decided,
+                }
+            }
+        };
+        let by_quic = async {
+            tokio::time::sleep(QUIC_DELAY).await;
+            connect_quic(route, config.clone()).await
+        };
+        tokio::select! {
+            decided = by_tls => decided,
+            Ok(connected) = by_quic => Ok(connected),
+        }
+    }
+
+    async fn connect_tls(&self, route: &Route, config: rustls::ClientConfig) -> io::Result<Connected> {
+        let name = ServerName::try_from(route.host.clone()).map_err(io::Error::other)?;
+        let connecting = stream::connect_tcp(route, settings::socket_buffers(&self.options, "tls"));
+        let limit = if self.options.identities.is_empty() { Duration::MAX } else { NODE_CONNECT_TIMEOUT };
+        let socket = tokio::time::timeout(limit, connecting).await??;
+        let secured = TlsConnector::from(Arc::new(config)).connect(name, socket).await?;
+        let expiry = secured.get_ref().1.peer_certificates().and_then(certificate::expiry);
+        Ok((Box::new(secured), expiry))
+    }
+
+    /// Records how a connection ended, and logs a refusal unless it repeats the last one.
+    fn note(&self, route: &Route, failure: Option<Failure>) {
+        let (mut failures, endpoint) = (self.failures.lock().unpoisoned(), route.to_string());
+        let Some(failure) = failure else { return drop(failures.remove(&endpoint)) };
+        if let Failure::Refused(cause) = &failure
+            && failures.get(&endpoint) != Some(&failure)
+        {
+            tracing::warn!(endpoint, cause, "failed to connect");
+        }
+        failures.insert(endpoint, failure);
+    }
+}
+
+impl Failure {
+    fn of(error: &io::Error) -> Failure {
+        let refused = TlsFailure::of(error).map(|failure| Failure::Refused(failure.for_client()));
+        refused.unwrap_or_else(|| Failure::Unreachable(error.to_string()))
+    }
+}
+
+async fn connect_quic(route: &Route, config: rustls::ClientConfig) -> io::Result<Connected> {
+    let connection = stream::connect_quic(route, config).await?;
+    let chain =
+        connection.peer_identity().and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok());
+    let streams = connection.open_bi().await.map_err(io::Error::other)?;
+    Ok((stream::quic_stream(streams), chain.and_then(|chain| certificate::expiry(&chain))))
+}

@@ -1,0 +1,109 @@
+//! Starts zenoh's runtime with the endpoints of the relay, and finds out why a client gets no session.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
+
+use super::error::{said, session_error};
+use super::links::AllOrNone;
+use crate::options::{Mode, SessionOptions};
+use crate::redact::without_private_keys;
+use crate::relay::{LOCAL_PROTOCOL, LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
+use crate::{Error, Result};
+
+/// How long a client that reached no node waits before it tries again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a client may take to find out why a plain TCP endpoint gave it no session.
+const DIAGNOSIS: Duration = Duration::from_secs(1);
+
+/// A runtime that listens and dials.
+pub(super) struct Started {
+    pub(super) runtime: Runtime,
+    pub(super) session: zenoh::Session,
+    pub(super) tunnels: Tunnels,
+    /// Where a gateway reaches it, if any of its endpoints goes through the relay.
+    pub(super) socket: Option<Arc<LocalSocket>>,
+}
+
+/// As `zenoh::open`, with `links` watching. A client tries its endpoints in order until its timeout, or until one refuses it.
+pub(super) async fn start(options: &SessionOptions, links: Arc<AllOrNone>) -> Result<Started> {
+    let tunnels = Tunnels::new(options)?;
+    let (relayed, own): (Vec<_>, Vec<_>) =
+        options.listen.iter().partition(|endpoint| Route::listened(options, endpoint).is_some());
+    let directory = (!relayed.is_empty()).then(SocketDirectory::create).transpose();
+    let directory =
+        directory.map_err(|error| Error::Session(format!("failed to create a local socket: {error}")))?;
+    // Bound before the start returns, even if other listeners retry in the background.
+    let local = directory
+        .iter()
+        .map(|directory| format!("{LOCAL_PROTOCOL}/{}#exit_on_failure=true", directory.path()));
+    let listen = local.chain(own.into_iter().map(|endpoint| single_stream(endpoint))).collect();
+    let connect = options.others().map(|endpoint| tunnels.endpoint(endpoint)).collect::<Result<_>>()?;
+    let config = options.to_zenoh_at(listen, connect)?;
+
+    let mut runtime = RuntimeBuilder::new(config).build().await.map_err(session_error)?;
+    let shared = DynamicRuntime::from(runtime.clone());
+    links.attach(&runtime);
+    shared.new_handler(links);
+    // What listens and dials finds a session behind it.
+    let session = zenoh::session::init(shared).await.map_err(session_error)?;
+    if let Err(error) = run(&mut runtime, options, &tunnels).await {
+        tunnels.stop_dialing();
+        // Releases the ports that were bound before the failure.
+        let _ = session.close().await;
+        let _ = runtime.close().await;
+        return Err(error);
+    }
+    let socket = directory.map(|directory| Arc::new(directory.into_socket()));
+    Ok(Started { runtime, session, tunnels, socket })
+}
+
+async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels) -> Result<()> {
+    let Some(timeout) = options.connect_timeout.filter(|_| options.mode == Mode::Client) else {
+        return runtime.start().await.map_err(session_error);
+    };
+    let begun = Instant::now();
+    while let Err(error) = runtime.start().await {
+        if tunnels.refusal().is_none() && begun.elapsed() < timeout {
+            let _ = tokio::time::timeout(DIAGNOSIS, dial_through_tunnels(options, tunnels)).await;
+        }
+        if let Some(refusal) = tunnels.refusal() {
+            return Err(refusal);
+        }
+        if begun.elapsed() >= timeout {
+            return Err(unreachable(options, tunnels, &error));
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// zenoh does not say why it failed to connect. A tunnel sees it, so plain TCP endpoints are dialed once more through one.
+async fn dial_through_tunnels(options: &SessionOptions, tunnels: &Tunnels) -> Option<()> {
+    let plain = options
+        .others()
+        .filter(|endpoint| endpoint.starts_with("tcp/"))
+        .filter_map(|endpoint| Route::parse(endpoint));
+    let connect: Vec<String> = plain.filter_map(|route| tunnels.open(route).ok()).collect();
+    if connect.is_empty() {
+        return None;
+    }
+    let mut options = options.clone();
+    options.config.remove("id");
+    let session = zenoh::open(options.to_zenoh_at(Vec::new(), connect).ok()?).await.ok()?;
+    session.close().await.ok()
+}
+
+/// Names the endpoints as they were given: zenoh's message names the tunnels.
+fn unreachable(options: &SessionOptions, tunnels: &Tunnels, error: &zenoh::Error) -> Error {
+    let describe = |endpoint: &String| match tunnels.failure(endpoint) {
+        Some(cause) => format!("{endpoint} ({cause})"),
+        None => without_private_keys(endpoint),
+    };
+    let endpoints: Vec<String> = options.others().map(describe).collect();
+    match endpoints.is_empty() {
+        true => Error::Session(said(error)),
+        false => Error::Session(format!("Unable to connect to any of [{}].", endpoints.join(", "))),
+    }
+}
