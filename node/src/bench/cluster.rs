@@ -1,13 +1,14 @@
 //! Processes that are measured: nodes and echo servers, started from this program and killed with it.
 
+use std::collections::HashMap;
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::held_port::HeldPort;
 
 use crate::bench::echo;
 use crate::output::Failure;
@@ -23,13 +24,15 @@ pub(super) struct Cluster {
     children: Mutex<Vec<Child>>,
     ports: Vec<u16>,
     logs: Vec<PathBuf>,
+    /// No other program gets these before the processes listen on them.
+    _held: Vec<HeldPort>,
 }
 
 impl Cluster {
     /// Echo servers that know each other.
     pub(super) async fn echo(count: usize, dir: &Path) -> Result<Self, Failure> {
-        let ports = free_ports(count)?;
-        let mut cluster = Cluster::empty(own_program()?, ports.clone());
+        let (held, ports) = free_ports(count)?;
+        let mut cluster = Cluster::empty(own_program()?, ports.clone(), held);
         for (n, port) in ports.iter().enumerate() {
             let peers: Vec<_> =
                 ports.iter().filter(|other| *other != port).map(|port| endpoint(*port)).collect();
@@ -58,14 +61,14 @@ impl Cluster {
         dir: &Path,
         collections: &str,
     ) -> Result<Self, Failure> {
-        let ports = free_ports(count * 3)?;
+        let (held, ports) = free_ports(count * 3)?;
         let (clients, rest) = ports.split_at(count);
         let (members, http) = rest.split_at(count);
         let list = |ports: &[u16]| {
             let endpoints: Vec<_> = ports.iter().map(|port| endpoint(*port)).collect();
             endpoints.join(",")
         };
-        let mut cluster = Cluster::empty(program, clients.to_vec());
+        let mut cluster = Cluster::empty(program, clients.to_vec(), held);
         for n in 0..count {
             let others = |ports: &[u16]| {
                 let others: Vec<_> = ports.iter().filter(|port| **port != ports[n]).copied().collect();
@@ -91,8 +94,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn empty(program: PathBuf, ports: Vec<u16>) -> Self {
-        Cluster { program, children: Mutex::default(), ports, logs: Vec::new() }
+    fn empty(program: PathBuf, ports: Vec<u16>, held: Vec<HeldPort>) -> Self {
+        Cluster { program, children: Mutex::default(), ports, logs: Vec::new(), _held: held }
     }
 
     /// Where clients connect.
@@ -135,14 +138,19 @@ impl Cluster {
         TICK * u32::try_from(self.children().iter().map(of).sum::<u64>()).unwrap_or(u32::MAX)
     }
 
-    /// How often their threads gave up a processor, or were taken off it. Those of threads that ended are lost.
-    pub(super) fn switches(&self) -> u64 {
-        let of = |child: &Child| {
-            let tasks = std::fs::read_dir(format!("/proc/{}/task", child.id()));
-            let tasks = tasks.into_iter().flatten().flatten();
-            tasks.map(|task| switches(&task.path().join("status"))).sum::<u64>()
-        };
-        self.children().iter().map(of).sum()
+    /// How often each of their threads has given up a processor, or was taken off it.
+    pub(super) fn switches(&self) -> HashMap<PathBuf, u64> {
+        let threads = |child: &Child| std::fs::read_dir(format!("/proc/{}/task", child.id()));
+        let children = self.children();
+        let threads = children.iter().filter_map(|child| threads(child).ok()).flatten().flatten();
+        threads.map(|thread| (thread.path(), switches(&thread.path().join("status")))).collect()
+    }
+
+    /// The switches since `before`. Counted for each thread: one that has exited takes its whole count with it.
+    pub(super) fn switches_since(&self, before: &HashMap<PathBuf, u64>) -> u64 {
+        let since =
+            |(thread, count): (PathBuf, u64)| count.saturating_sub(before.get(&thread).copied().unwrap_or(0));
+        self.switches().into_iter().map(since).sum()
     }
 
     /// The ids of the processes.
@@ -217,11 +225,10 @@ fn endpoint(port: u16) -> String {
     format!("tcp/127.0.0.1:{port}")
 }
 
-/// Ports that nobody uses now.
-fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
-    let bound: Result<Vec<_>, std::io::Error> =
-        (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect();
-    bound
-        .and_then(|listeners| listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect())
-        .map_err(|error| Failure::Refused(format!("ports: {error}")))
+/// Ports that stay reserved while the first result exists, and their numbers.
+fn free_ports(count: usize) -> Result<(Vec<HeldPort>, Vec<u16>), Failure> {
+    let held: Result<Vec<_>, _> = (0..count).map(|_| HeldPort::bind()).collect();
+    let held = held.map_err(|error| Failure::Refused(format!("ports: {error}")))?;
+    let numbers = held.iter().map(HeldPort::number).collect();
+    Ok((held, numbers))
 }

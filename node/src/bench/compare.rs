@@ -102,7 +102,7 @@ impl Side {
         let measured = load.run(&self.target).await;
         // A node that ended has no time any more; the check behind each turn tells of it.
         let time = self.nodes.processor_time().saturating_sub(time).as_secs_f64() * 1e6;
-        let switches = self.nodes.switches().saturating_sub(switches) as f64;
+        let switches = self.nodes.switches_since(&switches) as f64;
         let requests = measured.count() as f64;
         if requests == 0.0 {
             return [Some(0.0), None, None, None, None, None];

@@ -115,7 +115,9 @@ impl Load {
                         None => Instant::now(),
                         Some(due) => start + due.at(turn),
                     };
-                    if begun >= end || stop.is_cancelled() {
+                    // On a stalled machine a short turn may be over before its first request.
+                    let is_first = turn == 0 && due.is_none();
+                    if begun >= end && !is_first || stop.is_cancelled() {
                         break;
                     }
                     // A sleep until now would last until the next tick of tokio's timer, a millisecond.

@@ -143,8 +143,10 @@ fn bench_compare_sets_two_programs_side_by_side() {
     assert_eq!(rows.len(), 12, "{rows:#?}");
     // Where `perf` is missing, system calls are not counted.
     for row in rows.iter().filter(|row| row["figure"] != "system calls") {
-        for side in ["this", "other", "ratio"] {
-            assert!(row[side].as_f64().unwrap() > 0.0, "{row}");
+        // Processor time is counted in ticks of 10 ms, and on a busy machine a short turn may get none.
+        let is_coarse = row["figure"] == "processor time, µs";
+        for side in if is_coarse { &["this", "other"][..] } else { &["this", "other", "ratio"] } {
+            assert!(row[side].as_f64().is_some_and(|figure| figure > 0.0 || is_coarse), "{row}");
         }
     }
 
