@@ -9,6 +9,7 @@ mod ask;
 mod collection;
 mod error;
 mod list;
+mod permissions;
 mod read;
 mod resume;
 #[cfg(test)]
@@ -30,10 +31,12 @@ use serde::{Deserialize, Serialize};
 use crate::object::{CollectionName, ObjectId, Partition, partition_of};
 use crate::protocol::{Keys, Refusal, parameters};
 use ask::Repeats;
+use permissions::Permissions;
 
 pub use collection::{Change, Collection, Delete, Increment, Touch};
 pub use error::ClientError;
 pub use list::{Find, Listed, Lister, Page, Selected};
+pub use permissions::{Role, Roles};
 pub use read::{Consistency, Found};
 pub use resume::{Place, Resumed, Seen};
 pub use watch::{Event, Watch};
@@ -115,12 +118,21 @@ pub struct GridClient {
     known: Mutex<HashMap<CollectionName, Arc<CollectionMeta>>>,
     /// How long the nodes remember a request id, as they said last.
     rid_window_ms: AtomicU64,
+    permissions: Arc<Permissions>,
 }
 
 impl GridClient {
     /// A client that asks over `session`.
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
-        GridClient { session, options, known: Mutex::default(), rid_window_ms: AtomicU64::new(RID_WINDOW_MS) }
+        let permissions = Permissions::new(session.clone(), options.keys.clone());
+        let rid_window_ms = AtomicU64::new(RID_WINDOW_MS);
+        GridClient { session, options, known: Mutex::default(), rid_window_ms, permissions }
+    }
+
+    /// The roles of this client's login, according to the node that it is connected to. `None` when the node does not
+    /// answer: it has no access control, or is of an earlier version.
+    pub async fn roles(&self) -> Option<Roles> {
+        self.permissions.fetch(self.options.attempt).await.map(|roles| (*roles).clone())
     }
 
     /// The session.

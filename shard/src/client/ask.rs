@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use odgm_transport::session::{Call, Sample};
 use serde::Deserialize;
 
+use super::permissions::Action;
 use super::{ClientError, CollectionMeta, GridClient, Result, wire};
 use crate::object::CollectionName;
 use crate::protocol::reply::{Answer, decode};
@@ -56,6 +57,10 @@ enum Attempt {
 impl GridClient {
     /// Repeats a request until its outcome is known, until the deadline, or until the nodes may have forgotten its id.
     pub(super) async fn ask(&self, question: &Question) -> Result<Sample> {
+        let key = &question.call.key;
+        if let Some(forbidden) = self.permissions.refusal(Action::Query, key).await {
+            return Err(ClientError::Refused(forbidden));
+        }
         let start = Instant::now();
         let mut patience = self.options.deadline;
         if question.changes && question.repeats == Repeats::Once {
@@ -96,6 +101,17 @@ impl GridClient {
                 }
                 Attempt::Nothing => {
                     unknown |= question.changes;
+                    if let Some(forbidden) = self.permissions.current_refusal(Action::Query, key).await {
+                        // A change may have been applied just before the permission was revoked.
+                        return Err(match unknown {
+                            true => ClientError::Unknown {
+                                waited: start.elapsed(),
+                                last: Some(forbidden),
+                                rid: None,
+                            },
+                            false => ClientError::Refused(forbidden),
+                        });
+                    }
                     if let Some(refused) = self.is_gone(question, deadline).await {
                         repeats += 1;
                         if repeats >= REPEATS {

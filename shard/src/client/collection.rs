@@ -34,7 +34,7 @@ impl GridClient {
     /// The same to nodes with access control, or over TLS.
     ///
     /// # Errors
-    /// When nothing answers there within 5 s, or the nodes do not know the login.
+    /// When nothing answers there within 5 s, or at once when a certificate or the login is not accepted.
     pub async fn connect_as(endpoint: &str, login: &Login) -> Result<Self> {
         let endpoint = odgm_transport::endpoint::complete(endpoint)
             .map_err(|allowed| ClientError::Invalid(format!("{endpoint:?} is no endpoint: {allowed}")))?;

@@ -48,10 +48,7 @@ fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&st
     let mut text = format!("no decisive answer within {waited:?}");
     match last {
         Some(last) => text.push_str(&format!(", the last was {last}")),
-        None => text.push_str(
-            ": nobody serves it now, the nodes have another root, or you may not do this, \
-             to which a node says nothing",
-        ),
+        None => text.push_str(": nobody serves it now, or the nodes have another root"),
     }
     if let Some(rid) = rid {
         text.push_str(&format!(

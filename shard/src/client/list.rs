@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use odgm_transport::session::Call;
 
+use super::permissions::Action;
 use super::{ClientError, Consistency, Found, GridClient, Result, invalid, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::reply::{Answer, End, decode};
@@ -160,6 +161,7 @@ impl Lister<'_> {
             let mut call = call.clone();
             // A page may take until the deadline: only silence is worth another attempt.
             call.timeout = left;
+            let key = call.key.clone();
             match self.attempt(call).await? {
                 Ok(page) => return Ok(page),
                 Err(Some(refused)) if refused.code.retry() || refused.code.applied() == Effect::Unknown => {
@@ -167,6 +169,9 @@ impl Lister<'_> {
                 }
                 Err(Some(refused)) => return Err(ClientError::Refused(refused)),
                 Err(None) => {
+                    if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
+                        return Err(ClientError::Refused(forbidden));
+                    }
                     if let Err(ClientError::Refused(refused)) = client.meta(collection).await {
                         no_collection += 1;
                         if no_collection > 1 {

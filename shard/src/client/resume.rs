@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use odgm_transport::session::{Call, Replies};
 
+use super::permissions::Action;
 use super::{
     ClientError, Consistency, Event, Found, GridClient, Lister, Result, Selected, Watch, invalid, wire,
 };
@@ -263,6 +264,9 @@ impl Resumed<'_> {
                     Answer::Refused(refused) => last = Some(refused),
                     Answer::End(_) | Answer::Foreign(_) => {}
                 }
+            }
+            if let Some(forbidden) = self.client.permissions.current_refusal(Action::Query, &call.key).await {
+                return Err(ClientError::Refused(forbidden));
             }
             tokio::time::sleep(Duration::from_millis(50).min(left)).await;
         }

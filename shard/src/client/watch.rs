@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample};
 use tokio::sync::mpsc;
 
+use super::permissions::{Action, Permissions};
 use super::{ClientError, Found, GridClient, Result, invalid, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal};
@@ -37,6 +39,8 @@ pub struct Watch {
     seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
     /// The first event after a partition went back in time, which follows the error that says so.
     held: Option<Event>,
+    /// The subscribed key, until it is known that the login may subscribe to it.
+    unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
     _subscription: Box<dyn Declaration>,
 }
 
@@ -68,6 +72,7 @@ impl GridClient {
             lost,
             seen: HashMap::new(),
             held: None,
+            unchecked: Some((self.permissions.clone(), key)),
             _subscription: subscription,
         })
     }
@@ -80,9 +85,16 @@ impl Watch {
     /// # Errors
     /// [`ClientError::Lagged`] once for events that were lost here. `COMPACTED` once when the watch is ahead of a
     /// partition, whose data were restored from an earlier copy: list it again. The watch continues after both.
+    /// `FORBIDDEN` when no role of the login covers the pattern.
     pub async fn next(&mut self) -> Result<Option<Event>> {
         if let Some(event) = self.held.take() {
             return Ok(Some(event));
+        }
+        if let Some((permissions, key)) = self.unchecked.as_ref().filter(|_| self.events.is_empty()) {
+            if let Some(forbidden) = permissions.refusal(Action::Subscribe, key).await {
+                return Err(ClientError::Refused(forbidden));
+            }
+            self.unchecked = None;
         }
         loop {
             if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {

@@ -213,6 +213,26 @@ impl Keys {
         checked(format!("{}/@meta/{collection}", self.root))
     }
 
+    /// What a client queries to learn its roles.
+    pub fn roles(&self) -> KeyExpr<'static> {
+        checked(format!("{}/@access/*", self.root))
+    }
+
+    /// The key of the reply for one role; `None` when the name is no chunk.
+    pub fn role(&self, name: &str) -> Option<KeyExpr<'static>> {
+        KeyExpr::try_from(format!("{}/@access/role-{name}", self.root)).ok()
+    }
+
+    /// The name in such a key.
+    pub fn parse_role<'a>(&self, key: &'a str) -> Option<&'a str> {
+        key.strip_prefix(self.root.as_str())?.strip_prefix("/@access/role-")
+    }
+
+    /// The key of the reply that follows the last role.
+    pub fn end_of_roles(&self) -> KeyExpr<'static> {
+        checked(format!("{}/@access/end", self.root))
+    }
+
     /// The key of an administered thing: `["shards", "users", "3"]`.
     ///
     /// # Errors

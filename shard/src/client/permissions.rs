@@ -1,0 +1,117 @@
+//! What a login may do. A node drops a forbidden request without an answer, so a client with a login asks for its roles,
+//! and refuses such a request itself.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::session::Call;
+use odgm_transport::{KeyExpr, Session, keyexpr};
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::{Code, Keys, Refusal};
+
+/// How long the node may take to list the roles. It answers from memory.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// What a role allows: the reply on `ROOT/@access/role-NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Role {
+    /// Its grants, as in the configuration.
+    pub grants: Vec<serde_json::Value>,
+    /// The key expressions that may be queried.
+    pub query: Vec<String>,
+    /// The key expressions that may be subscribed to.
+    pub subscribe: Vec<String>,
+}
+
+/// The roles of a login, by name.
+pub type Roles = BTreeMap<String, Role>;
+
+/// What a client is about to do with a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Query,
+    Subscribe,
+}
+
+/// The roles of a session's login, as far as they are known.
+#[derive(Debug)]
+pub(super) struct Permissions {
+    session: Arc<dyn Session>,
+    keys: Keys,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Clone)]
+enum Known {
+    NotAsked,
+    /// The node is of an earlier version, or was not connected.
+    NotAnswered,
+    Roles(Arc<Roles>),
+}
+
+impl Permissions {
+    pub(super) fn new(session: Arc<dyn Session>, keys: Keys) -> Arc<Self> {
+        Arc::new(Permissions { session, keys, known: Mutex::new(Known::NotAsked) })
+    }
+
+    /// Why the action is forbidden, before it is taken. Asks the node the first time, and before it refuses.
+    pub(super) async fn refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
+        if !self.session.has_login() {
+            return None;
+        }
+        let known = self.known.lock().unpoisoned().clone();
+        match known {
+            Known::NotAnswered => None,
+            Known::Roles(roles) if allows(&roles, action, key) => None,
+            Known::NotAsked | Known::Roles(_) => self.current_refusal(action, key).await,
+        }
+    }
+
+    /// The same after a request got no answer: the roles may have changed.
+    pub(super) async fn current_refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
+        if !self.session.has_login() {
+            return None;
+        }
+        let roles = self.fetch(TIMEOUT).await.filter(|roles| !allows(roles, action, key))?;
+        let verb = if action == Action::Query { "query" } else { "subscribe to" };
+        let reason = match Vec::from_iter(roles.keys().map(String::as_str)).join(", ") {
+            names if names.is_empty() => "it has no role".to_owned(),
+            names => format!("none of its roles ({names}) covers all of it"),
+        };
+        Some(Refusal::new(Code::Forbidden, format!("this login may not {verb} {key}: {reason}")))
+    }
+
+    /// Asks the node. Its rules let only the replies for the login's own roles through.
+    pub(super) async fn fetch(&self, timeout: Duration) -> Option<Arc<Roles>> {
+        let roles = self.ask(timeout).await.map(Arc::new);
+        *self.known.lock().unpoisoned() = roles.clone().map_or(Known::NotAnswered, Known::Roles);
+        roles
+    }
+
+    async fn ask(&self, timeout: Duration) -> Option<Roles> {
+        let mut replies = self.session.call(Call::new(self.keys.roles(), timeout)).ok()?;
+        let (mut roles, end) = (Roles::new(), self.keys.end_of_roles());
+        while let Some(reply) = replies.next().await {
+            let sample = reply.ok()?;
+            if sample.key == end {
+                return Some(roles);
+            }
+            let name = self.keys.parse_role(sample.key.as_str())?;
+            roles.insert(name.to_owned(), serde_json::from_slice(&sample.payload?).ok()?);
+        }
+        None
+    }
+}
+
+/// As zenoh's rules decide: one key expression of one role must include the key as a whole.
+fn allows(roles: &Roles, action: Action, key: &keyexpr) -> bool {
+    let mut granted = roles.values().flat_map(|role| match action {
+        Action::Query => &role.query,
+        Action::Subscribe => &role.subscribe,
+    });
+    granted.any(|granted| KeyExpr::autocanonize(granted.clone()).is_ok_and(|granted| granted.includes(key)))
+}
