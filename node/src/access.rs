@@ -5,24 +5,31 @@
 //! who has no name. So a node with access control has two sessions for clients: one to which clients and the other nodes
 //! connect, with the rules, and one with which the node logs in at the others ([`GuardedSession`]).
 
+mod aliases;
 mod dictionary;
 mod keys;
+mod roles;
 mod rules;
 mod session;
 mod verdict;
 
 use anyhow::Context;
+use odgm_shard::protocol::Keys;
+use odgm_transport::Session;
 use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::node_identity::NodeIdentity;
 use odgm_transport::options::SessionOptions;
+use odgm_transport::relay::Aliases;
 use odgm_transport::secrets::Secrets;
+use odgm_transport::session::Declaration;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-pub(crate) use self::dictionary::Dictionary;
+use self::aliases::Classes;
+use self::dictionary::{Dictionary, Login};
 pub(crate) use self::session::GuardedSession;
 pub(crate) use self::verdict::{Verdict, judge};
-use crate::config::secret::{Password, wrong_password};
+use crate::config::secret::read_password;
 use crate::config::{AccessOptions, NodeConfig};
 
 /// What a node with access control knows when it opens its sessions.
@@ -34,8 +41,19 @@ pub(crate) struct Access {
     logins: Vec<Login>,
 }
 
-/// A name and its password.
-type Login = (String, Password);
+/// What must exist while a session with access control is open.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    /// zenoh reads it for as long as the session is open.
+    _dictionary: Dictionary,
+    aliases: Aliases,
+}
+
+impl Guard {
+    pub(crate) fn aliases(&self) -> Aliases {
+        self.aliases.clone()
+    }
+}
 
 impl Access {
     /// Reads the passwords; `None` without the section. `secrets` are those of the cluster, the own one first.
@@ -50,35 +68,44 @@ impl Access {
             let secret = [Uuid::new_v4().into_bytes(), Uuid::new_v4().into_bytes()].concat();
             identities.push(NodeIdentity::derive(&secret));
         }
-        Access::of(options, identities).map(Some)
+        match Access::of(options, identities) {
+            (access, unreadable) if unreadable.is_empty() => Ok(Some(access)),
+            (_, unreadable) => anyhow::bail!(unreadable.join("; ")),
+        }
     }
 
-    /// The same for another section `access`, or other passwords in the files.
-    ///
-    /// # Errors
-    /// As [`Access::read`].
-    pub(crate) fn changed(&self, options: AccessOptions) -> anyhow::Result<Self> {
+    pub(crate) fn options(&self) -> &AccessOptions {
+        &self.options
+    }
+
+    pub(crate) fn identities(&self) -> &[NodeIdentity] {
+        &self.identities
+    }
+
+    /// The same for another section `access`, or other passwords in the files. A user whose password cannot be read is left
+    /// out, and the reason is returned.
+    pub(crate) fn changed(&self, options: AccessOptions) -> (Self, Vec<String>) {
         Access::of(options, self.identities.clone())
     }
 
-    fn of(options: AccessOptions, identities: Vec<NodeIdentity>) -> anyhow::Result<Self> {
+    fn of(mut options: AccessOptions, identities: Vec<NodeIdentity>) -> (Self, Vec<String>) {
         let mut logins: Vec<Login> = identities
             .iter()
             .map(|identity| (identity.user().to_owned(), identity.password().to_owned().into()))
             .collect();
-        for (name, user) in &options.users {
+        let mut unreadable = Vec::new();
+        options.users.retain(|name, user| {
             let password = match user.password_file.as_str() {
-                "" => user.password.clone(),
-                file => {
-                    password_of(file).with_context(|| format!("access.users.{name}.password_file {file}"))?
-                }
+                "" => Ok(user.password.clone()),
+                file => read_password(name, file),
             };
-            logins.push((name.clone(), password));
-        }
+            let added = password.map(|password| logins.push((name.clone(), password)));
+            added.map_err(|error| unreadable.push(error)).is_ok()
+        });
         if !options.certificates.is_empty() {
             logins.push((CERTIFICATE_USER.to_owned(), CERTIFICATE_USER.to_owned().into()));
         }
-        Ok(Access { options, identities, logins })
+        (Access { options, identities, logins }, unreadable)
     }
 
     /// The options of the session between the nodes, so that nobody else can connect to it.
@@ -87,34 +114,37 @@ impl Access {
     }
 
     /// Makes a session that clients and other nodes connect to ask for a login, and follow the rules. It connects to nobody.
-    /// zenoh reads the dictionary for as long as the session is open.
-    pub(crate) fn guard(
-        &self,
-        options: &mut SessionOptions,
-        config: &NodeConfig,
-    ) -> anyhow::Result<Dictionary> {
-        let dictionary = Dictionary::new(&self.logins).context("the list of users")?;
+    pub(crate) fn guard(&self, options: &mut SessionOptions, config: &NodeConfig) -> anyhow::Result<Guard> {
+        let classes = Classes::of(&self.options);
+        let with_aliases = |(name, password): &Login| {
+            let password = password.clone();
+            classes.names_of(name).into_iter().map(move |name| (name, password.clone()))
+        };
+        let logins: Vec<Login> = self.logins.iter().flat_map(with_aliases).collect();
+        let dictionary = Dictionary::new(&logins).context("the list of users")?;
         let nodes: Vec<&str> = self.identities.iter().map(NodeIdentity::user).collect();
         options.connect.clear();
         options.is_dialed = !config.zenoh.connect.is_empty();
         options.set("scouting/gossip/autoconnect", connect_to_nobody());
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
-        options.set("access_control", rules::access_control(&config.cluster.root, &self.options, &nodes));
-        Ok(dictionary)
+        options.set(
+            "access_control",
+            rules::access_control(&config.cluster.root, &self.options, &nodes, &classes),
+        );
+        Ok(Guard { _dictionary: dictionary, aliases: classes.aliases(&self.options) })
+    }
+
+    /// Tells the clients of a session their roles, until the declaration is dropped.
+    pub(crate) fn serve_roles(
+        &self,
+        session: &dyn Session,
+        config: &NodeConfig,
+    ) -> anyhow::Result<Box<dyn Declaration>> {
+        Ok(roles::serve(session, &Keys::new(&config.cluster.root)?, &self.options)?)
     }
 }
 
 /// A session that was not dialed as configured would have no name, and no rights.
 fn connect_to_nobody() -> Value {
     json!({"router": [], "peer": []})
-}
-
-/// The password in a file, which may end with the end of a line.
-fn password_of(file: &str) -> anyhow::Result<Password> {
-    let text = std::fs::read_to_string(file)?;
-    let password = text.trim_end_matches(['\r', '\n']);
-    match wrong_password(password) {
-        Some(problem) => anyhow::bail!(problem),
-        None => Ok(password.to_owned().into()),
-    }
 }

@@ -36,6 +36,8 @@ pub(crate) struct Availability {
     pub(crate) unreachable_for_clients: Vec<String>,
     /// One sentence for each condition that affects clients, the most severe first.
     pub(crate) problems: Vec<String>,
+    /// What this node could not apply of its users, roles and certificates. Each begins with the name of the node.
+    pub(crate) access_problems: Vec<String>,
 }
 
 /// Whether a shard is available.
@@ -70,6 +72,8 @@ impl Availability {
     /// The current view of this node. Never waits.
     pub(crate) fn of(context: &NodeContext) -> Self {
         let mut view = Availability { node: context.config.node.name.clone(), ..Availability::default() };
+        view.access_problems =
+            context.access.problems().iter().map(|problem| format!("{}: {problem}", view.node)).collect();
         let Some(system) = context.system() else {
             let reason = context.enrolment.waiting_reason();
             let reason = if reason.is_empty() { reason } else { format!(": {reason}") };

@@ -7,6 +7,7 @@ mod check;
 mod configuration;
 mod doctor;
 mod health;
+mod kubernetes;
 mod objects;
 mod session;
 mod snapshot;
@@ -80,6 +81,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Config(Config::Show(layers)) => configuration::show(&layers, common.output)?,
         Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
         Command::Access(Access::Test(test)) => return access::test(&test, common.output),
+        Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
         Command::Bench(bench) => measure(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
@@ -138,9 +140,11 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         Command::Snapshot(Snapshot::Import { file, collection, overwrite }) => {
             snapshot::import(client, format, &file, &collection, overwrite).await
         }
+        Command::Access(Access::Whoami) => access::whoami(client, common).await,
         Command::Start(_)
         | Command::Config(_)
-        | Command::Access(_)
+        | Command::Access(Access::Test(_))
+        | Command::Kubernetes(_)
         | Command::Bench(_)
         | Command::Snapshot(Snapshot::Verify { .. })
         | Command::Doctor(_) => Ok(()),

@@ -1,194 +1,203 @@
-//! The port that clients connect to. Its session is opened anew when somebody changes who may do what there, a password, or
-//! a certificate: zenoh reads them only when a session opens. Clients lose their connections then, and log in again.
+//! The port that clients connect to. zenoh reads users and rules only when a session opens, so the session is replaced when
+//! they change: clients lose their connections, and log in again. The gateway keeps the ports open meanwhile.
+
+mod credentials;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Context;
 use odgm_transport::Session;
-use odgm_transport::endpoint;
 use odgm_transport::options::SessionOptions;
+use odgm_transport::relay::{Gateway, ServerTls};
+use odgm_transport::session::Declaration;
 use odgm_transport::zenoh::ZenohSession;
-use sha2::{Digest, Sha256};
+use serde_json::json;
 
-use crate::access::{Access, Dictionary};
-use crate::config::NodeConfig;
+use self::credentials::Credentials;
+use crate::access::{Access, Guard};
+use crate::config::{NodeConfig, ReloadedAccess};
+use crate::context::access_status::{AccessReport, AccessStatus};
+use crate::open_files;
 use crate::replaceable_session::ReplaceableSession;
 
-/// How often the configuration and the files are looked at.
-const LOOK: Duration = Duration::from_secs(3);
-/// How long the port may be taken after the session before it was closed.
-const PORT_TAKEN: Duration = Duration::from_secs(10);
-const RETRY: Duration = Duration::from_millis(50);
+/// How often the configuration and the files are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Between attempts to open the next session.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the configuration anew.
-pub(crate) type LoadConfig = Arc<dyn Fn() -> anyhow::Result<NodeConfig> + Send + Sync>;
+/// Reads the section `access` again.
+pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
 
-/// Opens the clients' session, again and again.
 #[derive(Debug)]
 pub(crate) struct ClientPort {
-    config: NodeConfig,
-    nodes: Arc<ZenohSession>,
-    /// How many may be connected.
-    most: usize,
+    opener: Opener,
     session: Arc<ReplaceableSession>,
-    opened: tokio::sync::Mutex<Opened>,
+    installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
 }
 
-/// What the session was opened with.
+/// What stays the same for all sessions of the port.
+#[derive(Debug)]
+struct Opener {
+    config: NodeConfig,
+    /// The session between the nodes.
+    nodes: Arc<ZenohSession>,
+    max_sessions: usize,
+    gateway: Option<Gateway>,
+}
+
+/// A session, and what must exist while it is open.
 #[derive(Debug)]
 struct Opened {
-    keys: Keys,
-    _users: Option<Dictionary>,
-}
-
-/// What may change while the node runs.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Keys {
-    access: Option<Access>,
-    /// Digests of the files with certificates and keys.
-    certificates: Vec<Option<[u8; 32]>>,
-}
-
-impl Keys {
-    fn read(access: Option<Access>, config: &NodeConfig) -> anyhow::Result<Self> {
-        let digest = |path: &String| std::fs::read(path).ok().map(|bytes| Sha256::digest(bytes).into());
-        let certificates = config.client_session().certificate_files()?.iter().map(digest).collect();
-        Ok(Keys { access, certificates })
-    }
+    session: Arc<ZenohSession>,
+    guard: Option<Guard>,
+    _roles: Option<Box<dyn Declaration>>,
 }
 
 impl ClientPort {
-    /// Opens the port; `nodes` is the session between the nodes, `most` how many may connect.
+    /// Opens the port; `nodes` is the session between the nodes.
     pub(crate) async fn open(
         config: &NodeConfig,
         access: Option<Access>,
         nodes: Arc<ZenohSession>,
-        most: usize,
     ) -> anyhow::Result<Self> {
-        let keys = Keys::read(access, config)?;
-        let (options, users) = session_options(config, &keys, &nodes, most)?;
-        let session = open_session(&options, &keys, &nodes).await.context("opening the clients' session")?;
-        Ok(ClientPort {
-            config: config.clone(),
-            nodes,
-            most,
-            session: ReplaceableSession::new(session),
-            opened: tokio::sync::Mutex::new(Opened { keys, _users: users }),
-        })
+        let credentials = Credentials { access, tls: ServerTls::read(&config.client_session())? };
+        let mut opener = Opener { config: config.clone(), nodes, max_sessions: 0, gateway: None };
+        let options = opener.options(&credentials);
+        opener.max_sessions =
+            open_files::raise_limit(options.unrelayed_endpoints().0.len() < options.listen.len());
+        let options = opener.options(&credentials);
+        opener.gateway = Gateway::bind(&options).await.context("opening the clients' session")?;
+        let opened = opener.open(options, &credentials).await.context("opening the clients' session")?;
+        opener.attach(&opened);
+        let session = ReplaceableSession::new(opened.session.clone());
+        Ok(ClientPort { opener, session, installed: tokio::sync::Mutex::new((credentials, Some(opened))) })
     }
 
     pub(crate) fn session(&self) -> Arc<ReplaceableSession> {
         self.session.clone()
     }
 
-    /// Opens the session anew whenever the access control that `load` gives, or one of the files, has changed. Completes
-    /// only when no session can be opened any more.
+    /// Closes the ports of the gateway, after the session. Blocks for less than a second.
+    pub(crate) fn close(&self) {
+        self.opener.gateway.iter().for_each(Gateway::close);
+    }
+
+    /// Installs changes of what `load` returns, and of the files that it names. Never completes.
     ///
-    /// What is seen must be the same twice, since files may be read while they are being written. What can't be used is said
-    /// once, and changes nothing.
-    pub(crate) async fn follow(&self, load: LoadConfig) -> anyhow::Error {
-        let (mut before, mut said) = (Ok(None), String::new());
+    /// A change counts when two polls in a row see it: a file may be read while it is being written.
+    pub(crate) async fn follow(&self, load: LoadAccess, status: &AccessStatus) {
+        let (mut previous, mut problems) = (None, Vec::new());
         loop {
-            tokio::time::sleep(LOOK).await;
-            let seen = self.look(load.clone()).await.map_err(|error| format!("{error:#}"));
-            if seen != before {
-                before = seen;
-                continue;
+            let installed = self.installed.lock().await.0.clone();
+            status.publish(self.report(&installed, problems.clone()));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let (load, config) = (load.clone(), self.opener.config.clone());
+            let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
+            if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {
+                problems = found;
+                if let Err(error) = self.install(credentials, status).await {
+                    problems.push(format!("not installed: {error:#}"));
+                }
             }
-            let wrong = match seen {
-                Ok(None) => String::new(),
-                Ok(Some(keys)) => match self.check(&keys).await {
-                    Ok(()) => match self.replace(keys).await {
-                        Ok(()) => String::new(),
-                        Err(error) => return error,
-                    },
-                    Err(error) => format!("{error:#}"),
-                },
-                Err(wrong) => wrong,
-            };
-            if !wrong.is_empty() && wrong != said {
-                tracing::warn!(reason = wrong, "the client port stays as it is");
-            }
-            said = wrong;
+            previous = seen;
         }
     }
 
-    /// What has changed.
-    async fn look(&self, load: LoadConfig) -> anyhow::Result<Option<Keys>> {
-        let (config, opened) = (self.config.clone(), self.opened.lock().await.keys.clone());
-        let look = move || {
-            let access = match (&opened.access, load()?.access) {
-                (Some(access), Some(options)) => Some(access.changed(options)?),
-                (None, None) => None,
-                _ => anyhow::bail!("to turn it on or off, stop all nodes and start them again"),
-            };
-            let keys = Keys::read(access, &config)?;
-            Ok((keys != opened).then_some(keys))
-        };
-        tokio::task::spawn_blocking(look).await?
+    fn report(&self, credentials: &Credentials, problems: Vec<String>) -> AccessReport {
+        let failures = self.opener.gateway.as_ref().map(Gateway::failures).unwrap_or_default();
+        AccessReport { problems, certificate_expires: credentials.tls.expires(), failures }
     }
 
-    /// Tries a session on another port, so that clients lose none for a certificate that can't be used.
-    async fn check(&self, keys: &Keys) -> anyhow::Result<()> {
-        let (mut options, _users) = session_options(&self.config, keys, &self.nodes, 1)?;
-        options.listen = options.listen.iter().filter_map(|own| endpoint::on_free_port(own)).collect();
-        options.connect.clear();
-        options.config.remove("id");
-        let session = ZenohSession::open(&options, "trial").await?;
-        tokio::task::spawn_blocking(move || session.close()).await??;
-        Ok(())
-    }
-
-    async fn replace(&self, keys: Keys) -> anyhow::Result<()> {
-        let mut opened = self.opened.lock().await;
-        let (options, users) = session_options(&self.config, &keys, &self.nodes, self.most)?;
-        let session = self.session.clone();
-        if !tokio::task::spawn_blocking(move || session.pause()).await? {
-            // The node stops, or has left the clients' network.
+    /// An error means that nothing has changed.
+    async fn install(&self, next: Credentials, status: &AccessStatus) -> anyhow::Result<()> {
+        let (installed, opened) = &mut *self.installed.lock().await;
+        if next == *installed {
             return Ok(());
         }
-        tracing::info!("users, roles or certificates have changed: clients connect again");
-        let begun = Instant::now();
-        let next = loop {
-            match open_session(&options, &keys, &self.nodes).await {
-                Ok(next) => break next,
-                Err(error) if begun.elapsed() > PORT_TAKEN => {
-                    return Err(anyhow::Error::new(error).context("opening the clients' session again"));
-                }
-                Err(_) => tokio::time::sleep(RETRY).await,
-            }
-        };
-        let session = self.session.clone();
-        tokio::task::spawn_blocking(move || session.resume(next)).await??;
-        *opened = Opened { keys, _users: users };
+        let options = self.opener.options(&next);
+        if let Some(gateway) = &self.opener.gateway {
+            gateway.configure(&options)?;
+        }
+        let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
+        let zenoh_has_certificate = options.unrelayed_endpoints().0.iter().any(is_encrypted);
+        if next.access == installed.access
+            && next.tls.has_authorities_of(&installed.tls)
+            && !zenoh_has_certificate
+        {
+            tracing::info!("installed a new certificate");
+        } else {
+            self.replace_session(opened, &next, status).await;
+        }
+        *installed = next;
         Ok(())
     }
-}
 
-/// The list of users must exist for as long as the session.
-fn session_options(
-    config: &NodeConfig,
-    keys: &Keys,
-    nodes: &ZenohSession,
-    most: usize,
-) -> anyhow::Result<(SessionOptions, Option<Dictionary>)> {
-    let mut options = SessionOptions { sessions: most, ..config.client_session() };
-    options.config.entry("id").or_insert_with(|| nodes.follower_id().into());
-    let users = keys.access.as_ref().map(|access| access.guard(&mut options, config)).transpose()?;
-    Ok((options, users))
-}
-
-async fn open_session(
-    options: &SessionOptions,
-    keys: &Keys,
-    nodes: &ZenohSession,
-) -> odgm_transport::Result<Arc<ZenohSession>> {
-    let session = ZenohSession::open(options, "client").await?;
-    tracing::info!(endpoints = session.locators().join(" "), "listening for clients");
-    match keys.access {
-        Some(_) => nodes.lead_both(&session, None),
-        None => nodes.lead(&session),
+    /// The old session closes first, whatever becomes of the new one: a revoked user must not stay in.
+    async fn replace_session(&self, opened: &mut Option<Opened>, next: &Credentials, status: &AccessStatus) {
+        self.opener.gateway.iter().for_each(Gateway::detach);
+        let session = self.session.clone();
+        if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
+            // The node stops, or has left the clients' network.
+            return;
+        }
+        *opened = None;
+        tracing::info!("users, roles or certificates have changed: clients connect again");
+        while opened.is_none() {
+            match self.resume(next).await {
+                Ok(resumed) => *opened = Some(resumed),
+                Err(error) => {
+                    status.publish(
+                        self.report(next, vec![format!("failed to open the clients' session: {error:#}")]),
+                    );
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
     }
-    Ok(session)
+
+    async fn resume(&self, credentials: &Credentials) -> anyhow::Result<Opened> {
+        let mut options = self.opener.options(credentials);
+        // The connections of the old session may hold one of zenoh's own ports for some seconds.
+        let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
+        options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));
+        let opened = self.opener.open(options, credentials).await?;
+        let (session, next) = (self.session.clone(), opened.session.clone());
+        tokio::task::spawn_blocking(move || session.resume(next)).await??;
+        self.opener.attach(&opened);
+        Ok(opened)
+    }
+}
+
+impl Opener {
+    fn options(&self, credentials: &Credentials) -> SessionOptions {
+        let mut options = SessionOptions { sessions: self.max_sessions, ..self.config.client_session() };
+        options.config.entry("id").or_insert_with(|| self.nodes.follower_id().into());
+        options.identities = credentials.access.iter().flat_map(Access::identities).cloned().collect();
+        credentials.tls.apply_to(&mut options);
+        options
+    }
+
+    async fn open(&self, mut options: SessionOptions, credentials: &Credentials) -> anyhow::Result<Opened> {
+        let access = credentials.access.as_ref();
+        let guard = access.map(|access| access.guard(&mut options, &self.config)).transpose()?;
+        let session = ZenohSession::open_detached(&options, "client").await?;
+        match access {
+            Some(_) => self.nodes.lead_both(&session, None),
+            None => self.nodes.lead(&session),
+        }
+        let roles =
+            access.map(|access| access.serve_roles(&*session as &dyn Session, &self.config)).transpose()?;
+        Ok(Opened { session, guard, _roles: roles })
+    }
+
+    /// Lets clients in.
+    fn attach(&self, opened: &Opened) {
+        let mut endpoints = opened.session.locators();
+        if let Some(gateway) = &self.gateway {
+            opened.session.attach(gateway, opened.guard.as_ref().map(Guard::aliases).unwrap_or_default());
+            endpoints.extend_from_slice(gateway.locators());
+        }
+        tracing::info!(endpoints = endpoints.join(" "), "listening for clients");
+    }
 }

@@ -18,18 +18,22 @@ mod check;
 mod convert;
 mod document;
 mod error;
+mod files;
 mod layers;
 mod memory;
 mod provenance;
+mod reload;
 pub(crate) mod secret;
 mod storage;
 
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub(crate) use document::Document;
 pub use error::{ConfigError, ConfigErrors};
+pub(crate) use files::certificate_time;
 pub use layers::{Loaded, SetError, Setting};
 pub use memory::MemoryLimit;
 pub use odgm_shard::quantity::{Period, PeriodRange, Size};
+pub(crate) use reload::ReloadedAccess;
 pub use secret::Password;
 pub use storage::{
     DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, SnapshotOptions, StorageOptions,

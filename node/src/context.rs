@@ -1,5 +1,6 @@
 //! What the parts of a node share: each finds the others here. Nothing here runs by itself.
 
+pub(crate) mod access_status;
 pub(crate) mod client_reach;
 pub(crate) mod disks;
 pub(crate) mod other_clusters;
@@ -25,6 +26,7 @@ use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use self::access_status::AccessStatus;
 use self::client_reach::ClientReach;
 use self::disks::{DiskProbe, LowDisks};
 use self::other_clusters::OtherClusters;
@@ -63,6 +65,7 @@ pub(crate) struct NodeContext {
     pub(crate) client: Arc<dyn Session>,
     /// The same session, for what can make it leave its network.
     pub(crate) clients: Arc<ClientSession>,
+    pub(crate) access: AccessStatus,
     pub(crate) other_clusters: OtherClusters,
     /// To the other nodes.
     pub(crate) links: Arc<Links>,
@@ -116,6 +119,7 @@ impl NodeContext {
             client_reach: ClientReach::open(&client, &config.cluster.root)?,
             client,
             clients,
+            access: AccessStatus::default(),
             other_clusters: OtherClusters::default(),
             serving: ServingNodes::default(),
             low_disks: LowDisks::default(),

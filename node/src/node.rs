@@ -14,7 +14,6 @@ use odgm_shard::runtime::{CoreRuntime, Runtime as _};
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
-use odgm_transport::secrets::Secrets;
 use odgm_transport::timer::{Timer, TokioTimer};
 use odgm_transport::zenoh::ZenohSession;
 use uuid::Uuid;
@@ -22,9 +21,9 @@ use uuid::Uuid;
 use crate::access::{Access, GuardedSession};
 use crate::admin::{self, auto_join, configured_collections, meta};
 pub use crate::checks::Check;
-use crate::client_port::ClientPort;
+use crate::client_port::{ClientPort, LoadAccess};
 use crate::client_session::ClientSession;
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, ReloadedAccess};
 use crate::consistency::{background, rebuild};
 pub use crate::context::Failure;
 use crate::context::NodeContext;
@@ -39,10 +38,13 @@ use crate::monitor::{
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
 use crate::stores::Stores;
 use crate::tasks::Tasks;
-use crate::{checks, message_handler, open_files, status};
+use crate::{checks, message_handler, status};
 
 /// How long a starting node looks for another process with its node id, at least.
 const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
+
+/// How long a process that is about to exit waits for its sessions to close.
+const CLOSE_BEFORE_EXIT: Duration = Duration::from_secs(1);
 
 /// A running node.
 #[derive(Debug)]
@@ -59,7 +61,11 @@ impl Node {
     /// # Errors
     /// When the data directory is in use, damaged or a copy of a running node's, or a port is taken.
     pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
-        let secrets = read_secrets(&config.cluster.secret_file)?;
+        let secrets = config.read_secrets()?;
+        let count = secrets.all().count();
+        if count > 1 {
+            tracing::info!(count, "the cluster has several secrets: the first one signs, all are accepted");
+        }
         let access = Access::read(&config, &secrets)?;
 
         tracing::info!(dir = %config.node.data_dir.display(), "opening the storage");
@@ -91,8 +97,7 @@ impl Node {
         presence.admit(listen).await?;
 
         tracing::info!("opening the clients' session");
-        let sessions = open_files::raise_limit();
-        let port = Arc::new(ClientPort::open(&config, access.clone(), nodes.clone(), sessions).await?);
+        let port = Arc::new(ClientPort::open(&config, access.clone(), nodes.clone()).await?);
         let guarded = match &access {
             Some(access) => Some(GuardedSession::open(access, &config, &nodes, port.session()).await?),
             None => None,
@@ -164,12 +169,17 @@ impl Node {
         status::status(&self.context)
     }
 
-    /// Takes another access control into use as soon as `load` gives one, and also when a file with a password or a
-    /// certificate changes. Clients lose their connections then, and log in again. Everything else of a configuration counts
-    /// from the next start on. Completes when the node has failed over it.
+    /// Reloads the section `access` from what `load` returns, and the files with passwords and certificates. When users,
+    /// roles or passwords change, clients lose their connections and log in again. The rest of the configuration takes effect
+    /// at the next start. Never completes; [`Node::status`] reports what could not be applied.
     pub async fn follow_access(&self, load: impl Fn() -> anyhow::Result<NodeConfig> + Send + Sync + 'static) {
-        let error = self.port.follow(Arc::new(load)).await;
-        self.context.fail(Failure::Start(format!("{error:#}")));
+        let invalid = |error: anyhow::Error| ReloadedAccess::invalid(None, vec![format!("{error:#}")]);
+        self.reload_access(Arc::new(move || load().map_or_else(invalid, ReloadedAccess::valid))).await;
+    }
+
+    /// The same with what can be used of an invalid configuration.
+    pub(crate) async fn reload_access(&self, load: LoadAccess) {
+        self.port.follow(load, &self.context.access).await;
     }
 
     /// A handle that outlives borrows of the node, for HTTP.
@@ -192,6 +202,17 @@ impl Node {
 
     /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.
     pub async fn stop(self) {
+        self.stop_within(Duration::MAX).await;
+    }
+
+    /// The same for a process that exits next, which closes its sockets anyway. zenoh closes a session only after its attempts
+    /// to connect have timed out, which takes seconds when other nodes have stopped at the same time.
+    pub(crate) async fn stop_before_exit(self) {
+        self.stop_within(CLOSE_BEFORE_EXIT).await;
+    }
+
+    /// `closing` limits only the wait for the sessions.
+    async fn stop_within(self, closing: Duration) {
         self.context.stores.storage.stop_waiting();
         let failed = self.context.failure.borrow().is_some();
         if !failed {
@@ -211,20 +232,29 @@ impl Node {
         }
 
         tracing::info!("closing the log and the sessions");
-        let (context, cluster) = (self.context, self.cluster);
+        let Node { context, cluster, port, .. } = self;
+        let client = context.client.clone();
         let closed = tokio::task::spawn_blocking(move || {
             if !failed && let Err(error) = context.stores.log.close() {
                 tracing::error!(%error, "the log did not close cleanly");
             }
             context.links.close();
-            for session in [&context.client, &cluster] {
-                if let Err(error) = session.close() {
-                    tracing::debug!(%error, "closing a session");
-                }
-            }
         });
         if let Err(error) = closed.await {
             tracing::error!(%error, "stopping failed");
+        }
+        let close = |session: Arc<dyn Session>| {
+            if let Err(error) = session.close() {
+                tracing::debug!(%error, "failed to close a session");
+            }
+        };
+        let sessions = tokio::task::spawn_blocking(move || {
+            close(client);
+            port.close();
+            close(cluster);
+        });
+        if tokio::time::timeout(closing, sessions).await.is_err() {
+            tracing::info!("the sessions did not close in time; they close with the process");
         }
     }
 }
@@ -252,20 +282,6 @@ impl Probe {
 fn new_epoch() -> u64 {
     const RANDOM: u64 = (1 << 20) - 1;
     (CoreRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
-}
-
-fn read_secrets(path: &str) -> anyhow::Result<Secrets> {
-    if path.is_empty() {
-        return Ok(Secrets::default());
-    }
-    let file = std::fs::read(path).with_context(|| format!("cluster.secret_file {path}"))?;
-    let secrets =
-        Secrets::parse(&file).map_err(|wrong| anyhow::anyhow!("cluster.secret_file {path}: {wrong}"))?;
-    let count = secrets.all().count();
-    if count > 1 {
-        tracing::info!(count, "the cluster has several secrets: the first one signs, all are accepted");
-    }
-    Ok(secrets)
 }
 
 /// Starts the tasks that watch the node, whether it is a member yet or not.

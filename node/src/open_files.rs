@@ -1,7 +1,7 @@
 //! The limit of open files: raises it, and divides it between the storage and the clients.
 //!
 //! Services start with a soft limit of 1,024, which is meant for old programs, and may raise it to the hard limit. Each
-//! client session is an open file, and so are the tables of the storage. A node that can't open those stops.
+//! client session is an open file, or three behind the relay, and so are the tables of the storage. A node that can't open those stops.
 
 use odgm_transport::options::MOST_SESSIONS;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -10,11 +10,13 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const STORAGE: u64 = 8_192;
 /// Files for HTTP, the connections between the nodes, logs and system libraries.
 const OTHERS: u64 = 192;
+/// Files of a session behind the relay: its connection, and both ends of a local socket.
+const RELAYED: u64 = 3;
 /// The limit to ask for when there is no hard limit: the kernel's default maximum for a process.
 const UNLIMITED: u64 = 1 << 20;
 
 /// Raises the soft limit to the hard one. Returns how many client sessions there may be.
-pub(crate) fn raise_limit() -> usize {
+pub(crate) fn raise_limit(is_relayed: bool) -> usize {
     let before = getrlimit(Resource::Nofile);
     let wanted = before.maximum.unwrap_or(UNLIMITED);
     let raised = Rlimit { current: Some(wanted), maximum: before.maximum };
@@ -29,7 +31,7 @@ pub(crate) fn raise_limit() -> usize {
         Some(current) => current,
         None => wanted,
     };
-    let sessions = sessions_within(files);
+    let sessions = sessions_within(files, if is_relayed { RELAYED } else { 1 });
     let was = before.current.unwrap_or(files);
     if sessions < MOST_SESSIONS {
         tracing::warn!(files, was, sessions, "few open files are allowed: so many client sessions are taken");
@@ -40,8 +42,8 @@ pub(crate) fn raise_limit() -> usize {
 }
 
 /// What is left for clients, minus a reserve for connections that are being made: a fifth, and 1,000 at most.
-fn sessions_within(files: u64) -> usize {
-    let clients = files.saturating_sub(STORAGE.min(files / 2) + OTHERS);
+fn sessions_within(files: u64, per_session: u64) -> usize {
+    let clients = files.saturating_sub(STORAGE.min(files / 2) + OTHERS) / per_session;
     let connecting = (clients / 5).min(1_000);
     usize::try_from(clients - connecting).unwrap_or(usize::MAX).clamp(1, MOST_SESSIONS)
 }
@@ -55,7 +57,7 @@ mod tests {
         for (files, sessions) in
             [(0, 1), (256, 1), (1_024, 256), (4_096, 1_485), (20_000, 10_000), (1 << 20, 10_000)]
         {
-            assert_eq!(sessions_within(files), sessions, "of {files}");
+            assert_eq!(sessions_within(files, 1), sessions, "of {files}");
         }
     }
 }

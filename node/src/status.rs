@@ -158,7 +158,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
     log["bytes"] = json!(context.stores.log.disk_bytes());
     let cluster = Availability::of(context);
     let overall = match health.overall() {
-        Status::Healthy if !cluster.problems.is_empty() => "degraded",
+        Status::Healthy if !cluster.problems.is_empty() || !cluster.access_problems.is_empty() => "degraded",
         overall => state(overall),
     };
     let health = json!({
@@ -189,6 +189,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "reasons": reasons,
         "shards": shards,
         "health": health,
+        "access": context.access.to_json(),
         "consistency": context.consistency.status(context.now()),
         "restore": restore_status::status(&context.volume.recovery(), &map),
     })

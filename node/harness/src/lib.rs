@@ -6,17 +6,21 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod authority;
 pub mod clock;
 mod cluster;
 mod command;
 pub mod load;
 mod node;
+mod vanishing;
 mod wait;
 mod wires;
 
+pub use authority::Authority;
 pub use cluster::{Cluster, Setup};
 pub use command::{odgm, odgm_with, program, stderr, stdout};
 pub use node::Node;
+pub use vanishing::vanishing_clients;
 pub use wait::{DEADLINE, eventually, until, within};
 pub use wires::{Plane, Wires};
 

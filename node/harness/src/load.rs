@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odgm_shard::object::CollectionName;
+use odgm_transport::login::Login;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
@@ -52,12 +53,15 @@ pub struct LoadOptions {
     pub seed: u64,
     /// Between two operations of a client, at most.
     pub pause: Duration,
+    /// How the clients log in.
+    pub login: Login,
 }
 
 /// Clients at work.
 #[derive(Debug)]
 pub struct Load {
     endpoints: Vec<String>,
+    login: Login,
     shared: Arc<Shared>,
     workers: JoinSet<()>,
     closing: JoinHandle<()>,
@@ -100,7 +104,7 @@ impl Load {
     /// # Errors
     /// When the file can't be made.
     pub fn start(endpoints: Vec<String>, dir: &Path, options: LoadOptions) -> std::io::Result<Self> {
-        let LoadOptions { collection, partitions, clients, seed, pause } = options;
+        let LoadOptions { collection, partitions, clients, seed, pause, login } = options;
         let shared = Arc::new(Shared {
             workload: Workload::new(collection, partitions, clients),
             record: Record::create(dir, partitions)?,
@@ -108,7 +112,7 @@ impl Load {
             gone: AtomicBool::new(false),
             closed: watch::Sender::new(0),
         });
-        let connection = |first: usize| Connection::new(&endpoints, first);
+        let connection = |first: usize| Connection::new(&endpoints, &login, first);
         let (mut workers, mut watchers, mut sights) = (JoinSet::new(), JoinSet::new(), Vec::new());
         for number in 0..clients {
             workers.spawn(Worker::new(number, connection(number), shared.clone(), seed, pause).run());
@@ -122,7 +126,7 @@ impl Load {
             sights.push((partition, sight));
         }
         let closing = tokio::spawn(audit::close_generations(shared.clone(), connection(0)));
-        Ok(Load { endpoints, shared, workers, closing, watchers, sights, end })
+        Ok(Load { endpoints, login, shared, workers, closing, watchers, sights, end })
     }
 
     /// What the clients share, with their record.
@@ -186,7 +190,7 @@ impl Load {
     async fn read_all(&self) -> Summary {
         let mut summary = Summary::default();
         for (number, endpoint) in self.endpoints.iter().enumerate() {
-            let mut connection = Connection::new(std::slice::from_ref(endpoint), 0);
+            let mut connection = Connection::new(std::slice::from_ref(endpoint), &self.login, 0);
             match audit::read_all(&self.shared, &mut connection, ENDING).await {
                 Ok(told) if number == 0 => (summary.revisions, summary.objects) = told,
                 Ok(told) if told == (summary.revisions.clone(), summary.objects) => {}

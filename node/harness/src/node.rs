@@ -36,6 +36,8 @@ pub struct Node {
     log: PathBuf,
     /// Where clients connect.
     pub clients: HeldPort,
+    /// The same as an endpoint of zenoh.
+    endpoint: String,
     /// Where the other nodes connect.
     pub cluster: HeldPort,
     /// Where it answers over HTTP.
@@ -67,8 +69,21 @@ impl Node {
         let [clients, cluster, http] = std::array::from_fn(|_| HeldPort::any());
         let (arguments, environment) = (vec!["start".to_owned()], Vec::new());
         let (child, own) = (None, None);
-        let mut node =
-            Node { name, program, arguments, environment, child, data, log, clients, cluster, http, own };
+        let endpoint = clients.endpoint().to_owned();
+        let mut node = Node {
+            name,
+            program,
+            arguments,
+            environment,
+            child,
+            data,
+            log,
+            clients,
+            endpoint,
+            cluster,
+            http,
+            own,
+        };
         node.set_own_places();
         node
     }
@@ -110,7 +125,13 @@ impl Node {
 
     /// Where clients connect, as zenoh names it.
     pub fn endpoint(&self) -> &str {
-        self.clients.endpoint()
+        &self.endpoint
+    }
+
+    /// Has clients connect by `tls` or `quic`, from the next start on.
+    pub fn listen_by(&mut self, protocol: &str) {
+        self.endpoint = format!("{protocol}/{}", self.clients.address());
+        self.set(&format!("zenoh.listen={}", self.endpoint));
     }
 }
 
@@ -262,11 +283,14 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// What it logged last.
+    /// What it logged last, and everything since its first panic if it has panicked since its last start.
     pub fn last_log(&self) -> String {
         let log = self.log();
         let lines: Vec<_> = log.lines().collect();
-        lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+        let first = lines.len().saturating_sub(LAST_LINES);
+        let life = lines.iter().rposition(|line| line.contains(" starting node=")).unwrap_or(0);
+        let panic = (life..first).find(|line| lines[*line].contains("panicked at"));
+        lines[panic.unwrap_or(first)..].join("\n")
     }
 
     /// Resident memory, in KiB.

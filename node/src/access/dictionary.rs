@@ -7,7 +7,10 @@ use std::os::fd::AsRawFd;
 
 use rustix::fs::MemfdFlags;
 
-use super::Login;
+use crate::config::Password;
+
+/// A name and its password.
+pub(super) type Login = (String, Password);
 
 /// Exists as long as this does.
 #[derive(Debug)]

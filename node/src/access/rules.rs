@@ -11,9 +11,13 @@
 //! | declare_queryable | never | learns who answers it |
 //! | liveliness tokens | never its own | sees those of the nodes |
 
+use std::collections::BTreeMap;
+
+use odgm_transport::login::CERTIFICATE_USER;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::aliases::Classes;
 use super::keys::{self, Keys};
 use crate::config::AccessOptions;
 
@@ -118,31 +122,75 @@ fn of_nodes(root: &str) -> Rule {
     }
 }
 
-/// zenoh's `access_control`. `nodes` are the names with which nodes log in.
-pub(super) fn access_control(root: &str, options: &AccessOptions, nodes: &[&str]) -> Value {
-    let users = options.users.iter().map(|(name, user)| ("usernames", name, &user.roles));
-    let certificates = options.certificates.iter().map(|(name, roles)| ("cert_common_names", name, roles));
-    let mut rules = vec![of_nodes(root)];
-    let mut subjects = vec![json!({"id": "nodes", "usernames": nodes})];
-    let mut policies = vec![json!({"rules": ["nodes"], "subjects": ["nodes"]})];
-    for (kind, name, roles) in users.chain(certificates) {
-        let subject = format!("{kind} {name}");
-        let mut own = Vec::new();
-        for role in roles {
-            for (number, grant) in options.grants(role).iter().enumerate() {
-                own.extend(of_grant(root, role, number, grant));
-            }
+/// Lets the holders of a role see its description, or every login ask for its roles: see [`super::roles`].
+fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
+    let rule = |part: &str, flow, message, chunk: String| Rule {
+        id: format!("@access/{part}"),
+        permission: "allow",
+        flows: vec![flow],
+        messages: vec![message],
+        keys: vec![format!("{root}/@access/{chunk}")],
+    };
+    match role {
+        Some(role) => {
+            vec![rule(&format!("role-{role}"), Flow::Egress, Message::Reply, format!("role-{role}"))]
         }
-        let ids: Vec<String> = own.iter().map(|rule| rule.id.clone()).collect();
-        subjects.push(json!({"id": subject, kind: [name]}));
-        policies.push(json!({"rules": ids, "subjects": [subject]}));
-        own.retain(|rule| !rules.iter().any(|known| known.id == rule.id));
-        rules.extend(own);
+        None => vec![
+            rule("query", Flow::Ingress, Message::Query, "*".to_owned()),
+            rule("queryable", Flow::Egress, Message::DeclareQueryable, "*".to_owned()),
+            rule("end", Flow::Egress, Message::Reply, "end".to_owned()),
+        ],
+    }
+}
+
+/// zenoh's `access_control`. `nodes` are the names with which nodes log in.
+pub(super) fn access_control(
+    root: &str,
+    options: &AccessOptions,
+    nodes: &[&str],
+    classes: &Classes<'_>,
+) -> Value {
+    let (mut rules, mut subjects, mut policies) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut allow = |subject: String, kind: &str, names: Vec<String>, own: Vec<Rule>| {
+        subjects.push(json!({"id": subject, kind: names}));
+        policies
+            .push(json!({"rules": Vec::from_iter(own.iter().map(|rule| &rule.id)), "subjects": [subject]}));
+        rules.extend(own.into_iter().map(|rule| (rule.id.clone(), rule)));
+    };
+    let of_roles = |roles: &mut dyn Iterator<Item = &String>| {
+        let mut own = of_access_plane(root, None);
+        for role in roles {
+            own.extend(of_access_plane(root, Some(role)));
+            let grants = options.grants(role).into_iter().enumerate();
+            own.extend(grants.flat_map(|(number, grant)| of_grant(root, role, number, &grant)));
+        }
+        own
+    };
+    let names = nodes.iter().flat_map(|node| classes.names_of(node)).collect();
+    allow("nodes".to_owned(), "usernames", names, vec![of_nodes(root)]);
+    for (name, user) in &options.users {
+        allow(format!("user {name}"), "usernames", classes.names_of(name), of_roles(&mut user.roles.iter()));
+    }
+    let anonymous = vec![CERTIFICATE_USER.to_owned()];
+    allow("no user".to_owned(), "usernames", anonymous, of_access_plane(root, None));
+    // Behind the relay a certificate shows in the name of the user; on zenoh's own links zenoh sees it.
+    for (number, (roles, suffix)) in classes.iter().enumerate() {
+        let logins = options.users.keys().map(String::as_str).chain([CERTIFICATE_USER]);
+        let names = logins.map(|login| format!("{login}{suffix}")).collect();
+        allow(format!("class {number}"), "usernames", names, of_roles(&mut roles.iter().copied()));
+    }
+    for (name, roles) in &options.certificates {
+        allow(
+            format!("certificate {name}"),
+            "cert_common_names",
+            vec![name.clone()],
+            of_roles(&mut roles.iter()),
+        );
     }
     json!({
         "enabled": true,
         "default_permission": "deny",
-        "rules": rules,
+        "rules": Vec::from_iter(rules.values()),
         "subjects": subjects,
         "policies": policies,
     })
@@ -172,7 +220,10 @@ mod tests {
             roles: [("arms".to_owned(), vec![arms])].into(),
         };
         let mut session = SessionOptions::default();
-        session.set("access_control", access_control("site/odgm", &options, &["odgm-node-1"]));
+        session.set(
+            "access_control",
+            access_control("site/odgm", &options, &["odgm-node-1"], &Classes::of(&options)),
+        );
         assert_eq!(session.validate(), Ok(()));
     }
 }

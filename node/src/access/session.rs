@@ -62,6 +62,7 @@ impl GuardedSession {
             return Ok(Arc::new(GuardedSession { clients, others: None }));
         };
         let mut options = config.client_session();
+        options.identities.clone_from(&access.identities);
         let listen = std::mem::take(&mut options.listen);
         options.connect.retain(|to| !endpoint::is_own(&listen, to));
         options.set("scouting/gossip/autoconnect", super::connect_to_nobody());

@@ -1,8 +1,9 @@
-//! `odgm access`: what the rules of a configuration say.
+//! `odgm access`: what the rules of a configuration, or of a running node, allow.
 
-use serde_json::json;
+use odgm_shard::client::GridClient;
+use serde_json::{Map, Value, json};
 
-use super::arguments::AccessTest;
+use super::arguments::{AccessTest, Common};
 use super::configuration;
 use crate::access::{Verdict, judge};
 use crate::output::{self, Failure, Format};
@@ -34,4 +35,38 @@ pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
         Format::Json => output::line(json!({"allowed": allowed, "message": said}).to_string())?,
     }
     Ok(if allowed { output::DONE } else { output::REFUSED })
+}
+
+/// Shows the login, and the roles that the node gives it.
+pub(super) async fn whoami(client: &GridClient, common: &Common) -> Result<(), Failure> {
+    let has_login = client.session().has_login();
+    let roles = match client.roles().await {
+        None if has_login => {
+            let root = &common.root;
+            return Err(Failure::Refused(format!(
+                "the login is accepted, but the node reports no roles: it is of an earlier version, or its root is not {root}"
+            )));
+        }
+        roles => roles.unwrap_or_default(),
+    };
+    if common.output == Format::Json {
+        let roles: Map<String, Value> =
+            roles.into_iter().map(|(name, role)| (name, role.grants.into())).collect();
+        let shown = json!({"access_control": has_login, "user": common.user, "certificate": common.cert, "roles": roles});
+        return Ok(output::line(shown.to_string())?);
+    }
+    if !has_login {
+        return Ok(output::line("no login: the node has no access control, and allows everything")?);
+    }
+    common.user.iter().try_for_each(|user| output::line(format!("user: {user}")))?;
+    common.cert.iter().try_for_each(|file| output::line(format!("certificate: {}", file.display())))?;
+    let list = |items: &Value| match items.as_array().filter(|items| !items.is_empty()) {
+        Some(items) => Vec::from_iter(items.iter().filter_map(Value::as_str)).join(" "),
+        None => "*".to_owned(),
+    };
+    let grants = roles.iter().flat_map(|(name, role)| role.grants.iter().map(move |grant| (name, grant)));
+    let row = |(name, grant): (&String, &Value)| {
+        vec![name.clone(), list(&grant["allow"]), list(&grant["collections"]), list(&grant["objects"])]
+    };
+    Ok(output::table(&["ROLE", "ALLOW", "COLLECTIONS", "OBJECTS"], grants.map(row).collect(), "no roles")?)
 }

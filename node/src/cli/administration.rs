@@ -300,6 +300,7 @@ fn warnings(mut view: Availability) -> Vec<String> {
     if view.without_majority.is_empty() && !view.absent.is_empty() {
         view.problems.push(format!("absent nodes: {}", listed(&view.absent)));
     }
+    view.problems.extend(view.access_problems.iter().map(|problem| format!("access control on {problem}")));
     view.problems
 }
 

@@ -5,11 +5,12 @@ mod bench;
 mod contexts;
 mod dashes;
 mod keys;
+mod kubernetes;
 mod objects;
 #[cfg(test)]
 mod tests;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ pub(super) use bench::Bench;
 pub use bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
+pub(super) use kubernetes::{Kubernetes, Prepare};
 pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, Txn, WatchArguments};
 
 /// A Zenoh-native object data grid: run a node, or talk to one.
@@ -54,7 +56,7 @@ impl Cli {
         let cli = Cli::try_parse_from(&line)?;
         if matches!(
             cli.command,
-            Command::Start(_) | Command::Config(_) | Command::Access(_) | Command::Doctor(_)
+            Command::Start(_) | Command::Config(_) | Command::Access(Access::Test(_)) | Command::Doctor(_)
         ) {
             return Ok(cli);
         }
@@ -170,6 +172,9 @@ pub enum Command {
     Access(Access),
     /// Look at the data of a node that does not run: what is damaged, and what helps. Changes nothing unless told.
     Doctor(Doctor),
+    /// The steps that the Helm chart runs in its pods.
+    #[command(subcommand)]
+    Kubernetes(Kubernetes),
 }
 
 /// `odgm doctor`.
@@ -232,8 +237,28 @@ pub struct Layers {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// One key, over everything else.
-    #[arg(long = "set", value_name = "KEY=VALUE")]
+    #[arg(long = "set", value_name = "KEY=VALUE", value_parser = SettingParser)]
     pub settings: Vec<Setting>,
+}
+
+/// Parses a `--set`. clap's own error would repeat the argument, which may hold a password.
+#[derive(Debug, Clone, Copy)]
+struct SettingParser;
+
+impl clap::builder::TypedValueParser for SettingParser {
+    type Value = Setting;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        _: Option<&clap::Arg>,
+        given: &OsStr,
+    ) -> Result<Setting, clap::Error> {
+        let refused =
+            |problem: String| command.clone().error(ErrorKind::ValueValidation, format!("--set: {problem}"));
+        let text = given.to_str().ok_or_else(|| refused("invalid UTF-8".to_owned()))?;
+        text.parse().map_err(|error: crate::config::SetError| refused(error.to_string()))
+    }
 }
 
 /// `odgm access`.
@@ -241,6 +266,8 @@ pub struct Layers {
 pub enum Access {
     /// Say whether a user may do something, and by which rule. Reads the configuration, and asks no node.
     Test(AccessTest),
+    /// Log in, and show your roles and their grants.
+    Whoami,
 }
 
 /// `odgm access test`.
@@ -276,6 +303,6 @@ pub struct Start {
 pub enum Config {
     /// Print the effective configuration as YAML.
     Show(Layers),
-    /// Check a configuration.
+    /// Check a configuration, and the passwords, certificates and secret in the files that it names.
     Check(Layers),
 }

@@ -6,12 +6,16 @@ use super::arguments::Layers;
 use crate::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
 use crate::output::{self, Failure, Format};
 
+/// The variables of this process.
+pub(super) fn environment() -> Vec<(String, String)> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
+}
+
 /// The configuration of files, environment and flags.
 pub(super) fn load(layers: &Layers) -> Result<Loaded, ConfigErrors> {
-    let environment = std::env::vars_os()
-        .map(|(name, value)| (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned()));
     let memory = MemoryLimit::of_this_process();
-    NodeConfig::load_within(memory.as_ref(), layers.config.as_deref(), environment, &layers.settings)
+    NodeConfig::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
 }
 
 fn loaded(layers: &Layers) -> Result<NodeConfig, Failure> {
@@ -32,9 +36,16 @@ pub(super) fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
     Ok(printed?)
 }
 
-/// Says that the configuration is fine, or what is not.
+/// Says that the configuration and the files that it names are fine, or what is not.
 pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
-    loaded(layers)?;
+    // The chart checks the configuration before the Secrets exist, in a pod that does not mount them.
+    let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    let is_unmounted =
+        |directory: &std::path::Path| is_in_pod && directory.is_absolute() && !directory.exists();
+    let errors = loaded(layers)?.check_files(is_unmounted);
+    if !errors.is_empty() {
+        return Err(Failure::Refused(errors.join("\n")));
+    }
     let printed = match format {
         Format::Text => output::line("ok"),
         Format::Json => output::line(json!({"ok": true}).to_string()),

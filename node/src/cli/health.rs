@@ -32,9 +32,13 @@ pub(super) struct ClusterStatus {
     pub(super) collections: Value,
 }
 
-/// The view of the best connected node that answers.
+/// The view of the best connected node that answers, with the access problems of all that answer.
 pub(super) async fn availability(client: &GridClient) -> Option<Availability> {
-    ask_all(client, "").await.into_iter().max_by_key(rank)
+    let views: Vec<Availability> = ask_all(client, "").await;
+    let mut access_problems: Vec<String> =
+        views.iter().flat_map(|view| view.access_problems.clone()).collect();
+    access_problems.sort();
+    views.into_iter().max_by_key(rank).map(|best| Availability { access_problems, ..best })
 }
 
 /// The status that the best connected node knows locally.

@@ -95,16 +95,21 @@ impl Connected {
         options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
         match opened(common, &options).await {
             Ok(session) => Ok(Connected { client: GridClient::new(session.clone(), client), session }),
+            Err(odgm_transport::Error::Credentials(problem)) => Err(Failure::Usage(problem)),
+            Err(odgm_transport::Error::Rejected(cause)) => {
+                let flags = [
+                    ("CA certificate", " (--cacert)"),
+                    ("client certificate", " (--cert and --key)"),
+                    ("requires a login", " (--user and --password-file, or --cert and --key)"),
+                ];
+                let hint =
+                    flags.iter().find(|(about, _)| cause.contains(about)).map_or("", |(_, flags)| flags);
+                Err(Failure::Refused(format!("{cause}{hint}")))
+            }
             Err(odgm_transport::Error::Session(said)) if listens(&common.connect).await == Some(true) => {
-                let login = match &common.user {
-                    None => "a node that asks for a login (--user and --password-file, or --cert and --key)"
-                        .to_owned(),
-                    Some(user) => {
-                        format!("a node that does not know {user} with this password, or asks for no login")
-                    }
-                };
                 let said = format!(
-                    "{said} Something listens there and takes no session: another program, or {login}"
+                    "{said} Something listens there and accepts no session: another program, another protocol, or a node \
+                     that has no free session"
                 );
                 Err(Failure::Unreachable(odgm_transport::Error::Session(said)))
             }

@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::arguments::{Layers, Start};
 use super::configuration;
-use crate::config::{MemoryLimit, NodeConfig};
+use crate::config::{MemoryLimit, NodeConfig, ReloadedAccess};
 use crate::crash;
 use crate::http::{HttpServer, TokenFile, Views};
 use crate::node::{self, Node};
@@ -70,7 +70,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     let needs_restart = code != output::DONE && node.needs_restart();
     crash::stopping();
     let is_forced = tokio::select! {
-        () = node.stop() => false,
+        () = node.stop_before_exit() => false,
         () = second_signal(&mut terminate) => true,
     };
     tracing::info!(node = name, impatient = is_forced, "stopped");
@@ -114,11 +114,12 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
             tracing::info!("ready");
         }
     };
-    let access = node.follow_access(move || match &layers.config {
+    let is_file = layers.config.as_ref().is_some_and(|file| file.is_file());
+    let access = node.reload_access(Arc::new(move || match &layers.config {
         // A pipe can be read only once.
-        Some(file) if !file.is_file() => Ok(first.clone()),
-        _ => Ok(configuration::load(&layers)?.config),
-    });
+        Some(_) if !is_file => ReloadedAccess::valid(first.clone()),
+        file => NodeConfig::reload_access(file.as_deref(), &configuration::environment(), &layers.settings),
+    }));
     let running = async {
         tokio::join!(ready, access);
         std::future::pending::<()>().await;

@@ -15,6 +15,8 @@ use super::{NodeConfig, ZenohMode};
 
 /// In a grant: all collections.
 pub(crate) const ALL: &str = "*";
+/// The roles that exist without being configured.
+const BUILT_IN: [&str; 3] = ["reader", "writer", "admin"];
 
 /// Who may connect to the clients' port, and what they may do there.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -112,6 +114,27 @@ impl AccessOptions {
         faults
     }
 
+    /// Leaves out each user, certificate, role and grant that [`AccessOptions::check`] objects to. An unknown role is taken
+    /// from its holder, who keeps the others.
+    pub(super) fn retain_valid(&mut self) {
+        self.roles.retain(|name, grants| {
+            grants.retain(|grant| grant.problem().is_none());
+            is_name(name) && !BUILT_IN.contains(&name.as_str()) && !grants.is_empty()
+        });
+        let holders =
+            self.users.values_mut().map(|user| &mut user.roles).chain(self.certificates.values_mut());
+        for roles in holders {
+            roles.retain(|role| BUILT_IN.contains(&role.as_str()) || self.roles.contains_key(role));
+        }
+        for fault in self.check_names() {
+            match &fault.path[..] {
+                [_, section, name, ..] if section == "users" => drop(self.users.remove(name)),
+                [_, section, name, ..] if section == "certificates" => drop(self.certificates.remove(name)),
+                _ => {}
+            }
+        }
+    }
+
     fn check_names(&self) -> Vec<Fault> {
         let mut faults = Vec::new();
         for (name, user) in &self.users {
@@ -144,7 +167,7 @@ impl AccessOptions {
             faults.extend(self.check_roles(&["certificates", name], None, roles));
         }
         for role in self.roles.keys() {
-            if !is_name(role) || ["reader", "writer", "admin"].contains(&role.as_str()) {
+            if !is_name(role) || BUILT_IN.contains(&role.as_str()) {
                 let problem = "allowed as a name are 1 to 63 letters, digits, dots, underscores, hyphens and @, but not \
                                reader, writer and admin, which are there already";
                 faults.push(fault(&["roles", role], problem));
@@ -154,7 +177,7 @@ impl AccessOptions {
     }
 
     fn check_roles(&self, owner: &[&str], key: Option<&str>, roles: &[String]) -> Vec<Fault> {
-        let known = || ["reader", "writer", "admin"].into_iter().chain(self.roles.keys().map(String::as_str));
+        let known = || BUILT_IN.into_iter().chain(self.roles.keys().map(String::as_str));
         let allowed = || known().collect::<Vec<_>>().join(", ");
         if roles.is_empty() {
             return vec![fault(owner, format!("must have at least one role, allowed are {}", allowed()))];
@@ -217,11 +240,6 @@ impl AccessOptions {
                     add(
                         &["cluster", key, &n],
                         "with access, allowed is tcp/host:port: the nodes put TLS on it",
-                    );
-                } else if key == "peers" && endpoint.contains('[') {
-                    add(
-                        &["cluster", key, &n],
-                        "with access, allowed are names and IPv4 addresses: TLS takes no other",
                     );
                 }
             }

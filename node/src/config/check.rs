@@ -7,6 +7,7 @@ use figment::Figment;
 use figment::providers::Serialized;
 use odgm_shard::object::ObjectId;
 use odgm_shard::protocol::Keys;
+use odgm_transport::node_identity::NodeIdentity;
 
 use super::convert::ORDINAL;
 use super::error::Fault;
@@ -180,13 +181,17 @@ impl NodeConfig {
         self.open_password().into_iter().chain(self.tls_link()).collect()
     }
 
-    /// zenoh breaks the memory of a program that has busy links over TLS.
+    /// The first TLS endpoint that does not go through the relay.
     fn tls_link(&self) -> Option<String> {
-        let zenoh = &self.zenoh;
-        let endpoint =
-            zenoh.listen.iter().chain(&zenoh.connect).find(|endpoint| endpoint.starts_with("tls/"))?;
+        let mut session = self.client_session();
+        // Any identity will do: it only says that there is access control.
+        session.identities.extend(self.access.as_ref().map(|_| NodeIdentity::derive(b"")));
+        let (listen, connect) = session.unrelayed_endpoints();
+        let endpoint = listen.into_iter().chain(connect).find(|endpoint| endpoint.starts_with("tls/"))?;
         Some(format!(
-            "{endpoint}: busy links over TLS can end a node (zenoh issue 2557). quic/… is encrypted too, and has not this fault"
+            "{}: zenoh's own TLS link serves this endpoint, and can crash the node under load (zenoh issue 2557). The node \
+             terminates TLS itself for endpoints without options, with access control or with gossip turned off",
+            endpoint.split('#').next().unwrap_or_default()
         ))
     }
 
@@ -199,7 +204,7 @@ impl NodeConfig {
         let endpoint = self.zenoh.listen.iter().find(is_open)?;
         Some(format!(
             "zenoh.listen: {endpoint} is not encrypted: whoever listens to the network sees all values, and can guess weak \
-             passwords. quic/… is encrypted"
+             passwords. tls/… is encrypted"
         ))
     }
 

@@ -11,8 +11,8 @@ use figment::{Figment, Metadata, Profile, Provider};
 
 use super::document::{self, Document};
 use super::provenance::Provenance;
-use super::secret::is_secret;
-use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig};
+use super::secret::shown_setting;
+use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig, ReloadedAccess};
 
 /// A configuration that was read and checked.
 #[derive(Debug, Clone)]
@@ -25,10 +25,16 @@ pub struct Loaded {
 
 /// A `--set` that can't be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is not of the form a.b=value")]
+#[error("{:?} is not of the form a.b=value", shown_start(given))]
 pub struct SetError {
     /// What was given.
     pub given: String,
+}
+
+/// The key at the start of a setting. What follows may be a password.
+fn shown_start(given: &str) -> String {
+    let end = given.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-'));
+    end.map_or_else(|| given.to_owned(), |end| format!("{}…", &given[..end]))
 }
 
 /// One `a.b=value` of the command line.
@@ -75,6 +81,62 @@ impl NodeConfig {
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<Loaded, ConfigErrors> {
+        let Merged { figment, file, mut warnings } = Merged::read(file, environment, settings)?;
+        let provenance = Provenance::new(&figment, file.as_ref());
+        let refused = |error: &figment::Error| ConfigErrors::from(provenance.refused(error));
+        let mut merged = figment.find_value("").map_err(|error| refused(&error))?;
+        let mut config: NodeConfig = document::read(&mut merged).map_err(|error| refused(&error))?;
+        let given =
+            |key: &str| figment.find_metadata(key).is_some_and(|metadata| metadata.name != "the defaults");
+        if !given("cluster.bootstrap")
+            && config.cluster.expected_nodes == 1
+            && config.cluster.peers.is_empty()
+        {
+            config.cluster.bootstrap.clone_from(&config.node.name);
+        }
+        let wrong: Vec<ConfigError> =
+            config.check().into_iter().map(|fault| provenance.error(&fault.path, fault.problem)).collect();
+        if !wrong.is_empty() {
+            return Err(ConfigErrors(wrong));
+        }
+        if let Some(Err(unfit)) = memory.map(|memory| config.fit(memory, given)) {
+            let path: Vec<String> = unfit.key.split('.').map(str::to_owned).collect();
+            return Err(provenance.error(&path, unfit.problem).into());
+        }
+        warnings.extend(config.warnings());
+        Ok(Loaded { config, warnings })
+    }
+
+    /// Reads the section `access` for a running node, as far as the configuration allows.
+    pub(crate) fn reload_access(
+        file: Option<&Path>,
+        environment: &[(String, String)],
+        settings: &[Setting],
+    ) -> ReloadedAccess {
+        match NodeConfig::load(file, environment.to_vec(), settings) {
+            Ok(loaded) => ReloadedAccess::valid(loaded.config),
+            Err(ConfigErrors(errors)) => {
+                let merged = Merged::read(file, environment.to_vec(), settings).ok();
+                let section = merged.and_then(|merged| merged.figment.find_value("access").ok());
+                ReloadedAccess::invalid(section, errors.iter().map(ToString::to_string).collect())
+            }
+        }
+    }
+}
+
+/// The layers, merged but not checked.
+struct Merged {
+    figment: Figment,
+    file: Option<Document>,
+    warnings: Vec<String>,
+}
+
+impl Merged {
+    fn read(
+        file: Option<&Path>,
+        environment: impl IntoIterator<Item = (String, String)>,
+        settings: &[Setting],
+    ) -> Result<Self, ConfigErrors> {
         let defaults = NodeConfig::default();
         let shape = Value::serialize(&defaults).expect("the defaults are plain values");
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
@@ -102,35 +164,10 @@ impl NodeConfig {
             figment = figment.merge(layer);
         }
         for Setting { path, value } in settings {
-            // It may hold a password.
-            let is_shown = path[0] != "access" && !path.last().is_some_and(|key| is_secret(key));
-            let source = format!("--set {}={}", path.join("."), if is_shown { value } else { "…" });
+            let source = format!("--set {}={}", path.join("."), shown_setting(path, value));
             figment = figment.merge(Layer::single(source, path, value, &shape));
         }
-
-        let provenance = Provenance::new(&figment, file.as_ref());
-        let refused = |error: &figment::Error| ConfigErrors::from(provenance.refused(error));
-        let mut merged = figment.find_value("").map_err(|error| refused(&error))?;
-        let mut config: NodeConfig = document::read(&mut merged).map_err(|error| refused(&error))?;
-        let given =
-            |key: &str| figment.find_metadata(key).is_some_and(|metadata| metadata.name != "the defaults");
-        if !given("cluster.bootstrap")
-            && config.cluster.expected_nodes == 1
-            && config.cluster.peers.is_empty()
-        {
-            config.cluster.bootstrap.clone_from(&config.node.name);
-        }
-        let wrong: Vec<ConfigError> =
-            config.check().into_iter().map(|fault| provenance.error(&fault.path, fault.problem)).collect();
-        if !wrong.is_empty() {
-            return Err(ConfigErrors(wrong));
-        }
-        if let Some(Err(unfit)) = memory.map(|memory| config.fit(memory, given)) {
-            let path: Vec<String> = unfit.key.split('.').map(str::to_owned).collect();
-            return Err(provenance.error(&path, unfit.problem).into());
-        }
-        warnings.extend(config.warnings());
-        Ok(Loaded { config, warnings })
+        Ok(Merged { figment, file, warnings })
     }
 }
 

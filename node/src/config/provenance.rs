@@ -6,7 +6,7 @@ use figment::value::Value;
 use super::ConfigError;
 use super::document::Document;
 use super::error::{at, dotted, explain, json};
-use super::secret::hidden;
+use super::secret::{hidden, shown_key};
 
 /// The merged layers, and the file.
 pub(super) struct Provenance<'a> {
@@ -31,8 +31,9 @@ impl<'a> Provenance<'a> {
             .map(|metadata| metadata.name.to_string());
         let file = self.file.filter(|file| file.source() == source.as_deref());
         let source = file.map_or(source, |file| file.place(path));
-        let shown = found.map(|value| json(&hidden(path.last().map(String::as_str), value)));
-        ConfigError { key: dotted(path), value: shown, source, problem }
+        let shown = found.map(|value| json(&hidden(path, value)));
+        let key: Vec<String> = (0..path.len()).map(|at| shown_key(&path[..at], &path[at])).collect();
+        ConfigError { key: dotted(&key), value: shown, source, problem }
     }
 
     /// An error of serde.

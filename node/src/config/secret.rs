@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use figment::value::{Dict, Value as Tree};
+use odgm_transport::redact::{is_key_material, names_secret, without_private_keys};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -65,26 +67,79 @@ pub(super) fn without_secrets<S: Serializer>(
 }
 
 /// Whether the value of a key must not be shown.
-pub(super) fn is_secret(key: &str) -> bool {
+fn is_secret(key: &str) -> bool {
     key == "password" || key.ends_with("private_key_base64")
 }
 
-/// A tree of the configuration without the secrets in it; `key` is the last step of its path.
-pub(super) fn hidden(key: Option<&str>, value: &figment::value::Value) -> figment::value::Value {
-    use figment::value::Value;
-    match value {
-        _ if key.is_some_and(is_secret) => Value::from(HIDDEN),
-        Value::Dict(tag, dict) => {
-            let shown = dict.iter().map(|(key, value)| (key.clone(), hidden(Some(key), value)));
-            Value::Dict(*tag, shown.collect())
+/// Whether a secret may stand at this path, also by mistake: in the wrong place, or under a misspelled key.
+fn may_be_secret(path: &[String]) -> bool {
+    let names_file = |key: &String| key.ends_with("_file") || key.ends_with("private_key");
+    match path {
+        [.., last] if names_file(last) => false,
+        [access, section, ..] if access == "access" && (section == "roles" || section == "certificates") => {
+            false
         }
-        Value::Array(tag, items) => Value::Array(*tag, items.iter().map(|item| hidden(None, item)).collect()),
-        other => other.clone(),
+        [access, _, _, key, ..] if access == "access" && key == "roles" => false,
+        _ => path.iter().any(|key| names_secret(key) || ["access", "users", "auth"].contains(&key.as_str())),
     }
 }
 
+/// A key as an error may show it. In `{password: two, words}` and `{password:secret}` part of a password becomes a key.
+pub(super) fn shown_key(parent: &[String], key: &str) -> String {
+    const KNOWN: [&str; 4] = ["password", "roles", "user", "dictionary_file"];
+    let is_login = matches!(parent, [.., users, _] if users == "users")
+        || parent.last().is_some_and(|key| key == "usrpwd");
+    let is_word =
+        key.len() <= 16 && key.bytes().all(|byte| byte.is_ascii_alphabetic() || matches!(byte, b'_' | b'-'));
+    let is_known = is_word
+        && KNOWN.iter().any(|known| key.get(..3).is_some_and(|start| known[..3].eq_ignore_ascii_case(start)));
+    let has_value = may_be_secret(parent) && key.contains([':', '=']) && names_secret(key);
+    if is_login && !is_known || has_value { HIDDEN.to_owned() } else { key.to_owned() }
+}
+
+/// The value at a path of the configuration, as an error may show it.
+pub(super) fn hidden(path: &[String], value: &Tree) -> Tree {
+    match value {
+        Tree::Dict(tag, dict) if !path.last().is_some_and(|key| is_secret(key)) => {
+            let shown = |(key, value): (&String, &Tree)| {
+                (shown_key(path, key), hidden(&[path, std::slice::from_ref(key)].concat(), value))
+            };
+            Tree::Dict(*tag, dict.iter().map(shown).collect::<Dict>())
+        }
+        Tree::Array(tag, items) => Tree::Array(*tag, items.iter().map(|item| hidden(path, item)).collect()),
+        Tree::Empty(..) => value.clone(),
+        _ if may_be_secret(path) => Tree::from(HIDDEN),
+        Tree::String(_, text) => Tree::from(shown_text(text)),
+        _ => value.clone(),
+    }
+}
+
+/// Text that may be a map which did not parse, or a key in the place of its file.
+pub(super) fn shown_text(text: &str) -> String {
+    let without_keys = without_private_keys(text);
+    if without_keys != text {
+        return without_keys;
+    }
+    let has_secret = is_key_material(text) || names_secret(text) && text.contains([':', '=', '{']);
+    if has_secret { HIDDEN.to_owned() } else { without_keys }
+}
+
+/// The value of a `--set` as an error may show it.
+pub(super) fn shown_setting(path: &[String], value: &str) -> String {
+    let is_shown = path[0] != "access" && !may_be_secret(path) && shown_text(value) == value;
+    if is_shown { value.to_owned() } else { "…".to_owned() }
+}
+
+/// The password in the file of a user. The file may end with a line break.
+pub(crate) fn read_password(user: &str, file: &str) -> Result<Password, String> {
+    let failed = |problem: String| format!("access.users.{user}.password_file {file}: {problem}");
+    let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
+    let password = text.trim_end_matches(['\r', '\n']);
+    wrong_password(password).map_or_else(|| Ok(password.to_owned().into()), |problem| Err(failed(problem)))
+}
+
 /// What is wrong with a password: zenoh reads them from lines, without the space around them.
-pub(crate) fn wrong_password(password: &str) -> Option<String> {
+pub(super) fn wrong_password(password: &str) -> Option<String> {
     let problem = match password {
         HIDDEN => {
             "is what stands for a password where the configuration is shown; allowed is the password itself"

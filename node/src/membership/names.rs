@@ -33,6 +33,7 @@ pub(crate) async fn follow(
     let mut is_told = false;
     let mut asks = true;
     let mut waits_for = Vec::new();
+    let (mut asked, mut oldest) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let known = map.borrow_and_update().nodes.get(&node).map(|node| node.record.name.clone());
         if let Some(known) = known.filter(|known| *known != configured.name && !is_told) {
@@ -45,14 +46,20 @@ pub(crate) async fn follow(
         }
         if system.serves() {
             let mut nodes = vec![(node, configured.name.clone(), configured.zone.clone(), Program::this())];
-            if asks {
+            // A new member counts as one of the first version until its program is recorded, so it is asked at once.
+            let members: BTreeSet<NodeId> = map.borrow().nodes.keys().copied().collect();
+            if asks || members != asked {
+                asked = members;
                 let hellos = hello_all(&links).await.into_iter();
                 nodes.extend(hellos.map(|hello| (hello.node, hello.name, hello.zone, hello.program)));
             }
             for (node, name, zone, program) in nodes {
+                if program.is_unknown() {
+                    oldest.insert(node);
+                }
                 update(&system, node, (name, zone, program), &mut refused).await;
             }
-            tell_who_holds_back(&system, &mut waits_for);
+            tell_who_holds_back(&system, &oldest, &mut waits_for);
         }
         asks = tokio::select! {
             () = stop.cancelled() => return,
@@ -98,10 +105,14 @@ async fn update(
     }
 }
 
-/// Logs which nodes keep the others from using newer formats, when that changes.
-fn tell_who_holds_back(system: &SystemShard, told: &mut Vec<String>) {
+/// Logs which nodes keep the others from using newer formats, when that changes. Nodes of the first version do not say
+/// what they run: `oldest` are those that answered so, as opposed to nodes that have not answered yet.
+fn tell_who_holds_back(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &mut Vec<String>) {
     let map = system.map().borrow().clone();
-    let names: Vec<String> = held_back_by(&map).into_iter().map(str::to_owned).collect();
+    let is_known = |name: &&str| {
+        map.node_named(name).is_some_and(|node| !node.program.is_unknown() || oldest.contains(&node.id))
+    };
+    let names: Vec<String> = held_back_by(&map).into_iter().filter(is_known).map(str::to_owned).collect();
     if names != *told {
         match names.is_empty() {
             true => tracing::info!("all nodes read the newest formats"),

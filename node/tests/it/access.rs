@@ -2,6 +2,8 @@
 
 mod change;
 pub(crate) mod cluster;
+mod refusals;
+mod secrets;
 mod tls;
 
 use std::time::Duration;
@@ -332,11 +334,11 @@ fn the_command_line_logs_in_and_says_what_silence_may_mean() {
     assert_eq!(run("writer", &["put", "default/a", "hello"]).status.code(), Some(0));
     assert_eq!(said(run("reader", &["get", "default/a", "--raw"])), (Some(0), "hello".to_owned()));
     let (code, text) = said(run("reader", &["--timeout", "2s", "put", "default/a", "bye"]));
-    assert!(code == Some(3) && text.contains("you may not do this"), "{text}");
+    assert!(code == Some(1) && text.contains("FORBIDDEN"), "{text}");
     let (code, text) = said(run("stranger", &["--timeout", "2s", "get", "default/a"]));
-    assert!(code == Some(3) && text.contains("does not know stranger"), "{text}");
+    assert!(code == Some(1) && text.contains("unknown user \"stranger\""), "{text}");
     let (code, text) = said(odgm(&["--connect", node.endpoint(), "--timeout", "2s", "get", "default/a"]));
-    assert!(code == Some(3) && text.contains("--user"), "{text}");
+    assert!(code == Some(1) && text.contains("--user"), "{text}");
 
     let file = node.dir().join("rules.yaml");
     std::fs::write(&file, CONFIGURATION).unwrap();

@@ -202,8 +202,9 @@ fn zenoh_s_keys_that_would_do_nothing_are_refused_by_name() {
     let alone =
         load("zenoh: {config: {transport: {auth: {usrpwd: {dictionary_file: f}}}}}", &[], &[]).unwrap();
     assert_eq!(alone.warnings, Vec::<String>::new());
-    let tls = load("zenoh: {listen: ['tls/127.0.0.1:7447']}", &[], &[]).unwrap();
-    assert!(tls.warnings[0].contains("busy links over TLS"), "{:?}", tls.warnings);
+    let warnings = |zenoh: &str| load(&format!("zenoh: {{{zenoh}}}"), &[], &[]).unwrap().warnings.join(" ");
+    assert_eq!(warnings("listen: [tls/127.0.0.1:7447]"), "");
+    assert!(warnings("listen: [tls/127.0.0.1:7447], connect: [tls/a:7447]").contains("zenoh's own TLS link"));
 }
 
 #[test]

@@ -99,6 +99,7 @@ async fn equal_replicas_pass_without_waking_and_under_load() {
     assert!(cluster[1].refused(&["cluster", "check", "absent"]).contains("NO_COLLECTION"));
 
     let options = LoadOptions {
+        login: Default::default(),
         collection: collection("default"),
         partitions: 1,
         clients: 4,

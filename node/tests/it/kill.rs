@@ -27,6 +27,7 @@ async fn kill_under_load(seed: u64) {
     let setup = Setup::default();
     let mut cluster = Cluster::start(&setup);
     let load = LoadOptions {
+        login: Default::default(),
         collection: collection("default"),
         partitions: setup.partitions,
         clients: usize::try_from(sized("ODGM_CLIENTS", 8)).unwrap(),

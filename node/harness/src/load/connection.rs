@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use odgm_shard::client::{ClientOptions, GridClient};
+use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 
@@ -21,16 +22,17 @@ const PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Connection {
     endpoints: Vec<String>,
+    login: Login,
     client: Option<GridClient>,
 }
 
 impl Connection {
     /// Will connect to one of these nodes: first to that with this number.
-    pub fn new(endpoints: &[String], first: usize) -> Self {
+    pub fn new(endpoints: &[String], login: &Login, first: usize) -> Self {
         let mut endpoints = endpoints.to_vec();
         let count = endpoints.len();
         endpoints.rotate_left(first % count);
-        Connection { endpoints, client: None }
+        Connection { endpoints, login: login.clone(), client: None }
     }
 
     /// The client; `None` when no node accepted the session.
@@ -38,7 +40,7 @@ impl Connection {
         if self.client.is_none() {
             let options = SessionOptions {
                 connect_timeout: Some(OPENING),
-                ..SessionOptions::client(self.endpoints.clone())
+                ..SessionOptions::client(self.endpoints.clone()).login(&self.login)
             };
             let opened = tokio::time::timeout(OPENING * 2, ZenohSession::open(&options, "torture")).await;
             let Ok(Ok(session)) = opened else {

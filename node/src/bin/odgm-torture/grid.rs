@@ -12,6 +12,7 @@ use odgm_harness::{Cluster, Plane, Setup, Wires, key};
 use odgm_shard::client::{ClientError, GridClient, Put, PutCondition};
 use odgm_shard::object::{CollectionName, ObjectKey};
 use odgm_shard::protocol::Code;
+use odgm_transport::login::Login;
 use rand::RngCore;
 
 use crate::disk::Disk;
@@ -36,6 +37,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Grid {
     nodes: Cluster,
     pub(crate) wires: Wires,
+    pub(crate) login: Login,
     frozen: [bool; NODES],
     connection: Connection,
     collection: CollectionName,
@@ -55,7 +57,7 @@ impl Grid {
         dir: &Path,
         program: &Path,
         collection: CollectionName,
-        settings: &[String],
+        (settings, is_encrypted): (&[String], bool),
         disks: Vec<Disk>,
         clocks: Option<WallClocks>,
     ) -> anyhow::Result<Self> {
@@ -80,10 +82,12 @@ impl Grid {
         if let Some(clocks) = &clocks {
             (0..NODES).for_each(|node| nodes[node].set_environment(clocks.environment(node)));
         }
-        let connection = Connection::new(&nodes.endpoints(), 0);
+        let login = if is_encrypted { nodes.encrypt("tls") } else { Login::default() };
+        let connection = Connection::new(&nodes.endpoints(), &login, 0);
         let mut grid = Grid {
             nodes,
             wires,
+            login,
             frozen: [false; NODES],
             connection,
             collection,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use odgm_transport::Session;
+use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -21,7 +22,7 @@ pub(crate) struct IdleClients(Vec<Arc<ZenohSession>>);
 
 impl IdleClients {
     /// Connects clients to the nodes in turn.
-    pub(crate) async fn connect(endpoints: &[String]) -> Self {
+    pub(crate) async fn connect(endpoints: &[String], login: &Login) -> Self {
         // Each is an open file here, too.
         let files = getrlimit(Resource::Nofile);
         let raised = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, maximum: files.maximum });
@@ -30,8 +31,10 @@ impl IdleClients {
         }
         let open = |client: usize| {
             let connect = vec![endpoints[client % endpoints.len()].clone()];
-            let options =
-                SessionOptions { connect_timeout: Some(PATIENCE), ..SessionOptions::client(connect) };
+            let options = SessionOptions {
+                connect_timeout: Some(PATIENCE),
+                ..SessionOptions::client(connect).login(login)
+            };
             async move { ZenohSession::open(&options, "idle").await.ok() }
         };
         let opened = futures_util::stream::iter((0..CLIENTS).map(open)).buffer_unordered(TOGETHER);

@@ -111,7 +111,7 @@ impl Nemesis {
                 self.change_timing(node, leader).await;
             }
             Kind::IdleSessions => {
-                let idle = IdleClients::connect(&self.grid.endpoints()).await;
+                let idle = IdleClients::connect(&self.grid.endpoints(), &self.grid.login).await;
                 if idle.count() < CLIENTS {
                     let few = format!("only {} of {CLIENTS} idle clients are connected", idle.count());
                     self.shared.record.violated(few);

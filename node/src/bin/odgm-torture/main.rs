@@ -14,6 +14,7 @@ mod nemesis;
 mod report;
 mod restored_volume;
 mod run;
+mod vanishing;
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -73,6 +74,9 @@ struct Options {
     /// rolling restarts, each on a cluster that is well.
     #[arg(long)]
     availability: Option<u64>,
+    /// With access control and TLS on both ports, and with clients that vanish during their handshakes.
+    #[arg(long)]
+    encrypted: bool,
     /// Further settings of the nodes, as `odgm start` takes them.
     #[arg(long)]
     set: Vec<String>,

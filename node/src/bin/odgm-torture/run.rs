@@ -76,7 +76,9 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
         ensure!(!kinds.is_empty(), "--faults: no clocks that can be set: {unset}");
     }
     let program = program(options)?;
-    let grid = Grid::start(&dir, &program, collection.clone(), &options.set, disks, clocks).await?;
+    let grid =
+        Grid::start(&dir, &program, collection.clone(), (&options.set, options.encrypted), disks, clocks)
+            .await?;
     eprintln!("three nodes serve, in {}", dir.display());
     let began = Instant::now();
     let load = LoadOptions {
@@ -84,9 +86,11 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
         partitions: PARTITIONS,
         clients: options.clients,
         seed: options.seed,
+        login: grid.login.clone(),
         pause: if options.availability.is_some() { QUIET } else { UNDER_FAULTS },
     };
     let load = Load::start(grid.endpoints(), &dir, load).context("the history")?;
+    let vanishing = options.encrypted.then(|| crate::vanishing::start(grid.endpoints()));
     let shared = load.shared().clone();
     let mut nemesis = Nemesis::new(grid, shared.clone(), options.seed, kinds);
     denied.into_iter().for_each(|denied| nemesis.note(format!("no disks of the nodes' own: {denied}")));
@@ -97,6 +101,7 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     }
     eprintln!("everything is healed");
     nemesis.await_recovery(Kind::KillAll).await;
+    drop(vanishing);
     let mut report = Report { load: load.finish().await, ..Report::default() };
     nemesis.grid.stop().await;
     beating.abort();

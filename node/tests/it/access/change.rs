@@ -2,10 +2,8 @@
 
 use std::path::Path;
 
-use odgm_harness::{Node, odgm, stderr, stdout, until};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
-
-use super::tls::sign;
+use odgm_harness::{Authority, Node, odgm, stderr, stdout, until};
+use odgm_transport::held_port::HeldPort;
 
 const USERS: &str = "
 access:
@@ -30,7 +28,7 @@ fn run(
     let login = dir.join("login").display().to_string();
     let authority = dir.join("ca.pem").display().to_string();
     let mut all = vec!["--connect", endpoint, "--timeout", "3s", "--user", user, "--password-file", &login];
-    if endpoint.starts_with("quic") {
+    if !endpoint.starts_with("tcp") {
         all.extend(["--cacert", &authority]);
     }
     let output = odgm(&[&all, command].concat());
@@ -48,56 +46,135 @@ fn users_roles_and_passwords_change_without_a_restart() {
     let (first, second) = (("alice", "first password"), ("alice", "second password"));
     let (bob, carol) = (("bob", "password of bob"), ("carol", "password of carol"));
     assert_eq!(run(first, &["put", "default/a", "hello"]).0, Some(0));
-    assert_eq!(run(bob, &["put", "default/a", "bye"]).0, Some(3));
+    assert_eq!(run(bob, &["put", "default/a", "bye"]).0, Some(1));
 
     write(dir, "alice", "second password");
     until("the new password is taken", || {
         run(second, &["get", "default/a", "--raw"]) == (Some(0), "hello".to_owned())
     });
-    assert_eq!(run(first, &["get", "default/a"]).0, Some(3));
+    assert_eq!(run(first, &["get", "default/a"]).0, Some(1));
 
-    write(dir, "odgm.yaml", "access: {users: {}}");
-    until("the mistake is said", || node.log().contains("the client port stays as it is"));
+    write(dir, "odgm.yaml", "access: {users: ");
+    until("the mistake is logged", || node.log().contains("is not fully in effect"));
     assert_eq!(run(bob, &["get", "default/a", "--raw"]).0, Some(0));
 
     let users = USERS.replace("bob: {password: password of bob", "carol: {password: password of carol");
     write(dir, "odgm.yaml", &users.replace("reader", "admin"));
     until("the new user may write", || run(carol, &["put", "default/a", "changed"]).0 == Some(0));
-    assert_eq!(run(bob, &["get", "default/a"]).0, Some(3));
+    assert_eq!(run(bob, &["get", "default/a"]).0, Some(1));
     assert_eq!(run(second, &["get", "default/a", "--raw"]), (Some(0), "changed".to_owned()));
 }
 
-/// Writes an authority, and a certificate of it for the node.
-fn certify(dir: &Path) {
-    let (key, mut authority) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    write(dir, "ca.pem", &authority.self_signed(&key).unwrap().pem());
-    sign(dir, &Issuer::new(authority, key), "node", "127.0.0.1");
+fn problems(node: &Node) -> String {
+    node.status().unwrap_or_default()["access"]["problems"].to_string()
 }
 
 #[test]
-fn a_new_certificate_is_shown_without_a_restart() {
+fn a_revocation_takes_effect_beside_mistakes_and_these_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
-    certify(dir);
     write(dir, "alice", "first password");
-    let tls = "{listen_certificate: DIR/node.pem, listen_private_key: DIR/node.key}";
-    write(dir, "odgm.yaml", &format!("{USERS}zenoh: {{config: {{transport: {{link: {{tls: {tls}}}}}}}}}"));
-    let port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let endpoint = format!("quic/127.0.0.1:{port}");
-    let node = Node::start_with(Some(&dir.join("odgm.yaml")), &[&format!("zenoh.listen={endpoint}")]);
-    let run = |command: &[&str]| run(&endpoint, dir, ("alice", "first password"), command);
-    assert_eq!(run(&["put", "default/a", "hello"]).0, Some(0));
+    let users = USERS.replace("[writer]", "[admin]");
+    write(dir, "odgm.yaml", &users);
+    let config = dir.join("odgm.yaml");
+    let node = Node::start_with(Some(&config), &[]);
+    let run = |login, command: &[&str]| run(node.endpoint(), dir, login, command);
+    let (alice, bob) = (("alice", "first password"), ("bob", "password of bob"));
+    let without_bob = users.replace("bob: {password: password of bob", "robot: {password_file: DIR/missing");
+    for (changed, mistake) in
+        [(without_bob.clone(), "/missing"), (without_bob + "raft: {hertbeat: 1s}", "hertbeat")]
+    {
+        until("bob is in, and nothing is reported", || {
+            run(bob, &["access", "whoami"]).0 == Some(0) && problems(&node) == "[]"
+        });
+        write(dir, "odgm.yaml", &changed);
+        let checked = odgm(&["config", "check", "--config", config.to_str().unwrap()]);
+        assert!(checked.status.code() == Some(1) && stderr(&checked).contains(mistake), "{checked:?}");
+        until("the mistake is reported", || problems(&node).contains(mistake));
+        assert_eq!(run(bob, &["access", "whoami"]).0, Some(1));
+        assert!(!node.fetch("/metrics").contains("odgm_access_problems 0"));
+        until("the status names it", || run(alice, &["cluster", "status"]).1.contains(mistake));
+        write(dir, "odgm.yaml", &users);
+    }
+}
 
-    let key = std::fs::read(dir.join("node.key")).unwrap();
-    certify(dir);
-    let new = std::fs::read(dir.join("node.key")).unwrap();
-    std::fs::write(dir.join("node.key"), key).unwrap();
-    until("the mistake is said", || node.log().contains("the client port stays as it is"));
-    std::fs::write(dir.join("node.key"), new).unwrap();
-    // A client that gives up while the port opens would block it: see docs/known-issues.md.
-    until("the port is open again", || node.log().matches("listening for clients").count() == 2);
-    until("the new certificate is shown", || {
-        run(&["get", "default/a", "--raw"]) == (Some(0), "hello".to_owned())
+const TLS: &str = "
+zenoh:
+  config: {transport: {link: {tls: {root_ca_certificate: DIR/ca.pem, listen_certificate: DIR/node.pem, listen_private_key: DIR/node.key}}}}
+";
+
+#[test]
+fn only_a_certificate_that_clients_accept_is_installed() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let (authority, other) = (Authority::create(dir, "ca"), Authority::create(dir, "other"));
+    authority.sign("node");
+    write(dir, "alice", "first password");
+    write(dir, "odgm.yaml", &format!("{USERS}{TLS}"));
+    let port = HeldPort::any();
+    let endpoint = format!("tls/{}", port.address());
+    let node = Node::start_with(Some(&dir.join("odgm.yaml")), &[&format!("zenoh.listen={endpoint}")]);
+    let is_reached = || run(&endpoint, dir, ("alice", "first password"), &["access", "whoami"]).0 == Some(0);
+    let is_refused = |reason: &str| {
+        until(reason, || problems(&node).contains(reason));
+        until("the installed certificate is presented", is_reached);
+    };
+    let until_year = |year| {
+        move |certificate: &mut rcgen::CertificateParams| {
+            certificate.not_after = rcgen::date_time_ymd(year, 1, 1)
+        }
+    };
+
+    authority.sign_with("node", until_year(2001));
+    is_refused("expired on");
+    other.sign("node");
+    is_refused("is not signed by an authority");
+    let elsewhere = vec![rcgen::SanType::DnsName("elsewhere.example".try_into().unwrap())];
+    authority.sign_with("node", |certificate| certificate.subject_alt_names = elsewhere);
+    is_refused("none of the names");
+    write(dir, "node.key", &rcgen::KeyPair::generate().unwrap().serialize_pem());
+    is_refused("does not belong to");
+
+    authority.sign_with("node", until_year(2100));
+    until("the new expiry is a metric", || {
+        node.fetch("/metrics").contains("odgm_certificate_expiry_timestamp_seconds 4102444800")
     });
+    until("it is presented", is_reached);
+    assert!(problems(&node) == "[]" && !node.log().contains("clients connect again"), "{}", node.log());
+
+    Authority::create(dir, "ca").sign("node");
+    until("a new authority is installed with its certificate", is_reached);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_listeners_survive_a_reload_while_clients_are_connected() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    Authority::create(dir, "ca").sign("node");
+    write(dir, "alice", "password of alice");
+    write(dir, "odgm.yaml", &format!("{USERS}{TLS}"));
+    let ports: [HeldPort; 5] = std::array::from_fn(|_| HeldPort::any());
+    // zenoh itself serves the last two, and must bind them again.
+    let kinds =
+        [("tcp", ""), ("tls", ""), ("quic", ""), ("tcp", "#so_sndbuf=65000"), ("quic", "?multistream=auto")];
+    let endpoints = Vec::from_iter(
+        kinds.iter().zip(&ports).map(|((protocol, _), port)| format!("{protocol}/{}", port.address())),
+    );
+    let listen = Vec::from_iter(
+        endpoints.iter().zip(kinds).map(|(endpoint, (_, options))| format!("{endpoint}{options}")),
+    );
+    let mut node = Node::start_with(Some(&dir.join("odgm.yaml")), &[&format!("zenoh.listen={listen:?}")]);
+    let authority = format!("{:?}", dir.join("ca.pem"));
+    let mut connected = Vec::new();
+    for endpoint in &endpoints {
+        let settings = [("mode", "\"client\""), ("transport/link/tls/root_ca_certificate", &authority)];
+        connected.push(super::open(endpoint, "alice", &settings).await);
+    }
+    write(dir, "alice", "second password");
+    for endpoint in &endpoints {
+        until(endpoint, || {
+            run(endpoint, dir, ("alice", "second password"), &["access", "whoami"]).0 == Some(0)
+        });
+    }
+    assert!(node.ended().is_none());
 }

@@ -1,0 +1,212 @@
+//! Reads, creates and patches objects in the namespace of this pod, with the token of its service account.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use axum::body::Body;
+use hyper::{Method, Request, StatusCode, header};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::client::WebPkiServerVerifier;
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+
+/// Where Kubernetes mounts the token, the namespace and the CA certificate.
+const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// A request that gets no answer, or a server error, is sent this often.
+const ATTEMPTS: u32 = 3;
+const MAX_RESPONSE_BYTES: usize = 4 << 20;
+
+/// A kind of object.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    ConfigMap,
+    Secret,
+    Service,
+    StatefulSet,
+}
+
+/// The service account lacks a permission, or no longer exists.
+#[derive(Debug, thiserror::Error)]
+#[error("Kubernetes API: access denied: {0}")]
+pub(super) struct Denied(String);
+
+#[derive(Debug)]
+pub(super) struct Api {
+    host: String,
+    port: u16,
+    namespace: String,
+    tls: Arc<ClientConfig>,
+}
+
+impl Api {
+    /// Whether this pod has a token.
+    pub(super) fn is_available() -> bool {
+        Path::new(ACCOUNT).join("token").exists()
+    }
+
+    pub(super) fn in_pod() -> anyhow::Result<Self> {
+        let variable =
+            |name: &str| std::env::var(name).with_context(|| format!("{name}: this is not a Kubernetes pod"));
+        let (host, port) =
+            (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+        let trusted =
+            CertificateDer::pem_slice_iter(read("ca.crt")?.as_bytes()).collect::<Result<Vec<_>, _>>()?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let signed =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+        let tls = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Trust { trusted, signed }))
+            .with_no_client_auth();
+        Ok(Api { host, port, namespace: read("namespace")?.trim().to_owned(), tls: Arc::new(tls) })
+    }
+
+    /// `None` when there is no such object.
+    pub(super) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
+        self.request(Method::GET, &self.path(kind, name), None).await
+    }
+
+    /// Fails when the object exists.
+    pub(super) async fn create(&self, kind: Kind, object: &Value) -> anyhow::Result<()> {
+        let path = self.path(kind, "");
+        let created = self.request(Method::POST, path.trim_end_matches('/'), Some(object)).await?;
+        created.map(drop).context("the namespace does not exist")
+    }
+
+    /// Applies a JSON merge patch (RFC 7396).
+    pub(super) async fn patch(&self, kind: Kind, name: &str, patch: &Value) -> anyhow::Result<()> {
+        let patched = self.request(Method::PATCH, &self.path(kind, name), Some(patch)).await?;
+        patched.map(drop).with_context(|| format!("{kind:?} {name} was deleted meanwhile"))
+    }
+
+    fn path(&self, kind: Kind, name: &str) -> String {
+        let (group, resource) = match kind {
+            Kind::ConfigMap => ("api", "configmaps"),
+            Kind::Secret => ("api", "secrets"),
+            Kind::Service => ("api", "services"),
+            Kind::StatefulSet => ("apis/apps", "statefulsets"),
+        };
+        format!("/{group}/v1/namespaces/{}/{resource}/{name}", self.namespace)
+    }
+
+    async fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<Option<Value>> {
+        let mut attempt = 1;
+        let (status, answer) = loop {
+            let sent = tokio::time::timeout(TIMEOUT, self.send(&method, path, body)).await;
+            match sent.unwrap_or_else(|_| bail!("no answer within {TIMEOUT:?}")) {
+                Ok((status, answer)) if !status.is_server_error() || attempt == ATTEMPTS => {
+                    break (status, answer);
+                }
+                Err(error) if attempt == ATTEMPTS => {
+                    return Err(error.context(format!("Kubernetes API: {method} {path}")));
+                }
+                _ => attempt += 1,
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        };
+        match status {
+            StatusCode::NOT_FOUND => Ok(None),
+            status if status.is_success() => Ok(Some(answer)),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                Err(Denied(answer["message"].to_string()).into())
+            }
+            status => bail!("Kubernetes API: {method} {path}: {status}: {}", answer["message"]),
+        }
+    }
+
+    async fn send(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> anyhow::Result<(StatusCode, Value)> {
+        let socket = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
+        let server = socket.peer_addr()?;
+        let name = ServerName::try_from(self.host.clone())?;
+        let secured = TlsConnector::from(self.tls.clone()).connect(name, socket).await?;
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(secured)).await?;
+        let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::HOST, server.to_string())
+            .header(header::USER_AGENT, "odgm")
+            // Read for each request: the kubelet renews it.
+            .header(header::AUTHORIZATION, format!("Bearer {}", read("token")?.trim()))
+            .header(
+                header::CONTENT_TYPE,
+                if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" },
+            )
+            .body(body.map(Value::to_string).unwrap_or_default())?;
+        let response = sender.send_request(request).await?;
+        let status = response.status();
+        let bytes = axum::body::to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await?;
+        Ok((status, serde_json::from_slice(&bytes).unwrap_or_default()))
+    }
+}
+
+fn read(file: &str) -> anyhow::Result<String> {
+    let path = Path::new(ACCOUNT).join(file);
+    std::fs::read_to_string(&path).with_context(|| path.display().to_string())
+}
+
+/// Accepts a certificate that `ca.crt` has signed, or one that is itself in `ca.crt`, as in clusters whose API server has a
+/// self-signed certificate.
+#[derive(Debug)]
+struct Trust {
+    trusted: Vec<CertificateDer<'static>>,
+    signed: Arc<WebPkiServerVerifier>,
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        match self.trusted.iter().any(|trusted| trusted.as_ref() == certificate.as_ref()) {
+            true => Ok(ServerCertVerified::assertion()),
+            false => self.signed.verify_server_cert(certificate, intermediates, name, ocsp, now),
+        }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.signed.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.signed.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signed.supported_verify_schemes()
+    }
+}

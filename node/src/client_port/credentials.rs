@@ -1,0 +1,39 @@
+//! What the client port reloads while the node runs: users, roles, passwords and certificates.
+//!
+//! A reload applies all that can be used. An entry that cannot be used grants nothing, so a mistake in one entry never
+//! delays the revocation of another.
+
+use odgm_transport::relay::ServerTls;
+
+use crate::access::Access;
+use crate::config::{NodeConfig, ReloadedAccess, certificate_time};
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Credentials {
+    pub(super) access: Option<Access>,
+    pub(super) tls: ServerTls,
+}
+
+impl Credentials {
+    /// The credentials that follow these, and what could not be used. `config` is that of the start. Waits for the disk.
+    pub(super) fn reload(&self, loaded: ReloadedAccess, config: &NodeConfig) -> (Credentials, Vec<String>) {
+        let now = certificate_time();
+        let (tls, unusable) = self.tls.reload(&config.client_session(), now);
+        let mut problems: Vec<String> =
+            unusable.iter().map(|problem| format!("not installed: {problem}")).collect();
+        problems.extend(tls.validity_problem(now).map(|problem| problem.to_string()));
+        let is_switched = loaded.is_enabled().is_some_and(|is_enabled| is_enabled != self.access.is_some());
+        if is_switched {
+            problems.push(
+                "access control is turned on or off only by stopping all nodes and starting them".into(),
+            );
+        }
+        let access = self.access.as_ref().map(|access| {
+            problems.extend_from_slice(loaded.errors());
+            let (access, unreadable) = access.changed(loaded.over(access.options()));
+            problems.extend(unreadable);
+            access
+        });
+        (Credentials { access, tls }, problems)
+    }
+}

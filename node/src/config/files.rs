@@ -1,0 +1,50 @@
+//! Reads the files that a configuration names, as a start would, and reports all that cannot be used.
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use odgm_transport::relay::ServerTls;
+use odgm_transport::secrets::Secrets;
+
+use super::NodeConfig;
+use super::secret::read_password;
+
+/// The time by which certificates are valid.
+#[expect(clippy::disallowed_methods, reason = "clients compare with the real clock")]
+pub(crate) fn certificate_time() -> SystemTime {
+    SystemTime::now()
+}
+
+impl NodeConfig {
+    /// The errors in the files with passwords, certificates and the cluster secret. Files in a directory for which
+    /// `is_skipped` holds are not read.
+    pub(crate) fn check_files(&self, is_skipped: impl Fn(&Path) -> bool) -> Vec<String> {
+        let is_read = |file: &str| !file.is_empty() && !Path::new(file).parent().is_some_and(&is_skipped);
+        let mut errors = Vec::new();
+        let users = self.access.iter().flat_map(|access| &access.users);
+        for (name, user) in users.filter(|(_, user)| is_read(&user.password_file)) {
+            errors.extend(read_password(name, &user.password_file).err());
+        }
+        if is_read(&self.cluster.secret_file) {
+            errors.extend(self.read_secrets().err().map(|error| format!("{error:#}")));
+        }
+        let session = self.client_session();
+        if session.certificate_files().unwrap_or_default().iter().all(|file| is_read(file)) {
+            let problem =
+                ServerTls::read(&session).map_or_else(Some, |tls| tls.validity_problem(certificate_time()));
+            errors.extend(problem.map(|problem| problem.to_string()));
+        }
+        errors
+    }
+
+    /// The secrets of the cluster, the own one first.
+    pub(crate) fn read_secrets(&self) -> anyhow::Result<Secrets> {
+        let path = &self.cluster.secret_file;
+        if path.is_empty() {
+            return Ok(Secrets::default());
+        }
+        let parsed =
+            std::fs::read(path).map_err(|error| error.to_string()).and_then(|file| Secrets::parse(&file));
+        parsed.map_err(|error| anyhow::anyhow!("cluster.secret_file {path}: {error}"))
+    }
+}

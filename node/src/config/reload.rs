@@ -1,0 +1,124 @@
+//! The section `access` as a running node reloads it: also from a configuration with errors, so that a mistake in one place
+//! does not delay a revocation in another. A user, certificate or grant with an error is left out.
+
+use std::collections::BTreeMap;
+
+use figment::value::{Dict, Value};
+use serde::de::DeserializeOwned;
+
+use super::{AccessOptions, NodeConfig, document};
+
+/// The usable part of the section `access`, and the errors of the configuration.
+#[derive(Debug, Clone)]
+pub(crate) struct ReloadedAccess {
+    section: Section,
+    errors: Vec<String>,
+}
+
+#[derive(Debug, Clone)]
+enum Section {
+    /// Of a valid configuration.
+    Valid(Option<AccessOptions>),
+    /// Of a configuration with errors, as it was written.
+    Unchecked(Dict),
+    Unreadable,
+}
+
+impl ReloadedAccess {
+    pub(crate) fn valid(config: NodeConfig) -> Self {
+        ReloadedAccess { section: Section::Valid(config.access), errors: Vec::new() }
+    }
+
+    /// `section` is what the configuration has under `access`, if that much can be read.
+    pub(crate) fn invalid(section: Option<Value>, errors: Vec<String>) -> Self {
+        let section = section.and_then(Value::into_dict).map_or(Section::Unreadable, Section::Unchecked);
+        ReloadedAccess { section, errors }
+    }
+
+    pub(crate) fn errors(&self) -> &[String] {
+        &self.errors
+    }
+
+    /// Whether the configuration has the section; `None` when that is not known.
+    pub(crate) fn is_enabled(&self) -> Option<bool> {
+        match &self.section {
+            Section::Valid(options) => Some(options.is_some()),
+            Section::Unchecked(_) => Some(true),
+            Section::Unreadable => None,
+        }
+    }
+
+    /// What takes effect in place of `installed`.
+    pub(crate) fn over(&self, installed: &AccessOptions) -> AccessOptions {
+        match &self.section {
+            Section::Valid(Some(options)) => options.clone(),
+            Section::Valid(None) | Section::Unreadable => installed.clone(),
+            Section::Unchecked(section) => salvage(section, installed),
+        }
+    }
+}
+
+fn salvage(section: &Dict, installed: &AccessOptions) -> AccessOptions {
+    // With an unknown key, an absent one is taken to be misspelled, and stays as it is.
+    let has_unknown_key =
+        section.keys().any(|key| !["users", "certificates", "roles"].contains(&key.as_str()));
+    let mut options = if has_unknown_key { installed.clone() } else { AccessOptions::default() };
+    if let Some(users) = section.get("users") {
+        options.users = entries(users, read);
+    }
+    if let Some(certificates) = section.get("certificates") {
+        options.certificates = entries(certificates, read);
+    }
+    if let Some(roles) = section.get("roles") {
+        options.roles = entries(roles, |grants| Some(grants.as_array()?.iter().filter_map(read).collect()));
+    }
+    options.retain_valid();
+    options
+}
+
+fn entries<T>(map: &Value, read: impl Fn(&Value) -> Option<T>) -> BTreeMap<String, T> {
+    map.as_dict()
+        .into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name.clone(), read(value)?)))
+        .collect()
+}
+
+fn read<T: DeserializeOwned>(value: &Value) -> Option<T> {
+    document::read(&mut value.clone()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BEFORE: &str = "
+        users: {alice: {password: password a, roles: [admin]}, bob: {password: password b, roles: [arms]}}
+        roles: {arms: [{collections: [a], allow: [read]}, {collections: [b], allow: [write]}]}";
+
+    /// The users with their roles, and the number of grants of `arms`, after a reload with errors.
+    fn after(section: &str) -> (String, usize) {
+        let tree = Value::serialize(serde_yaml::from_str::<serde_yaml::Value>(section).unwrap()).unwrap();
+        let options =
+            ReloadedAccess::invalid(Some(tree), Vec::new()).over(&serde_yaml::from_str(BEFORE).unwrap());
+        let users: Vec<_> =
+            options.users.iter().map(|(name, user)| format!("{name}:{}", user.roles.join("+"))).collect();
+        (users.join(" "), options.grants("arms").len())
+    }
+
+    #[test]
+    fn an_error_in_one_entry_delays_no_revocation() {
+        for (from, to, users, grants) in [
+            ("bob: {password: password b", "carol: {password: short", "alice:admin", 2),
+            ("bob: {password: password b", "carol: {pasword: password c", "alice:admin", 2),
+            ("roles: [admin]", "roles: [reader, admn]", "alice:reader bob:arms", 2),
+            ("allow: [write]", "allow: [wrte]", "alice:admin bob:arms", 1),
+            ("collections: [b]", "collections: [B!]", "alice:admin bob:arms", 1),
+            ("users:", "user:", "alice:admin bob:arms", 2),
+        ] {
+            assert_eq!(after(&BEFORE.replace(from, to)), (users.to_owned(), grants), "{to}");
+        }
+        assert_eq!(after("users:"), (String::new(), 0));
+        assert_eq!(after("7"), ("alice:admin bob:arms".to_owned(), 2));
+    }
+}
