@@ -46,7 +46,9 @@ def helm(verb: str, *arguments: str) -> None:
 def known_names() -> set[str]:
     """What there is of the release: the chart's objects, the pods of its StatefulSet and their claims."""
     objects = [one for one in yaml.safe_load_all(render(*RELEASE)) if one]
-    names = {one["metadata"]["name"] for one in objects} | {"grid-secret", "grid-passwords"}
+    # Under `helm template` the names of Jobs end in a hash.
+    names = {re.sub(r"-[0-9a-f]{8}$", "", one["metadata"]["name"]) for one in objects}
+    names |= {"grid-secret", "grid-passwords", "grid-odgm-access", "grid-odgm-tls"}
     for one in (one for one in objects if one["kind"] == "StatefulSet"):
         pods = {f"{one['metadata']['name']}-{number}" for number in range(one["spec"]["replicas"])}
         names |= pods | {

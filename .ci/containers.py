@@ -14,9 +14,8 @@ import time
 import uuid
 from collections.abc import Callable
 
-import yaml
 import zenoh
-from stateful_set import NAME, ROOT, StatefulSet, build_image, done, has_engine, run
+from stateful_set import NAME, StatefulSet, build_image, has_engine, run
 
 IMAGE = "odgm-test"
 WRITERS = 4
@@ -117,12 +116,12 @@ class Grid:
 
     def refuse_a_wrong_value(self) -> None:
         self.pods.configure("config.raft.heartbeat=99h")
-        refused = self.pods.run_job(self.pods.check)
+        refused = self.pods.run_job(self.pods.jobs["config-check"])
         assert refused.returncode != 0 and "raft.heartbeat" in refused.stderr, refused
 
     def change_a_value(self) -> None:
         self.pods.configure("config.raft.heartbeat=120ms")
-        checked = self.pods.run_job(self.pods.check)
+        checked = self.pods.run_job(self.pods.jobs["config-check"])
         assert checked.returncode == 0, checked.stderr
         for pod in (2, 1, 0):
             self.pods.replace(pod)
@@ -134,9 +133,8 @@ class Grid:
 
     def shrink(self, before: int, after: int) -> None:
         """As the chart does before an upgrade to fewer pods."""
-        upgrade = done(str(ROOT / ".ci/running_release.py"), str(before), f"replicaCount={after}")
-        jobs = [one for one in yaml.safe_load_all(upgrade) if one and one["metadata"]["name"] == f"{NAME}-remove-nodes"]
-        removed = self.pods.run_job(jobs[0])
+        self.pods.configure(f"replicaCount={after}")
+        removed = self.pods.run_job(self.pods.jobs["prepare"])
         assert removed.returncode == 0, removed.stderr
         self.pods.delete(*range(after, before), removed=True)
 

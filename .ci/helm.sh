@@ -34,6 +34,7 @@ accepted config --set config.storage.log.sync=always,config.raft.heartbeat=200ms
 accepted access --set 'access.enabled=true,access.users.alice={writer},access.passwords=grid-passwords'
 accepted issuer --set 'access.enabled=true,access.tls.issuer.name=internal,access.tls.names={odgm.example}'
 accepted certificates --set 'access.enabled=true,access.tls.secret=grid-tls,access.certificates.gate={reader}'
+accepted no-api --set access.enabled=true,access.quic=false,rbac.create=false,access.tls.secret=a,networkPolicy.enabled=true
 accepted token --set httpToken.name=grid-http,serviceMonitor.enabled=true
 
 accepted older --kube-version 1.27 --set preStopSeconds=5
@@ -86,7 +87,10 @@ assert {"name": "ODGM_CLUSTER__EXPECTED_NODES", "value": "3"} in check, check
 headless = [s for s in kind("Service") if s["spec"].get("clusterIP") == "None"]
 assert [s["metadata"]["name"] for s in headless] == [kind("StatefulSet")[0]["spec"]["serviceName"]]
 assert headless[0]["spec"]["publishNotReadyAddresses"] is True
-assert template["spec"]["containers"][0]["lifecycle"] == {"preStop": {"sleep": {"seconds": 5}}}
+assert template["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"][:4] == ["odgm", "kubernetes", "pre-stop", "--delay=5"]
+jobs, others = ({j["metadata"]["name"] for j in kind("Job", among)} for among in (documents, seven))
+assert len(jobs) == 2 and not jobs & others, "`kubectl apply` would have to change a Job"
+assert all("pre-rollback" in j["metadata"]["annotations"]["helm.sh/hook"] for j in kind("Job")), "a rollback skips a Job"
 print("rendered: peers, bootstrap node, config file and headless service are as the node needs them")
 PY
 
@@ -94,11 +98,9 @@ tested() { helm template grid helm --show-only templates/tests/put-get.yaml "$@"
 [[ $(tested) == default/helm-test && $(tested --set 'config.collections[0].name=robots') == robots/helm-test ]]
 echo "rendered: \`helm test\` uses a collection that there is"
 
-# Fewer pods: the nodes that go are removed first, the highest number first. As many or more: nothing is removed.
-removed() { .ci/running_release.py "$@" | sed -n 's/^ *args: \[node, remove, "\([^"]*\)".*/\1/p' | tr '\n' ' '; }
-[[ $(removed 5 replicaCount=3) == "grid-odgm-4 grid-odgm-3 " ]]
-[[ -z $(removed 3 replicaCount=3)$(removed 3 replicaCount=5) ]]
-echo "rendered: an upgrade to fewer pods removes the nodes that go"
+with_access() { helm template grid helm --set access.enabled=true; }
+[[ $(with_access) == "$(with_access)" ]]
+echo "rendered: the same twice with access control"
 
 # A Secret that pods would wait for ends the upgrade.
 says() { # the reason, then a command that must fail with it

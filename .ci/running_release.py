@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The hooks of the chart that look at what runs: rendered against a server that answers as a cluster with one release does.
+"""The checks of the chart that look at what runs: rendered against a server that answers as a cluster with one release does.
 
 running_release.py REPLICAS VALUE…: prints what `helm template` renders for an upgrade of a release with so many replicas.
 """

@@ -4,7 +4,6 @@ What runs is what `helm template` renders: user, limits, environment, files and 
 Dockerfile. No registry is needed: the program's libraries stand in for the base image.
 """
 
-import base64
 import pathlib
 import re
 import shutil
@@ -81,8 +80,7 @@ class StatefulSet:
         objects = render(*values)
         self.template = objects["StatefulSet"][0]["spec"]["template"]
         self.facts = objects["ConfigMap"][0]["data"]
-        self.secrets = {secret["metadata"]["name"]: secret["data"] for secret in objects.get("Secret", [])}
-        self.check = next(job for job in objects["Job"] if job["metadata"]["name"] == f"{NAME}-config-check")
+        self.jobs = {job["spec"]["template"]["spec"]["containers"][0]["name"]: job for job in objects["Job"]}
 
     def start(self, ordinal: int) -> None:
         pod = f"{NAME}-{ordinal}"
@@ -132,11 +130,22 @@ class StatefulSet:
         return run(*command, *options, self.image, *map(str, container["args"]))
 
     def secret_files(self, name: str) -> pathlib.Path:
+        """Stands in for the Job that creates the Secrets, which needs the Kubernetes API."""
         files = self.files / name
-        if not files.exists():
-            files.mkdir()
-            for key, content in self.secrets[name].items():
-                (files / key).write_bytes(base64.b64decode(content))
+        if files.exists():
+            return files
+        files.mkdir()
+        if name == f"{NAME}-access":
+            for key in ("admin", "cluster-secret"):
+                (files / key).write_text(uuid.uuid4().hex)
+            return files
+        arguments = self.jobs["secrets"]["spec"]["template"]["spec"]["containers"][0]["args"]
+        names = ",".join(argument.replace("--tls-name=", "DNS:") for argument in arguments if "=" in argument)
+        request = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", f"/CN={NAME}"]
+        request += ["-addext", f"subjectAltName={names}", "-addext", "basicConstraints=CA:FALSE"]
+        done(*request, "-keyout", str(files / "tls.key"), "-out", str(files / "tls.crt"))
+        shutil.copy(files / "tls.crt", files / "ca.crt")
+        (files / "tls.key").chmod(0o644)
         return files
 
     def value(self, entry: dict[str, Any], about: dict[str, str]) -> str:

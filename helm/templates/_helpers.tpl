@@ -60,12 +60,26 @@ app.kubernetes.io/component: tool
 
 {{/* Over what clients talk to the nodes. */}}
 {{- define "odgm.protocol" -}}
-{{- ternary "quic" "tcp" .Values.access.enabled -}}
+{{- ternary "tls" "tcp" .Values.access.enabled -}}
 {{- end -}}
 
-{{/* What a port needs beside its number: QUIC runs over UDP, and so do the links between nodes with access control. */}}
-{{- define "odgm.udp" -}}
-{{- if .Values.access.enabled }}, protocol: UDP{{ end -}}
+{{/* Not empty when the client port accepts QUIC beside TLS. `--reuse-values` leaves this value and the next one out. */}}
+{{- define "odgm.usesQuic" -}}
+{{- if and .Values.access.enabled (dig "quic" true .Values.access) }}yes{{ end -}}
+{{- end -}}
+
+{{/* Not empty when the pods and Jobs may use the Kubernetes API. */}}
+{{- define "odgm.usesApi" -}}
+{{- if dig "create" true (default dict .Values.rbac) }}yes{{ end -}}
+{{- end -}}
+
+{{/* The client ports of a Service. The targets are numbers: the pods of the previous chart gave the name to a UDP port. */}}
+{{- define "odgm.clientPorts" -}}
+{{- $port := .Values.ports.client -}}
+{{- if include "odgm.usesQuic" . -}}
+- { name: udp-client, port: {{ $port }}, targetPort: {{ $port }}, protocol: UDP }
+{{ end -}}
+- { name: tcp-client, port: {{ $port }}, targetPort: {{ $port }}, protocol: TCP }
 {{- end -}}
 
 {{/* The node's configuration: `config`, with what `access` adds. It names files, and holds no secret. */}}
@@ -104,7 +118,7 @@ app.kubernetes.io/component: tool
 {{- end }}
 # For `kubectl exec`.
 {{- if .Values.access.enabled }}
-- { name: ODGM_CONNECT, value: "quic/$(ODGM_NODE__NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.ports.client }}" }
+- { name: ODGM_CONNECT, value: "tls/$(ODGM_NODE__NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.ports.client }}" }
 {{- include "odgm.login" . | nindent 0 }}
 {{- else }}
 - { name: ODGM_CONNECT, value: "tcp/127.0.0.1:{{ .Values.ports.client }}" }
@@ -112,7 +126,7 @@ app.kubernetes.io/component: tool
 {{- if .Values.httpToken.name }}
 - { name: ODGM_HTTP__TOKEN_FILE, value: /etc/odgm-http/token }
 {{- end }}
-- { name: ODGM_ZENOH__LISTEN, value: '["{{ $protocol }}/{{ .Values.listenAddress }}:{{ .Values.ports.client }}"]' }
+- { name: ODGM_ZENOH__LISTEN, value: '["{{ $protocol }}/{{ .Values.listenAddress }}:{{ .Values.ports.client }}"{{ if include "odgm.usesQuic" . }}, "quic/{{ .Values.listenAddress }}:{{ .Values.ports.client }}"{{ end }}]' }
 - { name: ODGM_ZENOH__CONNECT, value: {{ include "odgm.endpoints" (list . .Values.ports.client $protocol) | squote }} }
 - { name: ODGM_HTTP__LISTEN, value: "{{ .Values.listenAddress }}:{{ .Values.ports.http }}" }
 {{- with .Values.extraEnv }}
@@ -172,7 +186,6 @@ upgrade also when there is no such Secret: pods would wait for it. Before an ins
 {{/* What the pods and containers of jobs have in common. */}}
 {{- define "odgm.jobPod" -}}
 restartPolicy: Never
-automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
 {{- with .Values.imagePullSecrets }}
@@ -184,6 +197,41 @@ nodeSelector: {{- toYaml . | nindent 2 }}
 {{- with .Values.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- end -}}
+
+{{/* The account of a Job that uses the Kubernetes API. */}}
+{{- define "odgm.jobAccount" -}}
+{{- if include "odgm.usesApi" . -}}
+serviceAccountName: {{ include "odgm.fullname" . }}-hooks
+{{- else -}}
+automountServiceAccountToken: false
+{{- end -}}
+{{- end -}}
+
+{{- define "odgm.hookAccountMetadata" -}}
+name: {{ include "odgm.fullname" . }}-hooks
+labels: {{- include "odgm.labels" . | nindent 2 }}
+annotations:
+  helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+  helm.sh/hook-weight: "-1"
+  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+{{- end -}}
+
+{{/* Not empty under `helm template`. Its output may go to `kubectl apply`, which knows no hooks and cannot change a Job: there
+each set of values gets Jobs of its own, which expire. Only names depend on this. */}}
+{{- define "odgm.isRenderedOffline" -}}
+{{- if not (or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}yes{{ end -}}
+{{- end -}}
+
+{{/* Argument: a list of the root context and what the Job does. */}}
+{{- define "odgm.jobName" -}}
+{{- $root := index . 0 -}}
+{{ include "odgm.fullname" $root }}-{{ index . 1 }}
+{{- if include "odgm.isRenderedOffline" $root }}-{{ list $root.Values $root.Chart.Version | toJson | sha256sum | trunc 8 }}{{ end -}}
+{{- end -}}
+
+{{- define "odgm.jobExpiry" -}}
+ttlSecondsAfterFinished: {{ ternary 600 86400 (eq (include "odgm.isRenderedOffline" .) "yes") }}
 {{- end -}}
 
 {{- define "odgm.jobContainer" -}}

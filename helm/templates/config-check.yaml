@@ -2,24 +2,26 @@
 {{- if lt (list (int .client) (int .cluster) (int .http) | uniq | len) 3 }}{{ fail "ports: client, cluster and http must be different" }}{{ end }}
 {{- end }}
 {{- include "odgm.checkSecrets" . }}
-# A wrong configuration ends the install or the upgrade before any pod has it. The Job's log says what is wrong.
+# A wrong configuration stops an install, an upgrade or a rollback before any pod has it. The Job's log says what is wrong.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "odgm.fullname" . }}-config-check
+  name: {{ include "odgm.jobName" (list . "config-check") }}
   labels: {{- include "odgm.labels" . | nindent 4 }}
   annotations:
-    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook: pre-install,pre-upgrade,pre-rollback
     helm.sh/hook-weight: "0"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
+  {{- include "odgm.jobExpiry" . | nindent 2 }}
   template:
     metadata:
       annotations:
         odgm-config: {{ include "odgm.config" . | quote }}
     spec:
       {{- include "odgm.jobPod" . | nindent 6 }}
+      automountServiceAccountToken: false
       containers:
         - name: config-check
           {{- include "odgm.jobContainer" . | nindent 10 }}

@@ -14,8 +14,13 @@ spec:
         - podSelector:
             matchLabels: {{- include "odgm.selectorLabels" . | nindent 14 }}
       ports:
-        - { port: cluster{{ include "odgm.udp" . }} }
-        - { port: client{{ include "odgm.udp" . }} }
+        - { port: {{ .Values.ports.cluster }} }
+        - { port: {{ .Values.ports.client }} }
+        {{- if .Values.access.enabled }}
+        # Nodes of the previous version talk by QUIC.
+        - { port: {{ .Values.ports.cluster }}, protocol: UDP }
+        - { port: {{ .Values.ports.client }}, protocol: UDP }
+        {{- end }}
     # The chart's own jobs and tests, and whoever may be a client.
     - from:
         - podSelector:
@@ -24,7 +29,10 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       ports:
-        - { port: client{{ include "odgm.udp" . }} }
+        - { port: {{ .Values.ports.client }} }
+        {{- if include "odgm.usesQuic" . }}
+        - { port: {{ .Values.ports.client }}, protocol: UDP }
+        {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - from: {{- toYaml . | nindent 8 }}
       ports:

@@ -9,8 +9,8 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "odgm.selectorLabels" . | nindent 4 }}
   ports:
-    - { name: {{ ternary "udp" "tcp" .Values.access.enabled }}-client, port: {{ .Values.ports.client }}, targetPort: client{{ include "odgm.udp" . }} }
-    - { name: {{ ternary "udp" "tcp" .Values.access.enabled }}-cluster, port: {{ .Values.ports.cluster }}, targetPort: cluster{{ include "odgm.udp" . }} }
+    - { name: tcp-client, port: {{ .Values.ports.client }}, targetPort: {{ .Values.ports.client }}, protocol: TCP }
+    - { name: tcp-cluster, port: {{ .Values.ports.cluster }}, targetPort: {{ .Values.ports.cluster }}, protocol: TCP }
 ---
 # For clients: any ready node serves all keys.
 apiVersion: v1
@@ -27,5 +27,5 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "odgm.selectorLabels" . | nindent 4 }}
   ports:
-    - { name: {{ ternary "udp" "tcp" .Values.access.enabled }}-client, port: {{ .Values.ports.client }}, targetPort: client{{ include "odgm.udp" . }} }
+    {{- include "odgm.clientPorts" . | nindent 4 }}
     - { name: http, port: {{ .Values.ports.http }}, targetPort: http }

@@ -91,20 +91,28 @@ spec:
               valueFrom: { configMapKeyRef: { name: {{ $name }}, key: expectedNodes } }
             {{- include "odgm.environment" . | nindent 12 }}
           ports:
-            - { name: client, containerPort: {{ .Values.ports.client }}{{ include "odgm.udp" . }} }
-            - { name: cluster, containerPort: {{ .Values.ports.cluster }}{{ include "odgm.udp" . }} }
+            - { name: client, containerPort: {{ .Values.ports.client }}, protocol: TCP }
+            - { name: cluster, containerPort: {{ .Values.ports.cluster }}, protocol: TCP }
             - { name: http, containerPort: {{ .Values.ports.http }} }
           startupProbe:
             httpGet: { path: /livez, port: http }
+            terminationGracePeriodSeconds: {{ min 60 .Values.terminationGracePeriodSeconds }}
             {{- toYaml .Values.probes.startup | nindent 12 }}
           livenessProbe:
             httpGet: { path: /livez, port: http }
+            terminationGracePeriodSeconds: {{ min 60 .Values.terminationGracePeriodSeconds }}
             {{- toYaml .Values.probes.liveness | nindent 12 }}
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             {{- toYaml .Values.probes.readiness | nindent 12 }}
-          {{- if and .Values.preStopSeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           # Kubernetes takes the pod out of the client service now, and not every machine knows it at once.
+          {{- if include "odgm.usesApi" . }}
+          # After a scale-down the node also leaves the cluster before it stops.
+          lifecycle:
+            preStop:
+              exec:
+                command: [odgm, kubernetes, pre-stop, --delay={{ .Values.preStopSeconds }}, --connect, {{ include "odgm.clientEndpoint" . }}]
+          {{- else if and .Values.preStopSeconds (semverCompare ">=1.30-0" .Capabilities.KubeVersion.Version) }}
           lifecycle: { preStop: { sleep: { seconds: {{ .Values.preStopSeconds }} } } }
           {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
@@ -114,6 +122,9 @@ spec:
             - { name: config, mountPath: /etc/odgm, readOnly: true }
             # For `odgm snapshot` and `odgm doctor`.
             - { name: tmp, mountPath: /tmp }
+            {{- if include "odgm.usesApi" . }}
+            - { name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+            {{- end }}
             {{- if .Values.clusterSecret.name }}
             - { name: secret, mountPath: /etc/odgm-secret, readOnly: true }
             {{- end }}
@@ -136,6 +147,15 @@ spec:
         - {{- include "odgm.configVolume" . | nindent 10 }}
         - name: tmp
           emptyDir: {}
+        {{- if include "odgm.usesApi" . }}
+        # Not mounted automatically, so that other containers of the pod do not get the token.
+        - name: kubernetes-api
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, expirationSeconds: 86400 }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
+              - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
+        {{- end }}
         {{- if .Values.clusterSecret.name }}
         - name: secret
           secret:

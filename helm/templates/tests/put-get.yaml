@@ -12,6 +12,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   {{- include "odgm.jobPod" . | nindent 2 }}
+  automountServiceAccountToken: false
   initContainers:
     - name: put
       {{- include "odgm.clientContainer" . | nindent 6 }}
