@@ -1,4 +1,4 @@
-//! The availability of the cluster as this node sees it: absent nodes, and shards that nobody serves.
+//! The availability of the cluster as seen by this node: absent nodes and unserved shards.
 //!
 //! Computed from local state alone, so it is known without a majority. It does not affect readiness: a node without a
 //! majority still serves reads at the nearest replica, and restarting it does not help.
@@ -15,28 +15,28 @@ use crate::membership::system::SYSTEM_GROUP;
 
 /// The name of the system shard in lists of shards.
 const SYSTEM_SHARD: &str = "@system/0";
-/// The most names that one sentence lists.
+/// Maximum number of names listed in one message.
 const MAX_NAMES: usize = 8;
 
 /// What a node knows about the availability of its cluster. Shards are named `collection/partition`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Availability {
-    /// The node whose view this is.
+    /// The node that reports this view.
     pub(crate) node: String,
-    /// The members that it is connected to, and itself. Empty until it is a member.
+    /// This node and the members that it is connected to. Empty until the node is a member.
     pub(crate) present: Vec<String>,
     /// The other members.
     pub(crate) absent: Vec<String>,
     /// Shards with too few replicas on present nodes: a Raft shard needs a majority, any other shard one replica.
     pub(crate) without_majority: Vec<String>,
-    /// Shards that have enough replicas on present nodes, but none that serves.
+    /// Shards that have enough replicas on present nodes, but no serving replica.
     pub(crate) without_leader: Vec<String>,
     /// Present nodes that the clients of this node can't reach.
     pub(crate) unreachable_for_clients: Vec<String>,
     /// One sentence for each condition that affects clients, the most severe first.
     pub(crate) problems: Vec<String>,
-    /// What this node could not apply of its users, roles and certificates. Each begins with the name of the node.
+    /// Errors in applying this node's users, roles and certificates. Each starts with the node name.
     pub(crate) access_problems: Vec<String>,
 }
 
@@ -58,8 +58,8 @@ enum Server {
     Unknown,
 }
 
-/// A leader that reports itself has its majority, even if this node does not reach it. The local replica may be out of
-/// date: it hibernates, or follows a leader that has lost its majority.
+/// A leader that reports itself as serving has a majority, even if this node can't reach that majority. The
+/// local replica may be stale: it may be hibernating, or following a leader that has lost its majority.
 fn condition(has_enough_replicas: bool, server: Server) -> Condition {
     match (server, has_enough_replicas) {
         (Server::Reported, _) | (Server::Assumed, true) => Condition::Served,
@@ -69,7 +69,7 @@ fn condition(has_enough_replicas: bool, server: Server) -> Condition {
 }
 
 impl Availability {
-    /// The current view of this node. Never waits.
+    /// Returns the current view of this node. Never blocks.
     pub(crate) fn of(context: &NodeContext) -> Self {
         let mut view = Availability { node: context.config.node.name.clone(), ..Availability::default() };
         view.access_problems =
@@ -83,7 +83,8 @@ impl Availability {
         let (map, peers) = (context.records(), context.links.peers());
         let present: BTreeSet<NodeId> =
             peers.keys().map(|peer| NodeId(peer.0)).chain([context.node]).collect();
-        // Voters count too: the records may not be known yet, or no longer list a node that is being removed.
+        // Include the voters: the records may not be known yet, or may no longer list a node that is being
+        // removed.
         let mut members: BTreeSet<NodeId> = map.nodes.keys().copied().chain([context.node]).collect();
         members.extend(system.raft.status().borrow().voters.iter().map(|(_, node)| *node));
         view.present = names(&map, members.intersection(&present));
@@ -187,7 +188,7 @@ fn names<'a>(map: &ClusterMap, nodes: impl Iterator<Item = &'a NodeId>) -> Vec<S
     names
 }
 
-/// `a, b, c`, shortened if there are many.
+/// Formats names as `a, b, c`, truncating a long list.
 pub(crate) fn listed(names: &[String]) -> String {
     match names.split_at_checked(MAX_NAMES) {
         Some((shown, rest)) if !rest.is_empty() => format!("{} and {} more", shown.join(", "), rest.len()),

@@ -1,4 +1,5 @@
-//! `odgm bench`: what a grid does in a second, and how long it takes, beside what the machine allows in the same run.
+//! `odgm bench`: throughput and latency of a cluster, compared with baselines measured on the same machine in
+//! the same run.
 
 mod bulk_load;
 mod cluster;

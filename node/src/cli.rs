@@ -30,7 +30,7 @@ pub fn main() -> ExitCode {
     let cli = match Cli::read(std::env::args_os()) {
         Ok(cli) => cli,
         Err(error) => {
-            // Help and version are printed to stdout and are no error.
+            // Help and version are printed to stdout and are not errors.
             let _ = error.print();
             return ExitCode::from(if error.use_stderr() { output::USAGE } else { output::DONE });
         }
@@ -44,20 +44,20 @@ fn run(cli: Cli) -> u8 {
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
-    // Programs that answer queries need more zenoh threads. zenoh reads their number from an environment variable when
-    // the process starts, so the program executes itself again.
+    // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
+    // variable at startup, so the program re-executes itself.
     let serves = matches!(
         &cli.command,
         Command::Start(_)
             | Command::Bench(Bench::Kv(_) | Bench::Compare(_) | Bench::Events(_) | Bench::EchoServer { .. })
     );
     if serves && let Err(error) = odgm_transport::zenoh::prepare_runtime() {
-        tracing::warn!(%error, "zenoh runs with its default threads");
+        tracing::warn!(%error, "failed to configure zenoh threads; using the defaults");
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            Failure::Refused(format!("no threads: {error}")).report(cli.common.output);
+            Failure::Refused(format!("failed to start threads: {error}")).report(cli.common.output);
             return output::REFUSED;
         }
     };
@@ -69,7 +69,7 @@ fn run(cli: Cli) -> u8 {
             failure.code()
         }
     };
-    // Threads of a session that hangs must not keep the program running.
+    // The threads of a hung session must not keep the process alive.
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
     code
 }

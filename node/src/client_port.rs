@@ -23,10 +23,10 @@ use crate::replaceable_session::ReplaceableSession;
 
 /// How often the configuration and the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Between attempts to open the next session.
+/// Delay between attempts to open the next session.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the section `access` again.
+/// Reloads the `access` section.
 pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct ClientPort {
     installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
 }
 
-/// What stays the same for all sessions of the port.
+/// State shared by all sessions of the port.
 #[derive(Debug)]
 struct Opener {
     config: NodeConfig,
@@ -46,7 +46,7 @@ struct Opener {
     gateway: Option<Gateway>,
 }
 
-/// A session, and what must exist while it is open.
+/// A session and the resources that must live as long as it is open.
 #[derive(Debug)]
 struct Opened {
     session: Arc<ZenohSession>,
@@ -67,8 +67,8 @@ impl ClientPort {
         opener.max_sessions =
             open_files::raise_limit(options.unrelayed_endpoints().0.len() < options.listen.len());
         let options = opener.options(&credentials);
-        opener.gateway = Gateway::bind(&options).await.context("opening the clients' session")?;
-        let opened = opener.open(options, &credentials).await.context("opening the clients' session")?;
+        opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
+        let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
         opener.attach(&opened);
         let session = ReplaceableSession::new(opened.session.clone());
         Ok(ClientPort { opener, session, installed: tokio::sync::Mutex::new((credentials, Some(opened))) })
@@ -78,14 +78,16 @@ impl ClientPort {
         self.session.clone()
     }
 
-    /// Closes the ports of the gateway, after the session. Blocks for less than a second.
+    /// Closes the ports of the gateway, after the session has closed. Blocks for less than a second.
     pub(crate) fn close(&self) {
         self.opener.gateway.iter().for_each(Gateway::close);
     }
 
-    /// Installs changes of what `load` returns, and of the files that it names. Never completes.
+    /// Applies changes to the settings returned by `load`, and to the files that they reference. Never
+    /// completes.
     ///
-    /// A change counts when two polls in a row see it: a file may be read while it is being written.
+    /// A change takes effect once two consecutive polls see it, because a file may be read while it is being
+    /// written.
     pub(crate) async fn follow(&self, load: LoadAccess, status: &AccessStatus) {
         let (mut previous, mut problems) = (None, Vec::new());
         loop {
@@ -109,7 +111,7 @@ impl ClientPort {
         AccessReport { problems, certificate_expires: credentials.tls.expires(), failures }
     }
 
-    /// An error means that nothing has changed.
+    /// Installs new credentials. On error, nothing has changed.
     async fn install(&self, next: Credentials, status: &AccessStatus) -> anyhow::Result<()> {
         let (installed, opened) = &mut *self.installed.lock().await;
         if next == *installed {
@@ -133,22 +135,23 @@ impl ClientPort {
         Ok(())
     }
 
-    /// The old session closes first, whatever becomes of the new one: a revoked user must not stay in.
+    /// Closes the old session first, even if the new one fails to open: a revoked user must not stay
+    /// connected.
     async fn replace_session(&self, opened: &mut Option<Opened>, next: &Credentials, status: &AccessStatus) {
         self.opener.gateway.iter().for_each(Gateway::detach);
         let session = self.session.clone();
         if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
-            // The node stops, or has left the clients' network.
+            // The node is shutting down, or has left the client network.
             return;
         }
         *opened = None;
-        tracing::info!("users, roles or certificates have changed: clients connect again");
+        tracing::info!("users, roles or certificates changed; clients must reconnect");
         while opened.is_none() {
             match self.resume(next).await {
                 Ok(resumed) => *opened = Some(resumed),
                 Err(error) => {
                     status.publish(
-                        self.report(next, vec![format!("failed to open the clients' session: {error:#}")]),
+                        self.report(next, vec![format!("failed to open the client session: {error:#}")]),
                     );
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
@@ -191,7 +194,7 @@ impl Opener {
         Ok(Opened { session, guard, _roles: roles })
     }
 
-    /// Lets clients in.
+    /// Starts accepting clients.
     fn attach(&self, opened: &Opened) {
         let mut endpoints = opened.session.locators();
         if let Some(gateway) = &self.gateway {

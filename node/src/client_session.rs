@@ -15,14 +15,14 @@ use odgm_transport::{Error, KeyExpr, Result, Session};
 use serde_json::json;
 use uuid::Uuid;
 
-/// All keys that clients use under the root. `**` does not match chunks that begin with `@`.
+/// All keys that clients use under the root. `**` does not match segments that begin with `@`.
 const CLIENT_KEYS: [&str; 6] = ["**", "@cmd/**", "@near/**", "@ev/**", "@meta/**", "@admin/**"];
 
-/// The clients' session.
+/// The client session.
 #[derive(Debug)]
 pub(crate) struct ClientSession {
     inner: Arc<dyn Session>,
-    /// Why it was closed, if it was.
+    /// The reason why the session was closed, if it was.
     closed: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
 }
@@ -34,7 +34,7 @@ struct RefusingSession {
     session: Arc<dyn Session>,
 }
 
-/// A declaration on a session that was closed: it does nothing.
+/// A no-op declaration on a closed session.
 #[derive(Debug)]
 struct ClosedDeclaration;
 
@@ -55,7 +55,7 @@ impl ClientSession {
         Arc::new(ClientSession { inner, closed: OnceLock::new(), refusing: Mutex::default() })
     }
 
-    /// Why clients are not answered any more.
+    /// Returns the reason why clients are no longer served.
     pub(crate) fn closed(&self) -> Option<&str> {
         self.closed.get().map(String::as_str)
     }
@@ -68,7 +68,7 @@ impl ClientSession {
         }
         let inner = self.inner.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || inner.close()).await {
-            tracing::warn!(%error, "the clients' session did not close cleanly");
+            tracing::warn!(%error, "failed to close the client session cleanly");
         }
         if options.listen.is_empty() {
             return;
@@ -81,7 +81,9 @@ impl ClientSession {
         let refusing = opened.and_then(|session| refuse_all(session, root, &reason));
         match refusing {
             Ok(refusing) => *self.refusing.lock().unpoisoned() = Some(refusing),
-            Err(error) => tracing::error!(%error, "clients can't be told why they are not answered"),
+            Err(error) => {
+                tracing::error!(%error, "failed to open the session that reports the refusal reason to clients")
+            }
         }
     }
 
@@ -90,7 +92,8 @@ impl ClientSession {
     }
 }
 
-/// Other nodes may still connect to this one. These access rules keep requests of clients from being passed on to them.
+/// Returns access rules that keep client requests from being forwarded to other nodes, which may still
+/// connect to this one.
 fn deny_forwarding(root: &str) -> serde_json::Value {
     let keys: Vec<String> = CLIENT_KEYS.iter().map(|asked| format!("{root}/{asked}")).collect();
     json!({

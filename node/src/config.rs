@@ -1,8 +1,8 @@
 //! The configuration of a node: every key, its default, its unit and its effect.
 //!
-//! [`NodeConfig::load`] lays the YAML file, the environment and `--set` over the defaults and refuses
-//! unknown keys, wrong types and impossible values before anything starts, each with its key, its
-//! value, where it came from and what is allowed. What has passed is not checked again behind it.
+//! [`NodeConfig::load`] applies the YAML file, the environment and `--set` on top of the defaults. It rejects
+//! unknown keys, wrong types and invalid values before anything starts, reporting the key, its value, its
+//! source and the allowed values. A validated configuration is not checked again.
 
 use odgm_shard::cluster::CollectionSpec;
 use odgm_shard::cluster::collection::{DEFAULT_PARTITIONS, EventsSpec, Replication};
@@ -39,19 +39,19 @@ pub use storage::{
     DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, SnapshotOptions, StorageOptions,
 };
 
-/// Everything a node reads at its start. Defaults are for a process that may take 2 GiB or more: `odgm start` makes
-/// the budgets fit into less.
+/// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
+/// the budgets down to fit less.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeConfig {
     /// This node.
     pub node: NodeOptions,
-    /// The cluster it belongs to.
+    /// The cluster that the node belongs to.
     pub cluster: ClusterOptions,
-    /// The clients' session.
+    /// The client session.
     pub zenoh: ZenohOptions,
-    /// Who may do what on the clients' port. Without this section whoever reaches the port may do everything; with it, only what
-    /// a role allows. What changes in it counts without a restart.
+    /// Access control on the client port. Without this section, anyone who can reach the port has full
+    /// access; with it, only what a role allows. Changes take effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
     pub access: Option<AccessOptions>,
     /// Probes, metrics, status.
@@ -60,10 +60,11 @@ pub struct NodeConfig {
     pub storage: StorageOptions,
     /// Consensus.
     pub raft: RaftOptions,
-    /// What a client may use up.
+    /// Limits on the resources that clients may use.
     pub limits: LimitOptions,
-    /// Created when missing, at any start, unless somebody deleted them; a difference from what exists is reported, never
-    /// applied. When none are given, one is created: `default`, with one replica.
+    /// Collections to create at any start if they are missing, unless they were explicitly deleted.
+    /// Differences from existing collections are reported, never applied. Defaults to a single collection,
+    /// `default`, with one replica.
     pub collections: Vec<CollectionSpec>,
 }
 
@@ -84,7 +85,7 @@ impl Default for NodeConfig {
 }
 
 impl NodeConfig {
-    /// The effective configuration as YAML.
+    /// Returns the effective configuration as YAML.
     pub fn to_yaml(&self) -> String {
         serde_yaml::to_string(self).expect("the tree has only string keys and plain values")
     }
@@ -94,14 +95,15 @@ impl NodeConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NodeOptions {
-    /// Its name, unique in the cluster: letters, digits, `.`, `_`, `-`. Default `odgm-0`.
+    /// The node name, unique in the cluster: letters, digits, `.`, `_`, `-`. Default `odgm-0`.
     pub name: String,
-    /// Where it keeps its data. Default `./odgm-data`.
+    /// The data directory. Default `./odgm-data`.
     pub data_dir: std::path::PathBuf,
-    /// Replicas of a shard are spread over zones; empty is none.
+    /// The zone of the node, or empty for none. The replicas of a shard are spread over zones.
     pub zone: String,
-    /// What tells an installation of this node from an earlier one on the same data, such as the uid of its pod; empty is
-    /// none. With `cluster.auto_join`, a node that was removed and comes back in another installation joins as a new one.
+    /// An identifier that distinguishes this installation of the node from an earlier one on the same data,
+    /// such as the uid of its pod, or empty for none. With `cluster.auto_join`, a removed node that returns
+    /// in another installation joins as a new node.
     pub installation: String,
 }
 
@@ -120,27 +122,28 @@ impl Default for NodeOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterOptions {
-    /// Its name; nodes of another name are not talked to. Default `odgm`.
+    /// The cluster name. Nodes with a different cluster name are ignored. Default `odgm`.
     pub name: String,
-    /// What every key begins with. Default `odgm`.
+    /// The prefix of every key. Default `odgm`.
     pub root: String,
-    /// Where the other nodes reach this one. Default `tcp/127.0.0.1:7448`.
+    /// The endpoints on which this node listens for other nodes. Default `tcp/127.0.0.1:7448`.
     pub listen: Vec<String>,
-    /// The other nodes' cluster endpoints. `{ordinal}` in one stands for the numbers of all nodes whose names end in a lower
-    /// number than this node's.
+    /// The cluster endpoints of the other nodes. `{ordinal}` expands to every number lower than the one at
+    /// the end of this node's name.
     pub peers: Vec<String>,
-    /// How many nodes the cluster begins with. Default 1.
+    /// The initial number of nodes in the cluster. Default 1.
     pub expected_nodes: u32,
-    /// The one node that bootstraps the cluster, once, when all expected nodes answer and none has data.
-    /// Default `odgm-0`; a node that is alone and was given none bootstraps its own.
+    /// The node that bootstraps the cluster, once, when all expected nodes respond and none has data. Default
+    /// `odgm-0`; a standalone node without this setting bootstraps its own cluster.
     pub bootstrap: String,
-    /// Whether this node becomes a member by itself, when it has no data and finds a cluster. Default `false`: it waits for
-    /// `odgm node undrain` or `replace`. A node with the name of a member always waits.
+    /// Whether this node joins automatically when it has no data and finds a cluster. Default `false`: it
+    /// waits for `odgm node undrain` or `replace`. A node with the name of a member always waits.
     pub auto_join: bool,
-    /// A file with the secret that all nodes share; empty is none. While the secret changes, the file has the
-    /// old one and the new one.
+    /// A file with the secret that all nodes share, or empty for none. During a rotation, the file contains
+    /// both the old and the new secret.
     pub secret_file: String,
-    /// How often the replicas of each Raft shard are compared in the background; `0s` is never. Default 6 h.
+    /// Interval between background comparisons of the replicas of each Raft shard; `0s` disables them.
+    /// Default 6 h.
     pub check_interval: Period,
 }
 
@@ -160,17 +163,17 @@ impl Default for ClusterOptions {
     }
 }
 
-/// The clients' session.
+/// The client session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ZenohOptions {
-    /// zenoh's mode of the session. Default `peer`.
+    /// The zenoh mode of the session. Default `peer`.
     pub mode: ZenohMode,
-    /// Where clients reach this node. Default `tcp/127.0.0.1:7447`.
+    /// The endpoints on which this node listens for clients. Default `tcp/127.0.0.1:7447`.
     pub listen: Vec<String>,
     /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`.
     pub connect: Vec<String>,
-    /// zenoh's own keys, laid over the rest.
+    /// Native zenoh settings, which override the others.
     #[serde(serialize_with = "secret::without_secrets")]
     pub config: serde_json::Map<String, serde_json::Value>,
 }
@@ -190,11 +193,11 @@ impl Default for ZenohOptions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ZenohMode {
-    /// Talks to every other peer directly.
+    /// Connects to every other peer directly.
     Peer,
-    /// Talks through one router or peer.
+    /// Connects through one router or peer.
     Client,
-    /// Relays for others.
+    /// Relays messages for other sessions.
     Router,
 }
 
@@ -204,8 +207,8 @@ pub enum ZenohMode {
 pub struct HttpOptions {
     /// `host:port`. Default `127.0.0.1:8090`.
     pub listen: String,
-    /// A file with the token that callers on other machines show for all but the probes, as `Authorization: Bearer TOKEN`;
-    /// empty is none.
+    /// A file with the token that remote callers must send as `Authorization: Bearer TOKEN` for everything
+    /// except the probes, or empty for none.
     pub token_file: String,
 }
 
@@ -219,10 +222,10 @@ impl Default for HttpOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftOptions {
-    /// A leader's heartbeat. Default 100 ms.
+    /// The heartbeat interval of a leader. Default 100 ms.
     pub heartbeat: Period,
-    /// A follower that hears nothing for a time out of this range stands for election. Default
-    /// `400ms..600ms`.
+    /// The range of the election timeout, after which a follower that has not heard from a leader starts an
+    /// election. Default `400ms..600ms`.
     pub election: PeriodRange,
     /// How a leader confirms linearizable reads. Default `lease`.
     pub reads: ReadMode,
@@ -238,17 +241,17 @@ impl Default for RaftOptions {
     }
 }
 
-/// What a client may use up.
+/// Limits on the resources that clients may use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitOptions {
-    /// The largest value, at most 8 MiB. Default 8 MiB.
+    /// The maximum size of a value, at most 8 MiB. Default 8 MiB.
     pub value_bytes: Size,
-    /// What a node takes in at once, at least `value_bytes`. Default 64 MiB.
+    /// The maximum total size of the requests in flight on a node, at least `value_bytes`. Default 64 MiB.
     pub inflight_bytes: Size,
-    /// How long answers are remembered by request id. Default 60 s.
+    /// How long replies are remembered by request id. Default 60 s.
     pub rid_window: Period,
-    /// Replicas that a node holds at most. Default 4,096, or one for each 2 MiB of memory, and not below 256.
+    /// The maximum number of replicas on a node. Default 4,096, or one per 2 MiB of memory, but at least 256.
     pub replicas_per_node: u32,
 }
 
@@ -263,7 +266,7 @@ impl Default for LimitOptions {
     }
 }
 
-/// What a node without any configuration serves.
+/// Returns the collection that an unconfigured node serves.
 fn default_collection() -> CollectionSpec {
     CollectionSpec {
         name: "default".into(),

@@ -1,4 +1,4 @@
-//! Adds nodes that have no data and are configured to join by themselves (`cluster.auto_join`).
+//! Adds empty nodes that are configured to join automatically (`cluster.auto_join`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::messages::hello_all;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Looks for such nodes while this node serves the system shard, until it stops.
+/// Polls for such nodes while this node serves the system shard, until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
     while context.stop.run_until_cancelled(tokio::time::sleep(INTERVAL)).await.is_some() {
         context.stop.run_until_cancelled(add_waiting_nodes(&context)).await;
@@ -26,7 +26,7 @@ async fn add_waiting_nodes(context: &NodeContext) {
         return;
     }
     for hello in hello_all(&context.links).await {
-        // One with the name of a member may be there to replace it: an operator decides that.
+        // A node with the name of a member may be its replacement, which is for an operator to decide.
         if !hello.auto_join || is_member(hello.node.0) || map.node_named(&hello.name).is_some() {
             continue;
         }
@@ -37,8 +37,10 @@ async fn add_waiting_nodes(context: &NodeContext) {
             Ok((moves::add_node(map, hello.node, &hello.name, &hello.zone, &limits)?, ()))
         });
         match added.await {
-            Ok(()) => tracing::info!(node = hello.name, "added a node that joins by itself"),
-            Err(error) => tracing::warn!(node = hello.name, %error, "a node can't join yet, trying again"),
+            Ok(()) => tracing::info!(node = hello.name, "added node automatically"),
+            Err(error) => {
+                tracing::warn!(node = hello.name, %error, "failed to add node automatically; retrying")
+            }
         }
     }
 }

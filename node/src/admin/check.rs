@@ -22,12 +22,12 @@ use crate::context::NodeContext;
 const REPLY_WAIT: Duration = Duration::from_millis(500);
 /// How long a report is kept for a repeat of its request.
 const REPORT_KEPT: Duration = Duration::from_secs(30);
-/// Checks that a node coordinates for operators at the same time.
+/// Maximum number of operator-requested checks that a node coordinates concurrently.
 const MAX_RUNNING: usize = 16;
-/// The request id is sent to every replica with the report.
+/// Maximum length of the request id, which is sent to every replica with the report.
 const MAX_RID_BYTES: usize = 256;
 
-/// Starts the check of a group, or continues to wait for the one with this request id.
+/// Starts a check of a group, or resumes waiting for the check with this request id.
 pub(super) async fn check(
     context: &Arc<NodeContext>,
     group: GroupId,

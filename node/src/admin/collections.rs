@@ -19,7 +19,7 @@ use crate::admin::request::AdminRequest;
 use crate::context::NodeContext;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
-/// How long a reply waits until the nodes have carried out a change of the records.
+/// How long a reply waits for the nodes to apply a change of the records.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn list(context: &NodeContext, map: &ClusterMap) -> Value {
@@ -59,9 +59,9 @@ pub(super) async fn create(
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let spec: CollectionSpec = request.body_named(name)?;
-    // A deleted collection of this name may still take writes, which would be lost.
+    // A deleted collection of this name may still accept writes, which would be lost.
     if !settled(context, || !has_deleted_shards(context, system)).await {
-        return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still served"));
+        return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served"));
     }
     let incarnation = Uuid::new_v4();
     let per_node = context.config.limits.replicas_per_node as usize;
@@ -71,12 +71,12 @@ pub(super) async fn create(
         Ok((operation, stored_reply(&spec, &incarnation.simple().to_string())))
     });
     let created = created.await?;
-    // So that a client that creates a collection can write at once.
+    // Wait so that the client can write to the new collection immediately.
     settled(context, || is_served(context, &system.map().borrow(), name)).await;
     reply(context, system, name, created)
 }
 
-/// The reply that is stored with the request id: repeats get it when the collection does not exist any more.
+/// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
 fn stored_reply(spec: &CollectionSpec, incarnation: &str) -> Value {
     let mut described = json!(spec);
     described["collection"] = json!(spec.name);
@@ -85,8 +85,8 @@ fn stored_reply(spec: &CollectionSpec, incarnation: &str) -> Value {
     described
 }
 
-/// The collection with its shards as they are now. A repeat gets the first reply if that collection does not exist any
-/// more.
+/// Describes the collection with its current shards. A retry receives the original reply if that collection
+/// no longer exists.
 fn reply(
     context: &NodeContext,
     system: &SystemShard,
@@ -107,7 +107,7 @@ fn is_served(context: &NodeContext, map: &ClusterMap, name: &str) -> bool {
     shards.all(|(.., shard)| context.serving.of(shard.group, context.now()).is_some())
 }
 
-/// Whether a shard is still served that is not in the records any more.
+/// Whether any shard that is no longer in the records is still being served.
 fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
     let map = system.map().borrow().clone();
     let wanted: BTreeSet<GroupId> = map.shards().map(|(.., shard)| shard.group).collect();
@@ -116,7 +116,7 @@ fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
     known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
 }
 
-/// Waits until the nodes have carried out a change of the records; `false` when it takes too long.
+/// Waits until the nodes have applied a change of the records. Returns `false` on timeout.
 async fn settled(context: &NodeContext, done: impl Fn() -> bool) -> bool {
     let deadline = context.now() + SETTLE_TIMEOUT;
     while !done() {

@@ -1,5 +1,5 @@
-//! Creates the collections of the configuration that do not exist, at every start of a node, but none that somebody
-//! deleted. When one exists and differs from the configuration, that is logged, and it is not changed.
+//! Creates missing configured collections whenever a node starts, except those that were explicitly deleted.
+//! An existing collection that differs from the configuration is logged and left unchanged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::messages::NodeRequest;
 /// How long to wait before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The differences between the configuration and the collections that exist, in words.
+/// Describes the differences between the configuration and the existing collections.
 fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
     let mut found = Vec::new();
     for spec in specs {
         let Some(present) = map.collections.values().find(|present| present.record.spec.name == spec.name)
         else {
             found.push(format!(
-                "collection {} was deleted; `odgm collection create` makes it again",
+                "collection {} was deleted; use `odgm collection create` to recreate it",
                 spec.name
             ));
             continue;
@@ -29,7 +29,7 @@ fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
         let mut differ = |what: &str, configured: String, exists: String| {
             if configured != exists {
                 found.push(format!(
-                    "collection {}: {what} is {exists}, configured is {configured}",
+                    "collection {}: {what} is {exists}, but the configuration specifies {configured}",
                     spec.name
                 ));
             }
@@ -60,7 +60,7 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
             let collections: Vec<_> = map.lacking(&specs).cloned().collect();
             if collections.is_empty() {
                 for difference in differences(&map, &specs) {
-                    tracing::warn!("{difference}. The configuration changes nothing in a running cluster");
+                    tracing::warn!("{difference}; the configuration is not applied to a running cluster");
                 }
                 return;
             }
@@ -68,7 +68,7 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
                 ask_system_shard(&context, NodeRequest::CreateCollections { collections }).await
                 && reason != told
             {
-                tracing::warn!(reason, "a configured collection is not created yet");
+                tracing::warn!(reason, "failed to create configured collections; retrying");
                 told = reason;
             }
         }

@@ -16,7 +16,7 @@ use super::request::{self, AdminRequest, respond};
 use crate::availability::Availability;
 use crate::context::NodeContext;
 
-/// Requests that may wait. More are refused as busy.
+/// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;
 
 fn key(context: &NodeContext) -> String {
@@ -39,7 +39,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
         return tracing::error!(error, "failed to serve @admin/health");
     }
     while let Some(Some(query)) = context.stop.run_until_cancelled(queries.recv()).await {
-        // The node that serves the system shard refuses wildcards.
+        // Wildcard queries are rejected by the node that serves the system shard.
         if answers(&context, &query) {
             let outcome = answer(&context, &query);
             respond(query, outcome);
@@ -56,7 +56,8 @@ fn answer(context: &NodeContext, query: &Query) -> Result<Value, Refusal> {
     }
 }
 
-/// The answers of `cluster`, `nodes` and `collections`, from the local copy of the records, which may be out of date.
+/// Returns the replies of `cluster`, `nodes` and `collections`, computed from the local copy of the records,
+/// which may be stale.
 fn status(context: &NodeContext) -> Value {
     let (health, map, config) = (Availability::of(context), context.records(), &context.config.cluster);
     json!({
@@ -81,7 +82,7 @@ fn nodes(map: &ClusterMap, health: &Availability) -> Value {
         json!({
             "name": node.name, "id": node.id, "zone": node.zone, "state": state,
             "replicas": map.replicas_on(node.id),
-            // Unknown without asking the other nodes.
+            // Unknown without querying the other nodes.
             "moving": null,
             "version": Some(&node.program.version).filter(|version| !version.is_empty()),
         })
@@ -89,7 +90,7 @@ fn nodes(map: &ClusterMap, health: &Availability) -> Value {
     nodes.collect()
 }
 
-/// The collections, without the last known servers of shards that are unavailable.
+/// Lists the collections, omitting the last known servers of unavailable shards.
 fn collections(context: &NodeContext, map: &ClusterMap, health: &Availability) -> Value {
     let mut listed = collections::list(context, map);
     for shard in health.without_majority.iter().chain(&health.without_leader) {

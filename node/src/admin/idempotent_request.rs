@@ -1,5 +1,5 @@
-//! Administration requests with a request id (`rid`): a repeat gets the first reply, whether it was a success or a
-//! refusal. As with commands, an id can't be used for another request.
+//! Administration requests with a request id (`rid`): a retry receives the original reply, whether success or
+//! refusal. As with commands, an id can't be reused for a different request.
 
 use std::time::Duration;
 
@@ -24,14 +24,14 @@ pub(crate) struct IdempotentRequest {
 }
 
 impl IdempotentRequest {
-    /// `None` for a request without a request id.
+    /// Returns `None` for a request without a request id.
     ///
     /// # Errors
-    /// When the id is too short or too long.
+    /// Fails if the id is too short or too long.
     pub(crate) fn of(request: &AdminRequest, window: Duration) -> Result<Option<Self>, Refusal> {
         let Some(rid) = request.parameter("rid").map(str::to_owned) else { return Ok(None) };
         if !(1..=MAX_RID_BYTES).contains(&rid.len()) {
-            let message = format!("rid has {} bytes, allowed are 1 to {MAX_RID_BYTES}", rid.len());
+            let message = format!("rid is {} bytes long, but must be 1 to {MAX_RID_BYTES}", rid.len());
             return Err(Refusal::new(Code::InvalidParameter, message));
         }
         let now_ms = unix_ms(CoreRuntime::wall_clock());
@@ -39,11 +39,11 @@ impl IdempotentRequest {
         Ok(Some(IdempotentRequest { rid, command: request.fingerprint(), now_ms, window_ms }))
     }
 
-    /// The first reply, if this is a repeat.
+    /// Returns the original reply if this request is a retry.
     pub(crate) fn first(&self, map: &ClusterMap) -> Option<Result<Value, Refusal>> {
         let first = map.answers.as_ref()?.record.first(&self.rid, self.now_ms, self.window_ms)?;
         if first.command != self.command {
-            let message = "this rid was used for another request";
+            let message = "this rid was already used for a different request";
             return Some(Err(Refusal::new(Code::InvalidParameter, message)));
         }
         Some(match &first.answer {
@@ -63,16 +63,16 @@ impl IdempotentRequest {
 /// The outcome of a change, with the reply.
 #[derive(Debug)]
 pub(crate) enum Changed {
-    /// It was done now.
+    /// The change was applied by this request.
     Now(Value),
-    /// This is a repeat: it was done before.
+    /// The request is a retry of a change that was already applied.
     Before(Value),
 }
 
-/// Changes the records, and only once for each request id.
+/// Changes the records, at most once per request id.
 ///
 /// # Errors
-/// What `compute` refuses now, or refused the first time.
+/// Returns the refusal of `compute`, from this attempt or from the original one.
 pub(crate) async fn change(
     system: &SystemShard,
     idempotent: Option<&IdempotentRequest>,
@@ -111,8 +111,8 @@ pub(crate) async fn change(
     }
 }
 
-/// Whether a refusal is stored as the reply to this request id. A request that is wrong by itself is checked again each
-/// time instead.
+/// Whether a refusal is stored as the reply to this request id. An inherently invalid request is validated
+/// again on each attempt instead.
 fn is_final(refused: &Refused) -> bool {
     matches!(refused, Refused::NoCollection(_) | Refused::NotFound(_) | Refused::Exists(_))
 }

@@ -1,5 +1,6 @@
-//! `ROOT/@meta/{collection}`: what a client needs to know of a collection. Every node answers it, and a client gets the
-//! answer of the nearest one. Also declares the node's liveliness token, `ROOT/@live/node/{name}`.
+//! `ROOT/@meta/{collection}`: collection metadata for clients. Every node serves this key, and a client
+//! receives the reply of the nearest node. Also declares the node's liveliness token,
+//! `ROOT/@live/node/{name}`.
 
 use std::sync::Arc;
 
@@ -19,18 +20,19 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
     let prefix = format!("{}/@meta/", context.config.cluster.root);
     let served = KeyExpr::try_from(format!("{prefix}*")).map_err(|error| error.to_string());
     let answering = context.clone();
-    // The records are in memory, and an answer takes microseconds: it may run on the receiving thread.
+    // The records are in memory and a reply takes microseconds, so the handler can run on the receiving
+    // thread.
     let handler: QueryHandler = Arc::new(move |query| answer(&answering, &prefix, query));
     let declared =
         served.and_then(|key| context.client.serve(&key, true, handler).map_err(|error| error.to_string()));
     let lives = announce(&context);
     for failed in [declared.as_ref().err(), lives.as_ref().err()].into_iter().flatten() {
-        tracing::error!(error = failed, "@meta can't be served");
+        tracing::error!(error = failed, "failed to serve @meta");
     }
     context.stop.cancelled().await;
 }
 
-/// Declares the liveliness token of this node, until dropped.
+/// Declares the liveliness token of this node. Dropping the result undeclares it.
 fn announce(context: &NodeContext) -> Result<Box<dyn Declaration>, String> {
     let key = format!("{}/@live/node/{}", context.config.cluster.root, context.config.node.name);
     let key = KeyExpr::try_from(key).map_err(|error| error.to_string())?;
@@ -40,11 +42,11 @@ fn announce(context: &NodeContext) -> Result<Box<dyn Declaration>, String> {
 fn answer(context: &NodeContext, prefix: &str, query: Query) {
     let asked = query.key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
     if let Some(parameter) = query.parameters.split(';').find(|parameter| !parameter.is_empty()) {
-        let message = format!("@meta takes no parameters, got {parameter:?}");
+        let message = format!("@meta accepts no parameters, got {parameter:?}");
         return refuse(query, Refusal::new(Code::InvalidParameter, message));
     }
     let Some(map) = context.system().map(|system| system.map().borrow().clone()) else {
-        return refuse(query, Refusal::new(Code::Unavailable, "the node belongs to no cluster yet"));
+        return refuse(query, Refusal::new(Code::Unavailable, "the node has not joined a cluster yet"));
     };
     if context.system().is_some_and(|system| system.raft.is_quarantined()) {
         return refuse(
@@ -99,7 +101,7 @@ fn sample(
     })
 }
 
-/// What `@meta` says about a collection.
+/// Returns the `@meta` description of a collection.
 pub(crate) fn describe(
     context: &NodeContext,
     map: &ClusterMap,
@@ -124,7 +126,8 @@ pub(crate) fn describe(
         "replication": collection.spec.replication,
         "incarnation": collection.incarnation,
         "shards": shards,
-        // For clients that repeat commands: after this time a request id is forgotten, and its command would run again.
+        // For clients that retry commands: after this time a request id expires, and a retry would execute
+        // the command again.
         "rid_window_ms": u64::try_from(context.config.limits.rid_window.duration().as_millis()).ok(),
     })
 }

@@ -27,7 +27,7 @@ use crate::messages::hello_all;
 /// client gets the reason.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cluster, and others with the same root that its nodes have seen.
+/// Describes the cluster, and any other clusters with the same root that its nodes have seen.
 pub(super) async fn cluster(context: &NodeContext) -> Value {
     let met = ReplicaSurvey::take(context).await.met;
     let (id, config, map) = (context.enrolment.cluster(), &context.config.cluster, context.records());
@@ -41,7 +41,7 @@ pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
     let present = context.links.peers();
     let (survey, hellos) = tokio::join!(ReplicaSurvey::take(context), hello_all(&context.links));
     let mut moving = survey.moving(map);
-    // What a node says now, or else what it said last.
+    // The version that the node currently reports, or else its last recorded version.
     let version = |id: NodeId, last: &Program| {
         let said = hellos.iter().find(|hello| hello.node == id).map(|hello| &hello.program);
         let program = if id == context.node { Program::this() } else { said.unwrap_or(last).clone() };
@@ -61,7 +61,7 @@ pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
             })
         })
         .collect();
-    // The remaining ones were removed or replaced.
+    // The remaining nodes were removed or replaced.
     for (id, moving) in moving {
         let name = survey.nodes.get(&id).cloned().unwrap_or_else(|| id.to_string());
         nodes.push(json!({
@@ -89,7 +89,7 @@ pub(super) async fn describe(
     found.cloned().ok_or_else(|| no_node(name))
 }
 
-/// Changes in the records where replicas belong. The nodes that serve the shards then move them.
+/// Changes the placement of replicas in the records. The nodes that serve the shards then move the replicas.
 pub(super) async fn change(
     context: &NodeContext,
     system: &SystemShard,
@@ -158,7 +158,7 @@ pub(super) async fn replace(
         });
         found.map(|(new, said)| (*new, said.clone()))
     };
-    // A node that has just started, or is busy, may not answer the first time.
+    // A node that has just started, or is busy, may not reply to the first request.
     let deadline = context.now() + NEW_NODE_TIMEOUT;
     let (waiting, found) = loop {
         let hellos = hello_all(&context.links).await.into_iter().filter(|hello| hello.cluster.is_none());
@@ -172,12 +172,13 @@ pub(super) async fn replace(
     let Some((new, (name, zone, program))) = found else {
         let names: Vec<&str> = waiting.values().map(|(name, ..)| name.as_str()).collect();
         let message = format!(
-            "no new node waits under the name {with:?}: start one with an empty data directory first (waiting: [{}])",
+            "no new node named {with:?} is waiting to join: start one with an empty data directory first (waiting: [{}])",
             names.join(", ")
         );
         return Err(Refusal::new(Code::NotFound, message));
     };
-    // First the records change. Then the node that serves the system shard tells the new node that it is a member.
+    // The records change first. The node that serves the system shard then notifies the new node of its
+    // membership.
     let survey = ReplicaSurvey::take(context).await;
     let replaced = idempotent_request::change(system, idempotent.as_ref(), |map| {
         check_new_member(map, &name, &program)?;

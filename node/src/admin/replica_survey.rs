@@ -1,5 +1,5 @@
-//! Asks all nodes which replicas they run, and who votes. Needed to decide whether nodes can be drained, removed or
-//! replaced.
+//! Queries all nodes for their running replicas and the current voters, to decide whether nodes can be
+//! drained, removed or replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use odgm_shard::object::{GroupId, NodeId};
 use crate::context::NodeContext;
 use crate::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport, ask};
 
-/// The nodes that answered, and what they run.
+/// The nodes that replied, and the replicas that they run.
 #[derive(Debug)]
 pub(crate) struct ReplicaSurvey {
-    /// All nodes that answered, with their names.
+    /// All nodes that replied, with their names.
     pub(crate) nodes: BTreeMap<NodeId, String>,
     /// Other clusters with the same root that the nodes have seen.
     pub(crate) met: Vec<OtherCluster>,
@@ -24,14 +24,14 @@ pub(crate) struct ReplicaSurvey {
 }
 
 impl ReplicaSurvey {
-    /// Asks all nodes at once.
+    /// Queries all nodes concurrently.
     pub(crate) async fn take(context: &NodeContext) -> Self {
         let peers = context.links.peers();
         let asked = peers.into_iter().map(async |(peer, name)| {
             match ask(&context.links, peer, &NodeRequest::Replicas).await {
                 Ok(NodeReply::Replicas { replicas, met }) => Some((NodeId(peer.0), name, replicas, met)),
                 other => {
-                    tracing::debug!(%peer, ?other, "a node does not say what it runs");
+                    tracing::debug!(%peer, ?other, "failed to list the replicas of a node");
                     None
                 }
             }
@@ -62,7 +62,7 @@ impl ReplicaSurvey {
         ReplicaSurvey { nodes, met, present, groups, replicas_per_node }
     }
 
-    /// What limits the placement of replicas.
+    /// Returns the constraints on the placement of replicas.
     pub(crate) fn placement_limits(&self) -> PlacementLimits<'_> {
         PlacementLimits {
             present: &self.present,
@@ -71,8 +71,8 @@ impl ReplicaSurvey {
         }
     }
 
-    /// How many replicas still have to move away from each node: those that the records do not want there. For a node
-    /// that was removed, these are all of its replicas.
+    /// Counts, for each node, the replicas that still have to move away because the records no longer place
+    /// them there. For a removed node, these are all of its replicas.
     pub(crate) fn moving(&self, map: &ClusterMap) -> BTreeMap<NodeId, usize> {
         let shards = map.shards().flat_map(|(.., shard)| &shard.replicas).copied();
         let wanted: BTreeSet<ReplicaRecord> = shards.chain(map.system_replicas()).collect();

@@ -16,9 +16,9 @@ use crate::config::Document;
 /// A parsed request.
 #[derive(Debug)]
 pub(crate) struct AdminRequest {
-    /// The chunks behind `@admin`.
+    /// The key segments after `@admin`.
     pub(crate) path: Vec<String>,
-    /// `op`.
+    /// The `op` parameter.
     pub(crate) op: Option<String>,
     parameters: BTreeMap<String, String>,
     payload: Option<Bytes>,
@@ -31,18 +31,20 @@ impl AdminRequest {
     /// Parses a query under `{root}/@admin/`.
     ///
     /// # Errors
-    /// Says what is wrong and what is allowed.
+    /// The refusal names the problem and the allowed values.
     pub(crate) fn parse(root: &str, query: &Query) -> Result<Self, Refusal> {
         let behind = query.key.as_str().strip_prefix(&format!("{root}/@admin/")).unwrap_or_default();
         if behind.contains('*') {
-            return Err(Refusal::new(Code::InvalidKey, "administration takes no wildcards"));
+            return Err(Refusal::new(Code::InvalidKey, "wildcards are not allowed in administration keys"));
         }
         let mut parameters = odgm_shard::protocol::parameters::pairs(&query.parameters)?;
         let op = parameters.remove("op");
         for name in parameters.keys() {
             if name != "rid" && !PARAMETERS.contains(&name.as_str()) {
-                let message =
-                    format!("unknown parameter {name:?}, allowed are op, rid, {}", PARAMETERS.join(", "));
+                let message = format!(
+                    "unknown parameter {name:?}; expected one of: op, rid, {}",
+                    PARAMETERS.join(", ")
+                );
                 return Err(Refusal::new(Code::InvalidParameter, message));
             }
         }
@@ -50,12 +52,13 @@ impl AdminRequest {
         Ok(AdminRequest { path, op, parameters, payload: query.payload.clone() })
     }
 
-    /// A parameter's value.
+    /// Returns the value of a parameter.
     pub(crate) fn parameter(&self, name: &str) -> Option<&str> {
         self.parameters.get(name).map(String::as_str)
     }
 
-    /// The same for all repeats of a request: a hash of everything except the request id and the timeout.
+    /// Returns a hash of everything except the request id and the timeout, which is identical for all retries
+    /// of a request.
     pub(crate) fn fingerprint(&self) -> String {
         let parameters = self.parameters.iter().filter(|(name, _)| *name != "rid" && *name != "timeout");
         let parameters: Vec<_> = parameters.collect();
@@ -64,7 +67,7 @@ impl AdminRequest {
         Uuid::new_v5(&Uuid::NAMESPACE_OID, &text).simple().to_string()
     }
 
-    /// The payload as JSON or YAML. If it has no name, it gets the one in the key.
+    /// Parses the payload as JSON or YAML. A missing name defaults to the name in the key.
     pub(crate) fn body_named<T: DeserializeOwned>(&self, name: &str) -> Result<T, Refusal> {
         Document::read_named(name, None, self.payload.as_deref().unwrap_or_default())
             .map(|(body, _)| body)
@@ -75,12 +78,12 @@ impl AdminRequest {
     }
 }
 
-/// A refusal of an unknown `op`.
+/// Returns the refusal for an unknown `op`.
 pub(crate) fn unknown_op(op: &str, allowed: &str) -> Refusal {
-    Refusal::new(Code::InvalidParameter, format!("op={op} is unknown here, allowed is {allowed}"))
+    Refusal::new(Code::InvalidParameter, format!("unknown op={op} for this key; expected {allowed}"))
 }
 
-/// A handler that puts queries into a queue, and refuses them when it is full.
+/// Returns a handler that enqueues queries, and rejects them when the queue is full.
 pub(crate) fn queueing(sender: mpsc::Sender<Query>) -> QueryHandler {
     Arc::new(move |query| {
         if let Err(error) = sender.try_send(query) {

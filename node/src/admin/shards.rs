@@ -25,10 +25,10 @@ use crate::messages::NodeRequest;
 use crate::status;
 
 const QUEUE: usize = 16;
-/// Bytes of a snapshot in one answer.
+/// Maximum number of snapshot bytes in one reply.
 const RANGE_BYTES: usize = 1 << 20;
 
-/// Declares the key while this replica serves, and answers; until told to stop.
+/// Declares the key while this replica is serving and answers its queries, until cancelled.
 pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica>, stop: CancellationToken) {
     let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
     let mut status = running.replica.state.status();
@@ -66,7 +66,7 @@ fn declare(
     match key.and_then(|key| context.client.serve(&key, false, handler).map_err(|error| error.to_string())) {
         Ok(declaration) => Some(declaration),
         Err(error) => {
-            tracing::error!(error, "a shard's administration can't be served");
+            tracing::error!(error, "failed to serve @admin/shards");
             None
         }
     }
@@ -103,8 +103,8 @@ async fn answer(
     }
 }
 
-/// Takes a snapshot and writes its file, which is kept for as long as `storage.snapshot.retain` says. A repeat with the
-/// same request id waits for the same snapshot.
+/// Takes a snapshot and writes its file, which is retained according to `storage.snapshot.retain`. A retry
+/// with the same request id waits for the same snapshot.
 async fn take_snapshot(running: &RunningReplica, rid: Option<&str>) -> Result<(), Refusal> {
     let raft = raft(running, "op=snapshot")?;
     let mut last = running.snapshotted.lock().await;
@@ -115,8 +115,8 @@ async fn take_snapshot(running: &RunningReplica, rid: Option<&str>) -> Result<()
     Ok(())
 }
 
-/// Rewrites the data of this replica without the deleted and overwritten rows. That can take minutes; a repeat with the
-/// same request id waits for the same compaction.
+/// Rewrites the data of this replica without the deleted and overwritten rows. This can take minutes; a retry
+/// with the same request id waits for the same compaction.
 async fn compact(running: &RunningReplica, rid: Option<&str>) -> Result<(), Refusal> {
     let mut last = running.compacted.lock().await;
     if rid.is_some() && last.as_deref() == rid {
@@ -129,9 +129,9 @@ async fn compact(running: &RunningReplica, rid: Option<&str>) -> Result<(), Refu
 
 /// Reads a range of an exported snapshot.
 async fn read(running: &RunningReplica, request: &AdminRequest) -> Result<Value, Refusal> {
-    let wrong = |what: &str| Refusal::new(Code::InvalidParameter, format!("op=read needs {what}"));
+    let wrong = |what: &str| Refusal::new(Code::InvalidParameter, format!("op=read requires {what}"));
     let id = request.parameter("id").and_then(|id| id.parse::<Uuid>().ok());
-    let id = id.ok_or_else(|| wrong("id, as op=export answers it"))?;
+    let id = id.ok_or_else(|| wrong("id, as returned by op=export"))?;
     let offset = request.parameter("offset").and_then(|offset| offset.parse().ok());
     let offset = offset.ok_or_else(|| wrong("offset, a number of bytes"))?;
     let range = raft(running, "op=read")?.read_snapshot(id, offset, RANGE_BYTES).await?;
@@ -145,10 +145,11 @@ fn describe(context: &NodeContext, running: &RunningReplica) -> Value {
     status::shard(context, running.group, running)
 }
 
-/// The Raft replica; other kinds of collections have none.
+/// Returns the Raft replica. Fails for other kinds of collections.
 fn raft<'a>(running: &'a RunningReplica, op: &str) -> Result<&'a RaftShard<CoreRuntime>, Refusal> {
     running.replica.raft.as_deref().ok_or_else(|| {
-        let message = format!("{op} is for raft collections: in this one every replica stands for itself");
+        let message =
+            format!("{op} requires a raft collection: the replicas of this collection are independent");
         Refusal::new(Code::Unsupported, message)
     })
 }
@@ -176,7 +177,7 @@ async fn transfer(
         let names: Vec<&str> = others.iter().map(|(_, name)| name.as_str()).collect();
         let message = match to {
             None => "no other replica can serve".to_owned(),
-            Some(to) => format!("{to:?} is no other voter, allowed are [{}]", names.join(", ")),
+            Some(to) => format!("{to:?} is not another voter; expected one of [{}]", names.join(", ")),
         };
         return Err(Refusal::new(Code::InvalidParameter, message));
     }
@@ -185,9 +186,9 @@ async fn transfer(
     Ok(json!({"serving": others.iter().find(|(replica, _)| *replica == leader).map(|(_, name)| name)}))
 }
 
-/// Has the records name the replica that an operator chose, or leadership would go back.
+/// Records the replica chosen by the operator as preferred. Otherwise leadership would move back.
 async fn prefer(context: &Arc<NodeContext>, group: GroupId, replica: ReplicaId) {
     if let Err(reason) = ask_system_shard(context, NodeRequest::PreferReplica { group, replica }).await {
-        tracing::warn!(%group, reason, "the chosen replica serves, but another one may lead again");
+        tracing::warn!(%group, reason, "failed to record the preferred replica; leadership may move away from it again");
     }
 }

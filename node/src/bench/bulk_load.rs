@@ -1,4 +1,5 @@
-//! Fills a collection by transactions of many objects: millions of them take minutes and not an hour.
+//! Fills a collection with multi-object transactions, so that millions of objects take minutes instead of an
+//! hour.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -11,14 +12,14 @@ use super::report::Row;
 use super::target::Target;
 use crate::output::Failure;
 
-/// The most objects in a transaction.
+/// Maximum number of objects in a transaction.
 const OBJECTS: usize = 1_000;
-/// The most bytes of values in a transaction with more than one.
+/// Maximum total size of the values in a transaction with more than one object.
 const BYTES: usize = 1 << 20;
-/// How many transactions are under way at a time.
+/// Number of transactions in flight.
 const UNDER_WAY: usize = 4;
 
-/// Writes every object of the target once, and tells the rate. The collection must take transactions.
+/// Writes every object of the target once and returns the rate. The collection must support transactions.
 pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure> {
     let mut by_partition = BTreeMap::<Partition, Vec<&ObjectKey>>::new();
     for key in target.keys() {
@@ -37,7 +38,7 @@ pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure
             target.client().txn(target.collection(), partition, &body, None).await.map(drop)
         })
         .await
-        .map_err(|error| Failure::Refused(format!("filling the collection: {error}")))?;
+        .map_err(|error| Failure::Refused(format!("failed to fill the collection: {error}")))?;
     let rate = target.keys().len() as f64 / started.elapsed().as_secs_f64();
     Ok(Row::new("load by transactions", rate, "objects/s"))
 }

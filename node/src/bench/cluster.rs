@@ -1,4 +1,4 @@
-//! Processes that are measured: nodes and echo servers, started from this program and killed with it.
+//! The processes under test: nodes and echo servers, started from this program and killed with it.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -13,23 +13,23 @@ use odgm_transport::held_port::HeldPort;
 use crate::bench::echo;
 use crate::output::Failure;
 
-/// How many nodes or echo servers are started.
+/// Number of nodes or echo servers to start.
 pub(super) const NODES: usize = 3;
-/// In which Linux counts the time of processes for users.
+/// The unit in which Linux reports process CPU time to user space.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Child processes with the endpoints where clients reach them. Killed when dropped.
+/// Child processes and their client endpoints. The processes are killed on drop.
 pub(super) struct Cluster {
     program: PathBuf,
     children: Mutex<Vec<Child>>,
     ports: Vec<u16>,
     logs: Vec<PathBuf>,
-    /// No other program gets these before the processes listen on them.
+    /// Reserves the ports until the processes listen on them.
     _held: Vec<HeldPort>,
 }
 
 impl Cluster {
-    /// Echo servers that know each other.
+    /// Starts echo servers that are connected to each other.
     pub(super) async fn echo(count: usize, dir: &Path) -> Result<Self, Failure> {
         let (held, ports) = free_ports(count)?;
         let mut cluster = Cluster::empty(own_program()?, ports.clone(), held);
@@ -49,12 +49,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Nodes `bench-0`, `bench-1` … that bootstrap a cluster with these collections, in YAML.
+    /// Starts nodes `bench-0`, `bench-1` … that bootstrap a cluster with `collections`, given as YAML.
     pub(super) fn nodes(count: usize, dir: &Path, collections: &str) -> Result<Self, Failure> {
         Self::nodes_of(own_program()?, count, dir, collections)
     }
 
-    /// The same of another program.
+    /// Like `nodes`, but runs the given executable.
     pub(super) fn nodes_of(
         program: PathBuf,
         count: usize,
@@ -98,13 +98,13 @@ impl Cluster {
         Cluster { program, children: Mutex::default(), ports, logs: Vec::new(), _held: held }
     }
 
-    /// Where clients connect.
+    /// Returns the client endpoints.
     pub(super) fn endpoints(&self) -> Vec<String> {
         self.ports.iter().map(|port| endpoint(*port)).collect()
     }
 
     fn start(&mut self, arguments: &[String], log: &Path) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| Failure::Refused(format!("starting a process: {error}"));
+        let failed = |error: std::io::Error| Failure::Refused(format!("failed to start a process: {error}"));
         let stderr = File::create(log).map_err(failed)?;
         let child = Command::new(&self.program)
             .args(arguments)
@@ -118,19 +118,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL to one; returns when it is gone.
+    /// Sends SIGKILL to process `n` and waits for it to exit.
     pub(super) fn kill(&self, n: usize) -> Result<(), Failure> {
         let mut children = self.children();
-        let failed = |error: &dyn std::fmt::Display| Failure::Refused(format!("killing a node: {error}"));
-        let child = children.get_mut(n).ok_or_else(|| failed(&"there is none"))?;
+        let failed =
+            |error: &dyn std::fmt::Display| Failure::Refused(format!("failed to kill a node: {error}"));
+        let child = children.get_mut(n).ok_or_else(|| failed(&"no such node"))?;
         child.kill().and_then(|()| child.wait()).map(drop).map_err(|error| failed(&error))
     }
 
-    /// What the processes have taken of the processors.
+    /// Returns the total CPU time of the processes.
     pub(super) fn processor_time(&self) -> Duration {
         let of = |child: &Child| {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap_or_default();
-            // Behind the name, which may contain spaces: user and system time are the 12th and 13th.
+            // User and system time are the 12th and 13th fields after the name, which may contain spaces.
             let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
             let ticks = fields.split_whitespace().skip(11).take(2);
             ticks.filter_map(|ticks| ticks.parse::<u64>().ok()).sum::<u64>()
@@ -138,7 +139,7 @@ impl Cluster {
         TICK * u32::try_from(self.children().iter().map(of).sum::<u64>()).unwrap_or(u32::MAX)
     }
 
-    /// How often each of their threads has given up a processor, or was taken off it.
+    /// Returns the number of voluntary and involuntary context switches of each thread.
     pub(super) fn switches(&self) -> HashMap<PathBuf, u64> {
         let threads = |child: &Child| std::fs::read_dir(format!("/proc/{}/task", child.id()));
         let children = self.children();
@@ -146,29 +147,33 @@ impl Cluster {
         threads.map(|thread| (thread.path(), switches(&thread.path().join("status")))).collect()
     }
 
-    /// The switches since `before`. Counted for each thread: one that has exited takes its whole count with it.
+    /// Returns the context switches since `before`. Counted per thread, because the count of a thread
+    /// disappears when it exits.
     pub(super) fn switches_since(&self, before: &HashMap<PathBuf, u64>) -> u64 {
         let since =
             |(thread, count): (PathBuf, u64)| count.saturating_sub(before.get(&thread).copied().unwrap_or(0));
         self.switches().into_iter().map(since).sum()
     }
 
-    /// The ids of the processes.
+    /// Returns the process ids.
     pub(super) fn ids(&self) -> Vec<u32> {
         self.children().iter().map(Child::id).collect()
     }
 
-    /// Whether all still run.
+    /// Fails if any process has exited.
     pub(super) fn check(&self) -> Result<(), Failure> {
         for child in self.children().iter_mut() {
             if let Ok(Some(status)) = child.try_wait() {
-                return Err(Failure::Refused(format!("a measured process ended: {status}{}", self.logs())));
+                return Err(Failure::Refused(format!(
+                    "a benchmarked process exited: {status}{}",
+                    self.logs()
+                )));
             }
         }
         Ok(())
     }
 
-    /// What the processes said last.
+    /// Returns the last log lines of each process.
     pub(super) fn logs(&self) -> String {
         let tail = |path: &PathBuf| {
             let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -178,7 +183,7 @@ impl Cluster {
         self.logs.iter().map(|path| format!("\n{}:\n{}", path.display(), tail(path))).collect()
     }
 
-    /// Waits until clients can connect to each of them.
+    /// Waits until every process accepts client connections.
     pub(super) async fn await_listening(&self) -> Result<(), Failure> {
         for port in &self.ports {
             for attempt in 0.. {
@@ -187,7 +192,10 @@ impl Cluster {
                     break;
                 }
                 if attempt > 300 {
-                    return Err(Failure::Refused(format!("nothing listens on port {port}{}", self.logs())));
+                    return Err(Failure::Refused(format!(
+                        "timed out waiting for a listener on port {port}{}",
+                        self.logs()
+                    )));
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -203,7 +211,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.children().iter_mut() {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -211,10 +219,11 @@ impl Drop for Cluster {
 }
 
 pub(super) fn own_program() -> Result<PathBuf, Failure> {
-    std::env::current_exe().map_err(|error| Failure::Refused(format!("the path of this program: {error}")))
+    std::env::current_exe()
+        .map_err(|error| Failure::Refused(format!("failed to locate the current executable: {error}")))
 }
 
-/// Of one thread, by its status file.
+/// Reads the number of context switches of a thread from its status file.
 fn switches(status: &Path) -> u64 {
     let status = std::fs::read_to_string(status).unwrap_or_default();
     let counts = status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:"));
@@ -225,7 +234,7 @@ fn endpoint(port: u16) -> String {
     format!("tcp/127.0.0.1:{port}")
 }
 
-/// Ports that stay reserved while the first result exists, and their numbers.
+/// Reserves ports. Returns the guards that hold the reservations, and the port numbers.
 fn free_ports(count: usize) -> Result<(Vec<HeldPort>, Vec<u16>), Failure> {
     let held: Result<Vec<_>, _> = (0..count).map(|_| HeldPort::bind()).collect();
     let held = held.map_err(|error| Failure::Refused(format!("ports: {error}")))?;

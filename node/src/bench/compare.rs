@@ -1,5 +1,6 @@
-//! `odgm bench compare`: nodes of this program and of another one, side by side and asked in turns, so that whatever else
-//! the machine does hits both alike. What counts are the ratios; each is the median of the turns'.
+//! `odgm bench compare`: runs nodes of this executable and of another side by side and loads them
+//! alternately, so that background load affects both equally. The significant results are the ratios; each is
+//! the median over all turns.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -16,20 +17,20 @@ use super::target::{self, Operation, Shape, Target};
 use crate::cli::arguments::{BenchCompare, Common};
 use crate::output::{self, Failure, Format};
 
-/// One of the two programs at work.
+/// The running cluster of one of the two executables.
 struct Side {
     nodes: Cluster,
     target: Target,
 }
 
-/// What is measured in a turn; the last three are of one request, over all nodes.
+/// The metrics of a turn. The last three are per request, summed over all nodes.
 const FIGURES: [&str; 6] =
     ["rate, 1/s", "p50, ms", "p99, ms", "processor time, µs", "context switches", "system calls"];
 
-/// One turn of one program, in the order of [`FIGURES`].
+/// The results of one turn of one executable, in the order of [`FIGURES`].
 type Turn = [Option<f64>; FIGURES.len()];
 
-/// A figure of both programs.
+/// One metric for both executables.
 #[derive(Debug, Serialize)]
 struct Row {
     operation: &'static str,
@@ -40,10 +41,10 @@ struct Row {
     ratio: Option<f64>,
 }
 
-/// Runs the benchmark and prints it.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(common: &Common, options: BenchCompare) -> Result<(), Failure> {
     if options.clients.iter().any(|clients| !(1..=10_000).contains(clients)) || options.clients.is_empty() {
-        return Err(Failure::Usage("--clients: allowed are 1 to 10000".into()));
+        return Err(Failure::Usage("--clients must be between 1 and 10000".into()));
     }
     let counts = [options.objects, options.sessions, options.rounds, options.partitions as usize];
     if counts.contains(&0) || options.duration.is_zero() {
@@ -83,7 +84,7 @@ impl Side {
         Ok(Side { nodes, target })
     }
 
-    /// One turn. System calls are counted in turns of their own, since counting slows them down.
+    /// Runs one turn. System calls are counted in separate turns, because counting slows them down.
     async fn turn(
         &self,
         operation: Operation,
@@ -100,7 +101,7 @@ impl Side {
         }
         let (time, switches) = (self.nodes.processor_time(), self.nodes.switches());
         let measured = load.run(&self.target).await;
-        // A node that ended has no time any more; the check behind each turn tells of it.
+        // A node that has exited reports no CPU time. The check after each turn detects the exit.
         let time = self.nodes.processor_time().saturating_sub(time).as_secs_f64() * 1e6;
         let switches = self.nodes.switches_since(&switches) as f64;
         let requests = measured.count() as f64;
@@ -118,7 +119,7 @@ impl Side {
     }
 }
 
-/// How many system calls processes make in that time; `None` where `perf` cannot tell.
+/// Counts the system calls of the processes during `duration`. Returns `None` if `perf` cannot count them.
 async fn system_calls(ids: &[u32], duration: Duration) -> Option<f64> {
     let ids: Vec<_> = ids.iter().map(u32::to_string).collect();
     let mut perf = Command::new("perf");
@@ -135,9 +136,9 @@ async fn measure(sides: &[Side; 2], options: &BenchCompare) -> Result<Vec<Row>, 
     for clients in &options.clients {
         for operation in [Operation::Put, Operation::Get] {
             let mut turns: [Vec<Turn>; 2] = Default::default();
-            // The last one counts system calls.
+            // The last round counts system calls.
             for round in 0..=options.rounds {
-                // Whoever is first may find a busier disk.
+                // Alternate the order: the side that runs first may find the disk busier.
                 for side in [round % 2, (round + 1) % 2] {
                     let calls = round == options.rounds;
                     turns[side].push(sides[side].turn(operation, *clients, options.duration, calls).await);
@@ -192,7 +193,7 @@ mod tests {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), Some(2.5));
         let turn = |rate| [Some(rate), None, None, None, None, None];
-        // The machine was busy in the second round, for both.
+        // The machine was busy during the second round, on both sides.
         let turns = [vec![turn(10.0), turn(1.0), turn(12.0)], vec![turn(5.0), turn(0.5), turn(6.0)]];
         let row = row(Operation::Put, 1, 0, &turns);
         assert_eq!((row.this, row.other, row.ratio), (Some(10.0), Some(5.0), Some(2.0)));

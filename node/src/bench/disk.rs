@@ -1,4 +1,4 @@
-//! What one write and fdatasync cost on the disk that the nodes use.
+//! Measures the cost of one write and fdatasync on the disk that the nodes use.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +11,7 @@ use super::load::Measured;
 const BLOCK: usize = 4096;
 const BLOCKS: u64 = 4096;
 
-/// A file that was written once, so that a sync has no metadata to write.
+/// A prewritten file, so that a sync has no metadata to write.
 pub(super) struct SyncedFile {
     file: File,
     path: PathBuf,
@@ -28,7 +28,7 @@ impl SyncedFile {
         Ok(SyncedFile { file, path: path.to_owned() })
     }
 
-    /// 4 KiB, fdatasync, again and again.
+    /// Repeatedly writes 4 KiB and calls fdatasync.
     pub(super) fn measure(self, duration: Duration) -> io::Result<Measured> {
         let mut measured = Measured::default();
         let block = vec![1; BLOCK];

@@ -1,6 +1,6 @@
-//! The bare echo: a query that comes back with its payload from the callback that received it. What
-//! zenoh costs by itself. With `stream=N` the payload comes N times, with `publish=N` it is published N
-//! times and then comes once.
+//! A bare echo server that measures the cost of zenoh alone: the receiving callback replies with the payload
+//! of the query. With `stream=N` the payload is sent N times. With `publish=N` it is published N times and
+//! then sent once as the reply.
 
 use std::future::{Future, IntoFuture};
 use std::pin::pin;
@@ -16,20 +16,20 @@ use odgm_transport::{KeyExpr, Session};
 
 use crate::output::Failure;
 
-/// Keys that the samples of a stream go through.
+/// Number of keys that the samples of a stream cycle through.
 const KEYS: u64 = 10_000;
 
-/// The keys that the n-th server answers.
+/// Returns the key prefix that the given server serves.
 pub(super) fn key(server: usize) -> String {
     format!("odgm-echo/{server}")
 }
 
-/// The keys on which the server of `key` publishes.
+/// Returns the key prefix on which the server of `key` publishes.
 pub(super) fn published(key: &str) -> String {
     format!("published-{key}")
 }
 
-/// Answers until the process is told to end.
+/// Serves until the process receives SIGTERM.
 pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result<(), Failure> {
     let options =
         SessionOptions { listen: vec![listen.to_owned()], connect: peers, ..SessionOptions::default() };
@@ -45,12 +45,12 @@ pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result
             let payload = query.payload().cloned().unwrap_or_default();
             if streamed.is_none() && published.is_none() {
                 let reply = pin!(query.reply(query.key_expr().clone(), payload).into_future());
-                // Replies of zenoh are ready when they are polled; the caller sees the loss of one.
+                // zenoh replies complete on the first poll. The caller detects a lost reply.
                 let _ = reply.poll(&mut Context::from_waker(Waker::noop()));
                 return;
             }
             let (session, keys) = (publisher.clone(), keys.clone());
-            // The caller takes them at its own pace, and this is the thread that receives.
+            // The caller consumes replies at its own pace, which must not block this receiving thread.
             std::thread::spawn(move || {
                 let attachment = query.attachment().cloned();
                 let base = query.key_expr().as_str().trim_end_matches("/**").to_owned();
@@ -58,7 +58,7 @@ pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result
                 for n in 0..streamed.unwrap_or_default() {
                     let key = format!("{base}/object-{}", n % KEYS);
                     let reply = query.reply(key, payload.clone()).attachment(attachment.clone());
-                    // Fails when the caller has gone.
+                    // Fails if the caller has disconnected.
                     if !matches!(reply.timestamp(time).into_future().now_or_never(), Some(Ok(()))) {
                         return;
                     }
@@ -79,7 +79,7 @@ pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result
     Ok(())
 }
 
-/// Publishes so many samples as fast as the links take them.
+/// Publishes `count` samples as fast as the links accept them.
 fn publish(session: &Arc<ZenohSession>, keys: &str, payload: &[u8], attachment: Option<Bytes>, count: u64) {
     for n in 0..count {
         let Ok(key) = KeyExpr::try_from(format!("{keys}/object-{}", n % KEYS)) else { return };
@@ -90,7 +90,7 @@ fn publish(session: &Arc<ZenohSession>, keys: &str, payload: &[u8], attachment: 
             attachment: attachment.clone(),
             timestamp: None,
         };
-        // A link that is gone loses it; who receives counts.
+        // A closed link drops the sample. The receiver counts what arrives.
         let _ = session.publish(sample, Priority::Data, Congestion::Block);
     }
 }

@@ -1,9 +1,10 @@
-//! `odgm bench events`: what the history costs puts, how fast a watcher that is behind catches up, and
-//! whether every subscriber gets every change, once and in order, while the leader changes.
+//! `odgm bench events`: measures the overhead of the history on puts and how fast a lagging watcher catches
+//! up, and checks that every subscriber receives every change exactly once and in order across leader
+//! changes.
 //!
-//! Beside each stands what it is made of, measured in the same run and in turn: puts into a collection
-//! without history, a bare zenoh reply stream of equal samples, a bare zenoh publication to as many
-//! subscribers over as many sessions.
+//! Each result has a baseline, measured alternately in the same run: puts into a collection without history,
+//! a bare zenoh reply stream of equal samples, and a bare zenoh publication to the same number of subscribers
+//! and sessions.
 
 mod catch_up;
 mod fanout;
@@ -18,11 +19,11 @@ use super::run::{own_dir, show};
 use crate::cli::arguments::{BenchEvents, Common, EventsPart};
 use crate::output::{Failure, Format};
 
-/// Retains all of a run.
+/// A retention policy that keeps all events of a run.
 const RETAIN_ALL: &str = "{retain: {count: 1000000000, bytes: 1TiB, age: 30d}}";
 
-/// Runs the benchmark and prints it. A change that a subscriber misses or has twice is a failure, told behind the
-/// figures.
+/// Runs the benchmark and prints the results. A missed or duplicated change is a failure, reported after the
+/// results.
 pub(crate) async fn run(common: &Common, options: BenchEvents) -> Result<(), Failure> {
     let counts = [options.sessions, options.subscribers, options.clients, options.rounds];
     let sizes = [options.changes, options.behind];
@@ -31,7 +32,7 @@ pub(crate) async fn run(common: &Common, options: BenchEvents) -> Result<(), Fai
         return Err(Failure::Usage(format!("{names} must not be 0")));
     }
     if options.size < fanout::NUMBER_BYTES {
-        return Err(Failure::Usage(format!("--size: allowed is {} or more", fanout::NUMBER_BYTES)));
+        return Err(Failure::Usage(format!("--size must be at least {}", fanout::NUMBER_BYTES)));
     }
     let dir = own_dir(&options.dir)?;
     let bench = Bench {
@@ -42,7 +43,7 @@ pub(crate) async fn run(common: &Common, options: BenchEvents) -> Result<(), Fai
     };
     let mut report = Report::new();
     let mut measured = Ok(());
-    // The kill of a node comes last.
+    // The part that kills a node runs last.
     for part in [EventsPart::History, EventsPart::Behind, EventsPart::Fanout] {
         if measured.is_ok() && options.parts.contains(&part) {
             measured = match part {

@@ -1,7 +1,7 @@
-//! `odgm bench kv`: puts and linearizable gets, beside what they are made of.
+//! `odgm bench kv`: puts and linearizable gets, compared with their underlying costs.
 //!
-//! In the same run and in turn: the disk's fdatasync, a bare zenoh query that comes back from as many
-//! processes over as many sessions, puts, gets. Three nodes of its own, unless told which to measure.
+//! Each round measures the disk's fdatasync, a bare zenoh echo with the same number of processes and
+//! sessions, puts, and gets. Starts three nodes unless existing nodes are specified.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::output::{Failure, Format};
 /// How long the disk is measured in each round.
 const DISK: Duration = Duration::from_secs(1);
 
-/// Runs the benchmark and prints it.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure> {
     if options.clients.iter().any(|clients| !(1..=10_000).contains(clients)) || options.clients.is_empty() {
-        return Err(Failure::Usage("--clients: allowed are 1 to 10000".into()));
+        return Err(Failure::Usage("--clients must be between 1 and 10000".into()));
     }
     if options.objects == 0 || options.sessions == 0 || options.rounds == 0 || options.duration.is_zero() {
         return Err(Failure::Usage("--objects, --sessions, --rounds and --duration must not be 0".into()));
@@ -51,7 +51,7 @@ pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure
     let echo = echo_servers.endpoints();
     let target = Target::log_in(common, &login, shape, &endpoints, &echo, collection).await?;
     let measured = async {
-        // The collection of other nodes may be of a kind without transactions.
+        // A collection on external nodes may not support transactions.
         if nodes.is_none() {
             target.fill(64).await?;
             return measure(&target, &options, dir.path()).await;

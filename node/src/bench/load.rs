@@ -1,6 +1,6 @@
-//! Load: closed loop (each client asks when it was answered) and open loop (each client asks when it
-//! is time). In the open loop a latency counts from when the request was due, so that a server that
-//! stalls is seen by all requests that it kept waiting.
+//! Load generation: closed loop (each client sends after the previous reply) and open loop (each client sends
+//! on a schedule). In the open loop, latency is measured from the scheduled time, so a server stall shows in
+//! every request that it delayed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,7 +23,8 @@ pub(super) struct Measured {
 
 impl Default for Measured {
     fn default() -> Self {
-        let latencies = Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("the bounds are in order");
+        let latencies =
+            Histogram::new_with_bounds(1, 120_000_000_000, 3).expect("the histogram bounds are valid");
         Measured { latencies, elapsed: Duration::ZERO, errors: 0, first_error: None }
     }
 }
@@ -43,61 +44,61 @@ impl Measured {
         self.elapsed += elapsed;
     }
 
-    /// Counts what another client measured at the same time.
+    /// Merges the measurements of a concurrent client.
     pub(super) fn beside(&mut self, other: Measured) {
         self.latencies += &other.latencies;
         self.errors += other.errors;
         self.first_error = self.first_error.take().or(other.first_error);
     }
 
-    /// Counts another round.
+    /// Adds the measurements of another round.
     pub(super) fn add(&mut self, round: &Measured) {
         self.beside(round.clone());
         self.elapsed += round.elapsed;
     }
 
-    /// How many answers came.
+    /// Returns the number of replies.
     pub(super) fn count(&self) -> u64 {
         self.latencies.len()
     }
 
-    /// Answers per second.
+    /// Returns the replies per second.
     pub(super) fn rate(&self) -> f64 {
         if self.elapsed.is_zero() { 0.0 } else { self.latencies.len() as f64 / self.elapsed.as_secs_f64() }
     }
 
-    /// Milliseconds below which this part of the answers came.
+    /// Returns the latency at `quantile`, in milliseconds.
     pub(super) fn quantile_ms(&self, quantile: f64) -> f64 {
         self.latencies.value_at_quantile(quantile) as f64 / 1e6
     }
 
-    /// The longest, in milliseconds.
+    /// Returns the maximum latency, in milliseconds.
     pub(super) fn longest_ms(&self) -> f64 {
         self.latencies.max() as f64 / 1e6
     }
 
-    /// How long all of it took.
+    /// Returns the total elapsed time.
     pub(super) fn elapsed(&self) -> Duration {
         self.elapsed
     }
 }
 
-/// What to send.
+/// The load to generate.
 pub(super) struct Load {
     pub(super) operation: Operation,
     pub(super) clients: usize,
-    /// Requests per second of all clients together; `None` is a closed loop.
+    /// Total requests per second of all clients. `None` selects a closed loop.
     pub(super) rate: Option<f64>,
     pub(super) duration: Duration,
 }
 
 impl Load {
-    /// Runs all clients to the end.
+    /// Runs all clients to completion.
     pub(super) async fn run(&self, target: &Target) -> Measured {
         self.run_until(target, &CancellationToken::new()).await
     }
 
-    /// Runs all clients to the end, or until told to stop.
+    /// Runs all clients to completion, or until `stop` is cancelled.
     pub(super) async fn run_until(&self, target: &Target, stop: &CancellationToken) -> Measured {
         let target = target.shared();
         let start = Instant::now();
@@ -120,7 +121,8 @@ impl Load {
                     if begun >= end && !is_first || stop.is_cancelled() {
                         break;
                     }
-                    // A sleep until now would last until the next tick of tokio's timer, a millisecond.
+                    // Sleeping until now would still wait for the next tick of tokio's timer, one
+                    // millisecond.
                     if due.is_some() {
                         tokio::time::sleep_until(begun.into()).await;
                     }
@@ -145,7 +147,7 @@ impl Load {
     }
 }
 
-/// When a client's requests are due, evenly among those of the others.
+/// The request schedule of a client, evenly interleaved with those of the other clients.
 struct Due {
     rate: f64,
     client: usize,

@@ -1,4 +1,4 @@
-//! The result: rows for people and programs, and how they stand to their targets.
+//! Benchmark results as a table or as JSON, compared with their targets.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use super::load::Measured;
 use super::target::Operation;
 use crate::output::{self, Failure};
 
-/// A measured figure. Latencies are milliseconds.
+/// A measurement. Latencies are in milliseconds.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct Row {
     name: String,
@@ -32,12 +32,12 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// A figure by itself.
+    /// Creates a row with only a value.
     pub(super) fn new(name: impl Into<String>, value: f64, unit: &'static str) -> Self {
         Row { name: name.into(), value, unit, ..Row::default() }
     }
 
-    /// The latencies behind it.
+    /// Adds the latency percentiles.
     pub(super) fn latencies(self, measured: &Measured) -> Self {
         Row {
             p50: Some(measured.quantile_ms(0.5)),
@@ -47,34 +47,35 @@ impl Row {
         }
     }
 
-    /// What failed, if anything did.
+    /// Adds the error count and the first error, if any.
     pub(super) fn errors(self, measured: &Measured) -> Self {
         let errors = (measured.errors > 0).then_some(measured.errors);
         Row { errors, first_error: measured.first_error.clone(), ..self }
     }
 
-    /// More is better, and this is asked.
+    /// Sets a minimum target, for values where higher is better.
     pub(super) fn at_least(self, target: f64) -> Self {
         Row { target: Some(target), met: Some(self.value >= target), ..self }
     }
 
-    /// Less is better, and this is asked.
+    /// Sets a maximum target, for values where lower is better.
     pub(super) fn at_most(self, target: f64) -> Self {
         Row { target: Some(target), met: Some(self.value <= target), ..self }
     }
 
-    /// What the machine allows, measured in the same run.
+    /// Sets the limit of the machine, measured in the same run.
     pub(super) fn limit(self, limit: f64) -> Self {
         Row { limit: Some(limit), ..self }
     }
 }
 
-/// All figures of a run.
+/// All results of a run.
 pub(super) struct Report {
     rows: Vec<Row>,
 }
 
-/// What one client's put may take beside the echo, for each fdatasync of the disk and in milliseconds.
+/// Allowed latency of a single client's put on top of the echo: a multiple of the disk's fdatasync, plus a
+/// constant in milliseconds.
 const SYNCS: f64 = 1.5;
 const REST_MS: f64 = 0.4;
 
@@ -103,7 +104,7 @@ impl Report {
         self.rows.push(Row::new(name, measured.rate(), "op/s").latencies(measured).errors(measured));
     }
 
-    /// Puts and gets against the echo of the same number of clients.
+    /// Compares puts and gets with the echo at the same number of clients.
     pub(super) fn compare(
         &mut self,
         clients: usize,
@@ -112,7 +113,7 @@ impl Report {
         get: &Measured,
         disk: &Measured,
     ) {
-        // Only 64 clients have a limit.
+        // Limits are defined only for 64 clients.
         let bound = |limit: f64| (clients == 64).then_some(limit);
         for (name, measured, limit, target) in
             [("put", put, bound(0.25), bound(0.5)), ("get", get, bound(0.5), None)]
@@ -172,7 +173,7 @@ impl Report {
     }
 }
 
-/// What it ran on.
+/// Describes the machine that the benchmark ran on.
 pub(super) fn machine() -> Value {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let field = |text: &str, name: &str| {

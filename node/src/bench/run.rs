@@ -1,9 +1,9 @@
-//! What every run of a benchmark has: a directory of its own, a progress bar, and a report at its end.
+//! Helpers for every benchmark run: a temporary directory, a progress bar and the final report.
 
 use super::report::Report;
 use crate::output::{self, Failure};
 
-/// A directory of this run alone, removed at its end.
+/// Creates a temporary directory for this run, removed on drop.
 pub(super) fn own_dir(dir: &std::path::Path) -> Result<tempfile::TempDir, Failure> {
     tempfile::Builder::new()
         .prefix("odgm-bench-")
@@ -15,7 +15,7 @@ pub(super) fn show(report: &Report, json: bool) -> Result<(), Failure> {
     if json { Ok(output::line(report.to_json().to_string())?) } else { report.print() }
 }
 
-/// A bar on a terminal, nothing elsewhere.
+/// A progress bar, shown only on a terminal.
 pub(super) struct Progress(indicatif::ProgressBar);
 
 impl Progress {

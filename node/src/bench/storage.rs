@@ -1,9 +1,9 @@
-//! `odgm bench storage` and, of it, `odgm bench snapshot`: every figure that is asked of the storage layers, beside its
-//! target and beside what the machine allows in the same run.
+//! `odgm bench storage` and its subset `odgm bench snapshot`: measurements of the storage layers, each shown
+//! with its target and with the limit of the machine in the same run.
 //!
-//! The layers are used as they are, without a node. Throughputs are 10^6 bytes of content a second. A row
-//! that says "from disk" is read after the operating system was told to forget the files. Where a latency
-//! has a target, it is the 99th percentile that must meet it.
+//! The layers are used directly, without a node. Throughput is in 10^6 content bytes per second. Rows
+//! labelled "from disk" are read after evicting the files from the page cache. Latency targets apply to the
+//! 99th percentile.
 
 mod bench;
 mod corpus;
@@ -32,17 +32,17 @@ use crate::output::{Failure, Format};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Layers {
     parts: &'static [fn(&mut Bench) -> anyhow::Result<()>],
-    /// How often they say what they do now.
+    /// Number of progress steps that the layers report.
     steps: usize,
 }
 
 /// All layers.
 pub(crate) const ALL: Layers =
     Layers { parts: &[log::measure, overhead::measure, snapshot::measure, data::measure], steps: 28 };
-/// Snapshots alone.
+/// Snapshots only.
 pub(crate) const SNAPSHOT: Layers = Layers { parts: &[snapshot::measure], steps: 5 };
 
-/// Runs the benchmark and prints it.
+/// Runs the benchmark and prints the results.
 pub(crate) async fn run(common: &Common, options: BenchStorage, layers: Layers) -> Result<(), Failure> {
     let json = options.json || common.output == Format::Json;
     let dir = own_dir(&options.dir)?;
@@ -58,7 +58,11 @@ pub(crate) async fn run(common: &Common, options: BenchStorage, layers: Layers) 
 fn measure(dir: PathBuf, scale: &'static Scale, layers: Layers) -> anyhow::Result<Report> {
     let free = RealDisk.free_bytes(&dir)?;
     let needed = scale.needed_bytes;
-    anyhow::ensure!(free >= needed, "{}: {free} bytes are free, {needed} are needed", dir.display());
+    anyhow::ensure!(
+        free >= needed,
+        "not enough disk space in {}: {free} bytes free, {needed} required",
+        dir.display()
+    );
     let progress = Progress::new(layers.steps);
     progress.step("disk");
     let limits = Limits::measure(&dir, scale)?;

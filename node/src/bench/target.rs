@@ -1,4 +1,4 @@
-//! What is asked: the grid and the echo servers, each over the same number of sessions.
+//! The targets of the load: the cluster and the echo servers, each with the same number of sessions.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,13 +17,13 @@ use super::echo;
 use crate::cli::arguments::Common;
 use crate::output::Failure;
 
-/// How long the own nodes may take until they serve.
+/// Startup timeout of the benchmark's own nodes.
 const START: Duration = Duration::from_secs(180);
 
-/// What is sent.
+/// The kind of request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
-    /// A query that comes back with its payload.
+    /// A query that is answered with its own payload.
     Echo,
     /// An acknowledged put.
     Put,
@@ -41,17 +41,17 @@ impl Operation {
     }
 }
 
-/// How much is sent over how many sessions.
+/// The size of the workload and its number of sessions.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Shape {
     pub(super) sessions: usize,
-    /// Objects that are written and read.
+    /// Number of objects that are written and read.
     pub(super) objects: usize,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     pub(super) size: usize,
 }
 
-/// Sessions and what is sent over them.
+/// The sessions and the data sent over them.
 pub(super) struct Target {
     shared: Arc<Shared>,
     sessions: Vec<Arc<ZenohSession>>,
@@ -59,7 +59,7 @@ pub(super) struct Target {
 
 pub(super) struct Shared {
     grid: Vec<GridClient>,
-    /// Plain zenoh, as any client's.
+    /// Plain zenoh sessions, like those of any client.
     echo: Vec<Arc<ZenohSession>>,
     echo_servers: usize,
     collection: CollectionName,
@@ -68,7 +68,7 @@ pub(super) struct Shared {
 }
 
 impl Target {
-    /// Nodes of the benchmark's own, which ask nobody who he is.
+    /// Connects to the benchmark's own nodes, which require no authentication.
     pub(super) async fn connect(
         common: &Common,
         shape: Shape,
@@ -120,12 +120,12 @@ impl Target {
         self.shared.clone()
     }
 
-    /// A session to the grid.
+    /// Returns a session to the cluster.
     pub(super) fn session(&self, n: usize) -> Arc<dyn Session> {
         self.shared.grid[n % self.shared.grid.len()].session().clone()
     }
 
-    /// One of its clients.
+    /// Returns the first client.
     pub(super) fn client(&self) -> &GridClient {
         &self.shared.grid[0]
     }
@@ -140,7 +140,7 @@ impl Target {
         &self.shared.keys
     }
 
-    /// The value of each of them: text.
+    /// The value of every object, which is text.
     pub(super) fn value(&self) -> &[u8] {
         &self.shared.value
     }
@@ -160,7 +160,7 @@ impl Target {
             }
             if tokio::time::Instant::now() > deadline {
                 return Err(Failure::Refused(format!(
-                    "the nodes do not serve after {START:?}{}",
+                    "the nodes did not start serving within {START:?}{}",
                     nodes.logs()
                 )));
             }
@@ -168,22 +168,22 @@ impl Target {
         }
     }
 
-    /// The number of the own node that serves the first partition.
+    /// Returns the index of the benchmark node that serves the first partition.
     pub(super) async fn serving(&self) -> Result<usize, Failure> {
         let meta = self.client().meta(&self.shared.collection).await?;
         let serving = meta.shards.first().and_then(|shard| shard.serving.as_deref());
         let number = serving.and_then(|name| name.strip_prefix("bench-")?.parse().ok());
-        number.ok_or_else(|| Failure::Refused(format!("{serving:?} is none of the nodes")))
+        number.ok_or_else(|| Failure::Refused(format!("serving node {serving:?} is not a benchmark node")))
     }
 
-    /// Keeps leadership where it is: after a start it goes to the replicas that the records name first, which would be in the
-    /// middle of the measurements.
+    /// Pins the current leaders. After startup, leadership would otherwise move to the replicas listed first
+    /// in the records, in the middle of the measurements.
     async fn settle(&self) -> Result<(), Failure> {
         let meta = self.client().meta(&self.shared.collection).await?;
         for shard in &meta.shards {
             let path = format!("shards/{}/{}", self.shared.collection, shard.partition);
             let to = shard.serving.as_deref().unwrap_or_default();
-            // Earlier versions have no need for it, and refuse.
+            // Earlier versions don't need this and reject it.
             let _ = self.client().admin(&path, Some("transfer"), &[("to", to)], None).await;
         }
         Ok(())
@@ -205,7 +205,7 @@ impl Target {
             written
                 .map_err(|error| error.to_string())
                 .and_then(|written| written)
-                .map_err(|error| Failure::Refused(format!("filling the collection: {error}")))?;
+                .map_err(|error| Failure::Refused(format!("failed to fill the collection: {error}")))?;
         }
         Ok(())
     }
@@ -213,14 +213,14 @@ impl Target {
     pub(super) async fn close(self) {
         for session in self.sessions {
             let closing = tokio::task::spawn_blocking(move || session.close());
-            // The process ends soon: what does not close is cut.
+            // The process exits soon, which drops any session that has not closed.
             let _ = tokio::time::timeout(Duration::from_secs(1), closing).await;
         }
     }
 }
 
 impl Shared {
-    /// One request of a client; each client goes through the keys in its own order.
+    /// Sends one request for a client. Each client visits the keys in its own order.
     pub(super) async fn ask(&self, operation: Operation, client: usize, turn: u64) -> Result<(), String> {
         let key = &self.keys[pick(client as u64, turn, self.keys.len())];
         match operation {
@@ -232,7 +232,7 @@ impl Shared {
                 if found.value.len() == self.value.len() {
                     Ok(())
                 } else {
-                    Err("a value of another size".into())
+                    Err("unexpected value size".into())
                 }
             }
             Operation::Echo => self.echo(client, key).await,
@@ -253,12 +253,12 @@ impl Shared {
         let reply = replies.recv_async().await.map_err(|error| error.to_string())?;
         match reply.result() {
             Ok(sample) if *sample.payload().to_bytes() == *self.value => Ok(()),
-            other => Err(format!("no echo but {other:?}")),
+            other => Err(format!("unexpected echo reply: {other:?}")),
         }
     }
 }
 
-/// A key for a client's turn: scattered, the same in every run.
+/// Picks a pseudorandom key index for a client's turn, identical in every run.
 fn pick(client: u64, turn: u64, keys: usize) -> usize {
     let mut x = (client << 40) ^ turn.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     x = (x ^ (x >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -266,8 +266,9 @@ fn pick(client: u64, turn: u64, keys: usize) -> usize {
     ((x ^ (x >> 31)) % keys.max(1) as u64) as usize
 }
 
-/// Waits until the nodes serve a collection, and gives their endpoints: first that of the node that serves its first
-/// partition. What a request costs depends on where it is asked, so the clients of every run ask in the same places.
+/// Waits until the nodes serve a collection and returns their endpoints, starting with the node that serves
+/// its first partition. The cost of a request depends on the node that receives it, so every run connects its
+/// clients the same way.
 pub(super) async fn served(
     common: &Common,
     nodes: &Cluster,
@@ -277,7 +278,7 @@ pub(super) async fn served(
     let shape = Shape { sessions: 1, objects: 1, size: 1 };
     let first = Target::connect(common, shape, &endpoints, &[], collection).await?;
     first.await_served(nodes).await?;
-    // Who connects earlier is with the node that was up first.
+    // A client that connects earlier would end up on the node that started first.
     nodes.await_listening().await?;
     first.settle().await?;
     endpoints.rotate_left(first.serving().await?);
@@ -285,7 +286,7 @@ pub(super) async fn served(
     Ok(endpoints)
 }
 
-/// A session that prefers the n-th endpoint and may fall back to the others.
+/// Opens a session that prefers the n-th endpoint and may fall back to the others.
 pub(super) async fn open(endpoints: &[String], n: usize) -> Result<Arc<ZenohSession>, Failure> {
     open_as(endpoints, n, &Login::default()).await
 }

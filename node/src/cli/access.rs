@@ -1,4 +1,4 @@
-//! `odgm access`: what the rules of a configuration, or of a running node, allow.
+//! `odgm access`: shows what the access rules of a configuration, or of a running node, allow.
 
 use odgm_shard::client::GridClient;
 use serde_json::{Map, Value, json};
@@ -8,13 +8,14 @@ use super::configuration;
 use crate::access::{Verdict, judge};
 use crate::output::{self, Failure, Format};
 
-/// Says whether somebody may do something, and by which rule; the exit code tells too.
+/// Prints whether a user may perform an operation, and by which rule. The exit code also reflects the result.
 pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
     let config =
         configuration::load(&test.layers).map_err(|errors| Failure::Refused(errors.to_string()))?.config;
     let Some(access) = &config.access else {
         return Err(Failure::Refused(
-            "this configuration has no section access: whoever reaches the port may do everything".to_owned(),
+            "this configuration has no access section: anyone who can reach the port has full access"
+                .to_owned(),
         ));
     };
     let objects = (test.what.collection.as_str(), test.what.pattern.as_deref());
@@ -44,7 +45,7 @@ pub(super) async fn whoami(client: &GridClient, common: &Common) -> Result<(), F
         None if has_login => {
             let root = &common.root;
             return Err(Failure::Refused(format!(
-                "the login is accepted, but the node reports no roles: it is of an earlier version, or its root is not {root}"
+                "the login was accepted, but the node reports no roles: it runs an earlier version, or its root is not {root}"
             )));
         }
         roles => roles.unwrap_or_default(),

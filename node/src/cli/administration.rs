@@ -1,5 +1,5 @@
-//! Commands about collections, nodes and shards. `-o json` prints the replies of the grid unchanged; as text, lists
-//! become tables.
+//! Commands for collections, nodes and shards. `-o json` prints the replies of the cluster unchanged; text
+//! output shows lists as tables.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ use crate::output::{self, Failure, Format};
 use crate::terminal;
 
 const NODE_COLUMNS: [&str; 7] = ["name", "state", "zone", "replicas", "id", "moving", "version"];
-/// How often moving replicas are checked.
+/// Polling interval while replicas are moving.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn meta(client: &GridClient, format: Format, name: &CollectionName) -> Result<(), Failure> {
@@ -87,9 +87,9 @@ pub(super) async fn collection(
     show(format, &done)
 }
 
-/// Asks the person at the terminal to confirm; scripts are not asked.
+/// Asks for confirmation on a terminal. Scripts are not prompted.
 pub(super) fn ask_before_delete(name: &CollectionName) -> Result<(), Failure> {
-    let question = format!("delete collection {name} with everything in it?");
+    let question = format!("delete collection {name} and all of its data?");
     if terminal::agreed(&question)? {
         Ok(())
     } else {
@@ -108,7 +108,7 @@ async fn change_collection(
     Ok(client.admin(&format!("collections/{name}"), Some(op), &parameters, body).await?)
 }
 
-/// Checks the description of a collection before it is sent: here its file and line are known.
+/// Validates the description of a collection before it is sent, so that errors can name the file and line.
 fn described<T: DeserializeOwned>(
     name: &CollectionName,
     file: Option<&Path>,
@@ -147,13 +147,13 @@ pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> 
     show(format, &done)
 }
 
-/// Waits for the node that is to take the place of a lost one: it was probably started a moment ago. When none comes, the
-/// grid's refusal says so.
+/// Waits for the replacement of a lost node, which was probably just started. If none appears, the refusal of
+/// the cluster reports that.
 async fn wait_for_new_node(client: &GridClient, lost: &str, new: Option<&str>) {
     let begun = Instant::now();
     while let Ok(nodes) = client.admin("nodes", None, &[], None).await {
         let nodes = nodes.as_array().map(Vec::as_slice).unwrap_or_default();
-        // A moment after its end a node still counts as present.
+        // A node still counts as present for a moment after it exits.
         let is_member = nodes.iter().any(|node| node["name"] == lost && node["state"] != "waiting");
         let is_new = |node: &Value| node["state"] == "waiting" && new.is_none_or(|new| node["name"] == new);
         if !is_member || nodes.iter().any(is_new) || begun.elapsed() >= client.options().deadline {
@@ -163,8 +163,8 @@ async fn wait_for_new_node(client: &GridClient, lost: &str, new: Option<&str>) {
     }
 }
 
-/// Waits until the replicas of a drained or removed node have moved, or says that they have not: the node is probably
-/// about to be stopped. The change itself is already done.
+/// Waits until the replicas of a drained or removed node have moved, or warns that they have not, because the
+/// node is probably about to be stopped. The change itself is already committed.
 async fn wait_until_moved(client: &GridClient, name: &str) {
     let begun = Instant::now();
     loop {
@@ -177,8 +177,8 @@ async fn wait_until_moved(client: &GridClient, name: &str) {
         }
         if moving.is_err() || begun.elapsed() >= client.options().deadline {
             eprintln!(
-                "odgm: the replicas of {name} may still be moving: let it run until `odgm node list` shows none under \
-                 MOVING"
+                "odgm: the replicas of {name} may still be moving: keep the node running until `odgm node \
+                 list` shows none under MOVING"
             );
             return;
         }
@@ -206,7 +206,7 @@ pub(super) async fn shard(client: &GridClient, format: Format, command: Shard) -
     )
 }
 
-/// Refuses a shard that does not exist: a request to it would get no answer.
+/// Fails if the shard does not exist, because a request to it would get no reply.
 pub(super) async fn existing(client: &GridClient, shard: &ShardArgument) -> Result<(), Failure> {
     let collection = &shard.collection;
     let meta = client.meta(collection).await?;
@@ -217,8 +217,8 @@ pub(super) async fn existing(client: &GridClient, shard: &ShardArgument) -> Resu
     Ok(())
 }
 
-/// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows what one node
-/// knows, and fails.
+/// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows the
+/// local view of one node and fails.
 pub(super) async fn cluster_status(client: &GridClient, format: Format) -> Result<(), Failure> {
     let begun = Instant::now();
     let agreed = tokio::select! {
@@ -246,7 +246,7 @@ fn show_local_status(format: Format, status: ClusterStatus, begun: Instant) -> R
     Err(ClientError::Unknown { waited: begun.elapsed(), last, rid: None }.into())
 }
 
-/// The status according to the leader of the system shard.
+/// Returns the status according to the leader of the system shard.
 async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
     let nodes = client.admin("nodes", None, &[], None).await?;
     let collections = client.admin("collections", None, &[], None).await?;
@@ -295,7 +295,7 @@ fn show_status(format: Format, status: ClusterStatus) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The problems of the cluster, and its absent nodes even if all shards have a majority.
+/// Returns the problems of the cluster, including absent nodes even if all shards have a majority.
 fn warnings(mut view: Availability) -> Vec<String> {
     if view.without_majority.is_empty() && !view.absent.is_empty() {
         view.problems.push(format!("absent nodes: {}", listed(&view.absent)));
@@ -304,7 +304,7 @@ fn warnings(mut view: Availability) -> Vec<String> {
     view.problems
 }
 
-/// Which nodes keep the others from using newer formats. Nodes of earlier versions do not report it.
+/// Names the nodes that prevent the use of newer formats. Nodes of earlier versions do not report this.
 fn formats(cluster: &Value) -> Option<String> {
     let waits_for: Vec<&str> =
         cluster["formats_wait_for"].as_array()?.iter().filter_map(Value::as_str).collect();
@@ -344,7 +344,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// Checks that a name is one chunk of a key, so that it can't address another key.
+/// Checks that a name is a single key segment, so that it can't address another key.
 fn chunk(what: &str, name: &str) -> Result<(), Failure> {
     odgm_shard::object::ObjectId::parse(name)
         .map(drop)

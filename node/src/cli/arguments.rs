@@ -1,4 +1,4 @@
-//! The arguments of the program, as clap reads them.
+//! The command-line arguments, parsed by clap.
 
 mod administration;
 mod bench;
@@ -32,23 +32,23 @@ pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
 pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, Txn, WatchArguments};
 
-/// A Zenoh-native object data grid: run a node, or talk to one.
+/// A Zenoh-native object data grid: run a node, or connect to one.
 #[derive(Debug, Parser)]
 #[command(name = "odgm", version, propagate_version = true, after_help = EXIT_CODES)]
 pub struct Cli {
-    /// How to reach the grid and how to print.
+    /// Connection and output options.
     #[command(flatten)]
     pub common: Common,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
 }
 
 impl Cli {
-    /// Reads a command line, the program's name first. A value may begin with a dash.
+    /// Parses a command line that starts with the program name. Values may begin with a dash.
     ///
     /// # Errors
-    /// What clap says of wrong usage, and the texts of help and version.
+    /// Returns clap's usage errors, and the help and version texts.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut command = Cli::command();
         command.build();
@@ -69,16 +69,16 @@ impl Cli {
     }
 }
 
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 refused or not found, 2 usage, 3 unreachable or timed out, \
-                          70 a running node panicked, 74 the storage of a running node failed.";
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 refused or not found, 2 usage error, 3 unreachable or timed out, 70 a running \
+ node panicked, 74 the storage of a running node failed.";
 
-/// What every command takes.
+/// Options common to all commands.
 #[derive(Debug, Clone, Args)]
 pub struct Common {
-    /// How to reach the grid, and who you are there: a context of ~/.config/odgm/contexts.yaml.
+    /// Named context in ~/.config/odgm/contexts.yaml that supplies the endpoints and credentials.
     #[arg(long, global = true, env = "ODGM_CONTEXT", value_name = "NAME")]
     pub context: Option<String>,
-    /// Endpoint of a node; several, separated by commas, are tried in order. `HOST:PORT` is short for `tcp/HOST:PORT`.
+    /// Comma-separated node endpoints, tried in order. `HOST:PORT` is short for `tcp/HOST:PORT`.
     #[arg(
         long,
         global = true,
@@ -89,34 +89,34 @@ pub struct Common {
         value_name = "ENDPOINT"
     )]
     pub connect: Vec<String>,
-    /// Who you are to nodes with access control.
+    /// User name, for nodes with access control.
     #[arg(long, global = true, env = "ODGM_USER", value_name = "NAME")]
     pub user: Option<String>,
-    /// The file with the password.
+    /// File that contains the password.
     #[arg(long, global = true, env = "ODGM_PASSWORD_FILE", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// Who signs the certificates of the nodes (PEM), for tls/… endpoints.
+    /// CA certificate (PEM) that verifies the nodes, for tls/… endpoints.
     #[arg(long, global = true, env = "ODGM_CACERT", value_name = "FILE")]
     pub cacert: Option<PathBuf>,
-    /// Your certificate (PEM), where nodes ask for one.
+    /// Client certificate (PEM), for nodes that require one.
     #[arg(long, global = true, env = "ODGM_CERT", value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// Its private key (PEM).
+    /// Private key (PEM) of the client certificate.
     #[arg(id = "private_key", long = "key", global = true, env = "ODGM_KEY", value_name = "FILE")]
     pub private_key: Option<PathBuf>,
-    /// What the keys of the grid begin with.
+    /// Key prefix of the cluster.
     #[arg(long, global = true, default_value = "odgm")]
     pub root: String,
-    /// How results are printed.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Text)]
     pub output: Format,
-    /// When to give up.
+    /// Timeout for connecting and for requests.
     #[arg(long, global = true, default_value = "10s", value_parser = period, value_name = "DURATION")]
     pub timeout: Duration,
 }
 
 fn period(text: &str) -> Result<Duration, String> {
-    text.parse().map(Period::duration).map_err(|forms: &str| format!("allowed is {forms}"))
+    text.parse().map(Period::duration).map_err(|forms: &str| format!("expected {forms}"))
 }
 
 /// The commands.
@@ -130,17 +130,17 @@ pub enum Command {
     Put(Put),
     /// Delete an object with its entries, or one entry.
     Delete(Delete),
-    /// Add to a decimal integer, absent counting as 0, and print the new value.
+    /// Add to a decimal integer and print the new value. A missing key counts as 0.
     Increment(Increment),
     /// Set a new time to live.
     Touch(Touch),
     /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
     List(List),
-    /// Print committed changes as they come.
+    /// Print changes as they are committed.
     Watch(WatchArguments),
     /// Run a transaction over objects of one partition.
     Txn(Txn),
-    /// Print how a collection is split and who serves it.
+    /// Print the partitions of a collection and the nodes that serve them.
     Meta {
         /// The collection.
         #[arg(value_parser = collection)]
@@ -149,7 +149,7 @@ pub enum Command {
     /// Collections: create, update, list, describe, delete.
     #[command(subcommand)]
     Collection(Collection),
-    /// The cluster.
+    /// Cluster: status, check.
     #[command(subcommand)]
     Cluster(Cluster),
     /// Nodes: list, drain, undrain, remove, replace.
@@ -161,16 +161,16 @@ pub enum Command {
     /// Snapshots: list, export, import, verify.
     #[command(subcommand)]
     Snapshot(Snapshot),
-    /// Measure.
+    /// Run benchmarks.
     #[command(subcommand)]
     Bench(Bench),
-    /// The configuration of a node.
+    /// Show or check the configuration of a node.
     #[command(subcommand)]
     Config(Config),
-    /// Who may do what.
+    /// Inspect access control rules and roles.
     #[command(subcommand)]
     Access(Access),
-    /// Look at the data of a node that does not run: what is damaged, and what helps. Changes nothing unless told.
+    /// Check the data of a stopped node for damage and suggest remedies. Read-only by default.
     Doctor(Doctor),
     /// The steps that the Helm chart runs in its pods.
     #[command(subcommand)]
@@ -186,19 +186,20 @@ pub struct Doctor {
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
-    /// Do what can be done: cut a torn tail, remove what a crash left, set aside under DIR/damaged what is damaged.
+    /// Repair what is possible: truncate a torn tail, remove crash leftovers, and move damaged data to
+    /// DIR/damaged.
     #[arg(long, conflicts_with = "migrate")]
     pub repair: bool,
-    /// Move a layer to another backend: log=append_log|fjall, snapshot=compressed_file|memory_snapshot or
-    /// data=fjall|memory. What would lose something is refused.
+    /// Migrate a layer to another backend: log=append_log|fjall, snapshot=compressed_file|memory_snapshot or
+    /// data=fjall|memory. A migration that would lose data is refused.
     #[arg(long, value_name = "LAYER=BACKEND")]
     pub migrate: Option<LayerMove>,
-    /// Where copies of journals are kept for the time being; by default the system's directory for such.
+    /// Directory for temporary copies of journals. Defaults to the system's temporary directory.
     #[arg(long, value_name = "DIR")]
     pub scratch: Option<PathBuf>,
 }
 
-/// A layer and the backend that it is to have.
+/// A storage layer and the backend to migrate it to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LayerMove {
     /// The log.
@@ -221,22 +222,20 @@ impl std::str::FromStr for LayerMove {
             "snapshot=memory_snapshot" => Ok(LayerMove::Snapshot(SnapshotBackend::MemorySnapshot)),
             "data=fjall" => Ok(LayerMove::Data(DataBackend::Fjall)),
             "data=memory" => Ok(LayerMove::Data(DataBackend::Memory)),
-            _ => Err(
-                "allowed are log=append_log, log=fjall, snapshot=compressed_file, snapshot=memory_snapshot, \
-                      data=fjall and data=memory"
-                    .into(),
-            ),
+            _ => Err("expected one of: log=append_log, log=fjall, snapshot=compressed_file, \
+                 snapshot=memory_snapshot, data=fjall, data=memory"
+                .into()),
         }
     }
 }
 
-/// Where a configuration comes from.
+/// The sources of a configuration.
 #[derive(Debug, Clone, Args)]
 pub struct Layers {
-    /// YAML file.
+    /// YAML configuration file.
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// One key, over everything else.
+    /// Set one key, overriding all other sources.
     #[arg(long = "set", value_name = "KEY=VALUE", value_parser = SettingParser)]
     pub settings: Vec<Setting>,
 }
@@ -264,7 +263,8 @@ impl clap::builder::TypedValueParser for SettingParser {
 /// `odgm access`.
 #[derive(Debug, Subcommand)]
 pub enum Access {
-    /// Say whether a user may do something, and by which rule. Reads the configuration, and asks no node.
+    /// Check whether a user may perform an operation, and by which rule. Reads the configuration without
+    /// contacting a node.
     Test(AccessTest),
     /// Log in, and show your roles and their grants.
     Whoami,
@@ -279,10 +279,10 @@ pub struct AccessTest {
     /// A user, or the common name of a certificate.
     #[arg(value_name = "USER")]
     pub who: String,
-    /// collection[/object[/entry]], wildcards allowed. To write to a collection is a transaction.
+    /// collection[/object[/entry]], wildcards allowed. A write to a whole collection means a transaction.
     #[arg(value_name = "KEY")]
     pub what: PatternArgument,
-    /// What is tried.
+    /// The operation to test.
     #[arg(value_enum, value_name = "OP")]
     pub op: Permission,
 }
@@ -293,7 +293,7 @@ pub struct Start {
     /// The configuration.
     #[command(flatten)]
     pub layers: Layers,
-    /// How logs are written.
+    /// Log format.
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
 }
@@ -303,6 +303,6 @@ pub struct Start {
 pub enum Config {
     /// Print the effective configuration as YAML.
     Show(Layers),
-    /// Check a configuration, and the passwords, certificates and secret in the files that it names.
+    /// Validate a configuration, including the password, certificate and secret files that it references.
     Check(Layers),
 }

@@ -1,4 +1,4 @@
-//! `odgm cluster check`: has the replicas of every shard compared, and prints the results.
+//! `odgm cluster check`: compares the replicas of every shard and prints the results.
 //!
 //! The exit code is 1 when replicas differ, and 3 when none was found to differ but some could not be compared.
 
@@ -14,7 +14,7 @@ use super::session::Connected;
 use crate::consistency::report::{ReplicaReport, ReplicaResult, Report, ShardResult};
 use crate::output::{self, Failure, Format};
 
-/// Shards that are checked at the same time.
+/// Number of shards that are checked concurrently.
 const CONCURRENCY: usize = 4;
 
 /// Checks one collection, or all collections and the system shard. Returns the exit code.
@@ -47,7 +47,7 @@ async fn check_all(client: &GridClient, collection: Option<CollectionName>) -> R
     let collections: Vec<CollectionMeta> = match collection {
         Some(name) => vec![CollectionMeta::clone(&*client.meta(&name).await?)],
         None => {
-            // First, so that the list of collections comes from a replica that was checked.
+            // Check the system shard first, so that the list of collections comes from a checked replica.
             reports.push(check(client, format!("{}/0", CollectionName::system()), "system").await?);
             let listed = client.admin("collections", None, &[], None).await?;
             serde_json::from_value(listed).map_err(|error| ClientError::Malformed(error.to_string()))?
@@ -61,7 +61,8 @@ async fn check_all(client: &GridClient, collection: Option<CollectionName>) -> R
     Ok(reports)
 }
 
-/// Asks for the check of a shard until its report is there. `--timeout` applies to each request, not to the check.
+/// Polls the check of a shard until its report is available. `--timeout` applies to each request, not to the
+/// check.
 async fn check(client: &GridClient, shard: String, path: &str) -> Result<Report, ClientError> {
     let rid = Uuid::new_v4().simple().to_string();
     loop {
@@ -79,7 +80,7 @@ async fn check(client: &GridClient, shard: String, path: &str) -> Result<Report,
                 _ => refused.to_string(),
             },
             Err(ClientError::Unknown { .. }) => {
-                "no answer: the shard has no leader, or this user lacks the permission admin".to_owned()
+                "no reply: the shard has no leader, or this user lacks the admin permission".to_owned()
             }
             Err(other) => return Err(other),
         };
@@ -115,7 +116,7 @@ fn print(reports: &[Report]) -> std::io::Result<()> {
     output::line(format!("{consistent} of {} shards consistent{others}", reports.len()))
 }
 
-/// What an operator needs to know about a replica.
+/// Describes a replica's result if it needs an operator's attention.
 fn finding(shard: ShardResult, replica: &ReplicaReport) -> Option<String> {
     let node = &replica.node;
     let detail = match (&replica.reason, &replica.digest) {

@@ -1,4 +1,4 @@
-//! `odgm config`: what a node would run with.
+//! `odgm config`: shows and validates the effective configuration of a node.
 
 use serde_json::json;
 
@@ -6,13 +6,13 @@ use super::arguments::Layers;
 use crate::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
 use crate::output::{self, Failure, Format};
 
-/// The variables of this process.
+/// Returns the environment variables of this process.
 pub(super) fn environment() -> Vec<(String, String)> {
     let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
-/// The configuration of files, environment and flags.
+/// Loads the configuration from files, the environment and flags.
 pub(super) fn load(layers: &Layers) -> Result<Loaded, ConfigErrors> {
     let memory = MemoryLimit::of_this_process();
     NodeConfig::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
@@ -36,7 +36,7 @@ pub(super) fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
     Ok(printed?)
 }
 
-/// Says that the configuration and the files that it names are fine, or what is not.
+/// Validates the configuration and the files that it references, and prints the result.
 pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
     // The chart checks the configuration before the Secrets exist, in a pod that does not mount them.
     let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();

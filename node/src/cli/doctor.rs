@@ -1,4 +1,4 @@
-//! `odgm doctor`: checks and repairs the data of a node that does not run.
+//! `odgm doctor`: checks and repairs the data of a stopped node.
 
 use std::sync::Arc;
 
@@ -16,18 +16,20 @@ use super::arguments::{self, LayerMove};
 use crate::membership::identity::Identity;
 use crate::output::{self, Failure, Format};
 
-/// Checks, repairs or moves a layer. Returns the exit code: 0 when nothing is damaged, else 1.
+/// Checks, repairs or migrates a layer. Returns the exit code: 0 if nothing is damaged, otherwise 1.
 pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, Failure> {
     let format = if arguments.json { Format::Json } else { format };
     let scratch = match &arguments.scratch {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),
     };
-    let scratch = scratch.map_err(|error| Failure::Refused(format!("scratch directory: {error}")))?;
+    let scratch = scratch
+        .map_err(|error| Failure::Refused(format!("failed to create the scratch directory: {error}")))?;
     let doctor = Doctor::open(&arguments.data, scratch.path()).map_err(|error| match error {
-        Error::Locked { .. } => {
-            Failure::Refused(format!("a node runs on {}: stop it first ({error})", arguments.data.display()))
-        }
+        Error::Locked { .. } => Failure::Refused(format!(
+            "a node is running on {}: stop it first ({error})",
+            arguments.data.display()
+        )),
         other => refused(&other),
     })?;
     if let Some(wanted) = &arguments.migrate {
@@ -60,7 +62,7 @@ fn refused(error: &Error) -> Failure {
     Failure::Refused(error.to_string())
 }
 
-/// Moves a layer, and prints what has to be configured before the next start.
+/// Migrates a layer and prints what must be configured before the next start.
 fn migrate(doctor: &Doctor, wanted: LayerMove, format: Format) -> Result<u8, Failure> {
     let (shown, told) = match wanted {
         LayerMove::Log(to) => {
@@ -91,7 +93,7 @@ fn migrate(doctor: &Doctor, wanted: LayerMove, format: Format) -> Result<u8, Fai
     };
     output::line(match format {
         Format::Json => shown.to_string(),
-        Format::Text => told.unwrap_or_else(|| "it is there already".to_owned()),
+        Format::Text => told.unwrap_or_else(|| "the layer already uses this backend".to_owned()),
     })?;
     Ok(output::DONE)
 }

@@ -1,7 +1,8 @@
-//! Asks the nodes for their own view of the cluster (`@admin/health`), to explain why a command gets no answer.
+//! Queries the nodes for their local view of the cluster (`@admin/health`), to explain why a command gets no
+//! reply.
 //!
-//! Nodes of earlier versions do not answer, nor does any node without the permission to administer the cluster. Commands
-//! then report the timeout alone.
+//! Nodes of earlier versions do not reply, and no node replies to a user without permission to administer the
+//! cluster. Commands then report only the timeout.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +16,9 @@ use serde_json::Value;
 use crate::availability::Availability;
 use crate::output::Failure;
 
-/// How long the first node may take to answer.
+/// Timeout for the first reply.
 const FIRST_ANSWER: Duration = Duration::from_secs(2);
-/// How much longer the other nodes may take: one may be frozen.
+/// Additional time for the other nodes to reply, one of which may be frozen.
 const OTHER_ANSWERS: Duration = Duration::from_millis(300);
 /// How long to wait before each check for a lost majority.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
@@ -32,7 +33,7 @@ pub(super) struct ClusterStatus {
     pub(super) collections: Value,
 }
 
-/// The view of the best connected node that answers, with the access problems of all that answer.
+/// Returns the view of the best connected node that replies, with the access problems of all replying nodes.
 pub(super) async fn availability(client: &GridClient) -> Option<Availability> {
     let views: Vec<Availability> = ask_all(client, "").await;
     let mut access_problems: Vec<String> =
@@ -41,13 +42,13 @@ pub(super) async fn availability(client: &GridClient) -> Option<Availability> {
     views.into_iter().max_by_key(rank).map(|best| Availability { access_problems, ..best })
 }
 
-/// The status that the best connected node knows locally.
+/// Returns the local status of the best connected node.
 pub(super) async fn local_status(client: &GridClient) -> Option<ClusterStatus> {
     let answers: Vec<ClusterStatus> = ask_all(client, "op=status").await;
     answers.into_iter().max_by_key(|status| status.health.as_ref().map(rank))
 }
 
-/// Completes with [`local_status`] as soon as no node that answers has a majority.
+/// Completes with [`local_status`] as soon as no replying node has a majority.
 pub(super) async fn status_without_majority(client: &GridClient) -> ClusterStatus {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -59,10 +60,10 @@ pub(super) async fn status_without_majority(client: &GridClient) -> ClusterStatu
     }
 }
 
-/// Adds the problems of the cluster to a failure that only says that no decisive answer came.
+/// Adds the problems of the cluster to a failure that only reports an unknown outcome.
 pub(super) async fn explain(client: &GridClient, failure: Failure) -> Failure {
     let Failure::Client(ClientError::Unknown { waited, mut last, rid }) = failure else { return failure };
-    // A command that ended early has its own explanation.
+    // A command that failed before its timeout has its own explanation.
     let has_timed_out = last.is_none() || waited >= client.options().deadline;
     if has_timed_out && let Some(view) = availability(client).await.filter(|view| !view.problems.is_empty()) {
         let problems = view.problems.join("; ");
@@ -79,7 +80,7 @@ fn rank(view: &Availability) -> (bool, bool, usize, usize) {
     (!view.present.is_empty(), !view.lacks_majority(), view.present.len(), view.problems.len())
 }
 
-/// One attempt; refusals and malformed replies are ignored.
+/// Queries all nodes once, ignoring refusals and malformed replies.
 async fn ask_all<T: DeserializeOwned>(client: &GridClient, parameters: &str) -> Vec<T> {
     let mut answers = Vec::new();
     let Ok(key) = client.options().keys.admin(&["health"]) else { return answers };

@@ -1,4 +1,4 @@
-//! Commands about objects.
+//! Commands for objects.
 
 use std::io::Read;
 use std::path::Path;
@@ -36,7 +36,7 @@ pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result
         }
     }
     match failure {
-        Some(_) => Err(Failure::Refused(format!("not all of {} keys were read", get.keys.len()))),
+        Some(_) => Err(Failure::Refused(format!("failed to read some of the {} keys", get.keys.len()))),
         None => Ok(()),
     }
 }
@@ -46,7 +46,7 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
         (_, Some(path)) => read(path)?,
         (Some(value), None) if value == "-" => read(Path::new("-"))?,
         (Some(value), None) => value.clone().into_bytes(),
-        (None, None) => return Err(Failure::Usage("no value is given".into())),
+        (None, None) => return Err(Failure::Usage("no value given".into())),
     };
     let condition = match put.if_revision {
         Some(revision) => PutCondition::Revision(revision),
@@ -68,15 +68,18 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
 /// Checks the arguments before a request is sent.
 pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
     if delete.keys.len() > 1 && delete.rid.is_some() {
-        return Err(Failure::Usage("a rid is for one key".into()));
+        return Err(Failure::Usage("--rid can only be used with a single key".into()));
     }
     for pattern in delete.keys.iter().filter(|pattern| pattern.key().is_none()) {
         if pattern.pattern.is_none() {
-            return Err(Failure::Usage("a key is collection/object, all objects are 'collection/*'".into()));
+            return Err(Failure::Usage(
+                "expected collection/object, or 'collection/*' for all objects".into(),
+            ));
         }
         if !delete.yes || delete.if_revision.is_some() || delete.rid.is_some() {
             return Err(Failure::Usage(
-                "a pattern deletes all that it matches: say --yes, without --if-revision and --rid".into(),
+                "deleting by pattern requires --yes, and cannot be combined with --if-revision or --rid"
+                    .into(),
             ));
         }
     }
@@ -95,8 +98,8 @@ pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) 
     Ok(())
 }
 
-/// Deletes the keys that a pattern matches now, one by one. This is not atomic, and keys that are added meanwhile may
-/// stay.
+/// Deletes the keys that currently match a pattern, one by one. This is not atomic, and keys added
+/// concurrently may remain.
 async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
     let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
     let mut lister = client.list(Selected { values: false, ..selected(pattern, chunks, None) });
@@ -244,7 +247,8 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
         return Ok(());
     }
     let mut events = client.watch(collection, &chunks)?;
-    // This request follows the subscription on the same link: when it is answered, the node knows the subscription.
+    // This request follows the subscription on the same link, so its reply proves that the node knows the
+    // subscription.
     client.meta(collection).await?;
     output::say(&format!("watching {collection}/{chunks}"));
     while left > 0 {
@@ -292,8 +296,8 @@ pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result
     let file = txn.file.display();
     let bytes = read(&txn.file)?;
     let text = text::decode(&bytes).map_err(|error| Failure::Usage(format!("{file} {error}")))?;
-    let body: Value =
-        serde_json::from_str(&text).map_err(|error| Failure::Usage(format!("{file} is no JSON: {error}")))?;
+    let body: Value = serde_json::from_str(&text)
+        .map_err(|error| Failure::Usage(format!("{file} is not valid JSON: {error}")))?;
     check_transaction(text.as_bytes()).map_err(|problem| {
         let message = format!("{file}: the transaction {problem}");
         ClientError::Refused(Refusal::new(Code::InvalidParameter, message))
@@ -311,7 +315,7 @@ pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result
     Ok(())
 }
 
-/// The partition of all objects that a transaction names.
+/// Returns the partition that holds all objects named in a transaction.
 async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Result<Partition, Failure> {
     let checks = body["if"].as_array().into_iter().flatten().map(|check| &check["object"]);
     let branches =
@@ -324,7 +328,7 @@ async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Resul
         match &found {
             Some((other, first)) if *other != partition => {
                 let message = format!(
-                    "a transaction stays in one partition: {first:?} is in {other}, {object:?} in {partition}"
+                    "a transaction cannot span partitions: {first:?} is in {other}, {object:?} in {partition}"
                 );
                 return Err(ClientError::Refused(Refusal::new(Code::WrongPartition, message)).into());
             }
@@ -344,7 +348,7 @@ fn consistency(given: Option<Consistency>) -> client::Consistency {
     }
 }
 
-/// A file, or stdin for `-`.
+/// Reads a file, or stdin for `-`.
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     let outcome = if path.as_os_str() == "-" {

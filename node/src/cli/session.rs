@@ -16,15 +16,16 @@ use super::arguments::Common;
 use super::health;
 use crate::output::{Failure, Format, say};
 
-/// How long a connection may take, when no session could be opened and the reason is looked for.
+/// Timeout of the probe connection that diagnoses why no session could be opened.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// After this a person wants to know what the command waits for.
+/// Delay after which a command tells the user what it is waiting for.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// Waits for a session, and says soon when nobody listens: a script may have started the node just before.
+/// Waits for a session, and reports early if nothing is listening. A script may have only just started the
+/// node.
 async fn opened(common: &Common, options: &SessionOptions) -> odgm_transport::Result<Arc<ZenohSession>> {
-    // zenoh has a timeout of its own for connections that hang.
+    // zenoh has its own timeout for hung connections.
     let opening = tokio::time::timeout(common.timeout + SILENCE, ZenohSession::open(options, "odgm"));
     let mut opening = std::pin::pin!(opening);
     let opened = match tokio::time::timeout(SILENCE, &mut opening).await {
@@ -32,7 +33,9 @@ async fn opened(common: &Common, options: &SessionOptions) -> odgm_transport::Re
         Err(_) => {
             if common.output == Format::Text && listens(&common.connect).await == Some(false) {
                 let (at, limit) = (common.connect.join(", "), common.timeout);
-                say(&format!("no node listens at {at}; trying for {limit:?}. `odgm start` starts a node"));
+                say(&format!(
+                    "no node is listening at {at}; retrying for {limit:?}. `odgm start` starts a node"
+                ));
             }
             opening.await
         }
@@ -40,8 +43,8 @@ async fn opened(common: &Common, options: &SessionOptions) -> odgm_transport::Re
     opened.unwrap_or(Err(odgm_transport::Error::Timeout(common.timeout)))
 }
 
-/// Whether anything listens on one of the endpoints, zenoh or not. `None` when that can't be told: a port for datagrams does
-/// not answer everybody.
+/// Whether anything, zenoh or not, listens on one of the endpoints. Returns `None` for datagram endpoints,
+/// which can't be probed reliably.
 async fn listens(endpoints: &[String]) -> Option<bool> {
     if endpoints.iter().any(|endpoint| endpoint.starts_with("quic/") || endpoint.starts_with("udp/")) {
         return None;
@@ -57,7 +60,7 @@ async fn listens(endpoints: &[String]) -> Option<bool> {
     Some(false)
 }
 
-/// What the arguments say of who asks.
+/// Returns the credentials given by the arguments.
 pub(crate) fn login(common: &Common) -> Result<Login, Failure> {
     let usage = |missing: &str| Err(Failure::Usage(missing.to_owned()));
     let user = match (&common.user, &common.password_file) {
@@ -67,13 +70,13 @@ pub(crate) fn login(common: &Common) -> Result<Login, Failure> {
                 .map_err(|error| Failure::Usage(format!("--password-file {}: {error}", file.display())))?;
             Some((user.clone(), password.trim_end_matches(['\r', '\n']).to_owned()))
         }
-        (Some(_), None) => return usage("--user needs --password-file, or ODGM_PASSWORD_FILE"),
-        (None, Some(_)) => return usage("--password-file needs --user, or ODGM_USER"),
+        (Some(_), None) => return usage("--user requires --password-file or ODGM_PASSWORD_FILE"),
+        (None, Some(_)) => return usage("--password-file requires --user or ODGM_USER"),
     };
     let certificate = match (&common.cert, &common.private_key) {
         (None, None) => None,
         (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
-        _ => return usage("--cert and --key belong together, as do ODGM_CERT and ODGM_KEY"),
+        _ => return usage("--cert and --key (or ODGM_CERT and ODGM_KEY) must be given together"),
     };
     Ok(Login { user, authorities: common.cacert.clone(), certificate })
 }
@@ -85,7 +88,7 @@ pub(super) struct Connected {
 }
 
 impl Connected {
-    /// Connects to the first endpoint that answers.
+    /// Connects to the first endpoint that responds.
     pub(super) async fn open(common: &Common) -> Result<Self, Failure> {
         let options = SessionOptions {
             connect_timeout: Some(common.timeout),
@@ -108,8 +111,8 @@ impl Connected {
             }
             Err(odgm_transport::Error::Session(said)) if listens(&common.connect).await == Some(true) => {
                 let said = format!(
-                    "{said} Something listens there and accepts no session: another program, another protocol, or a node \
-                     that has no free session"
+                    "{said} The port is open but accepts no session: it may belong to another program or \
+                     protocol, or to a node that has reached its session limit"
                 );
                 Err(Failure::Unreachable(odgm_transport::Error::Session(said)))
             }
@@ -117,8 +120,9 @@ impl Connected {
         }
     }
 
-    /// Runs beside a command. When that takes long, and all nodes in sight have another root or shards have no majority,
-    /// says so. The command continues: the missing nodes may be starting.
+    /// Runs concurrently with a command. If the command is slow, warns when all visible nodes have a
+    /// different root or when shards have no majority. The command continues, because the missing nodes may
+    /// be starting.
     pub(super) async fn report_wrong_root(&self, common: &Common) -> Infallible {
         if common.output == Format::Text {
             tokio::time::sleep(SILENCE).await;
@@ -126,7 +130,7 @@ impl Connected {
             if !roots.is_empty() && !roots.contains(&common.root) {
                 let (wanted, found) = (&common.root, Vec::from_iter(roots));
                 say(&format!(
-                    "no node has the root {wanted:?}; those in sight have {found:?}. --root chooses one"
+                    "no node has the root {wanted:?}; visible nodes have {found:?}. Use --root to select one"
                 ));
             } else if let Some(view) = health::availability(&self.client).await
                 && !view.without_majority.is_empty()
@@ -137,7 +141,7 @@ impl Connected {
         std::future::pending().await
     }
 
-    /// Adds the problems of the cluster to the failure of a command that got no answer.
+    /// Adds the problems of the cluster to the failure of a command that got no reply.
     pub(super) async fn explain(&self, outcome: Result<(), Failure>) -> Result<(), Failure> {
         match outcome {
             Ok(()) => Ok(()),
@@ -145,12 +149,12 @@ impl Connected {
         }
     }
 
-    /// The roots of the nodes, from their liveliness tokens. Waits until one is in sight.
+    /// Returns the roots of the nodes, from their liveliness tokens. Waits until at least one is visible.
     async fn roots(&self) -> Option<BTreeSet<String>> {
         let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
         let seen: LivenessHandler = Arc::new(move |token, _| {
             if let Some((root, _)) = token.as_str().rsplit_once("/@live/node/") {
-                // The command may have ended.
+                // The command may have finished.
                 let _ = tell.send(root.to_owned());
             }
         });
@@ -164,7 +168,7 @@ impl Connected {
     pub(super) async fn close(self) {
         let session = self.session;
         let closing = tokio::task::spawn_blocking(move || session.close());
-        // The process ends, and that closes the rest.
+        // The process is about to exit, which closes anything that remains.
         let _ = tokio::time::timeout(std::time::Duration::from_secs(1), closing).await;
     }
 }

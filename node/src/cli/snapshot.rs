@@ -26,9 +26,9 @@ use super::arguments::ShardArgument;
 use crate::output::{Failure, Format};
 use crate::status;
 
-/// Objects of an import that are written at the same time.
+/// Number of objects that an import writes concurrently.
 const MAX_WRITING: usize = 32;
-/// Objects of an import that are read ahead.
+/// Number of objects that an import reads ahead.
 const READ_AHEAD: usize = 1024;
 
 pub(super) async fn list(client: &GridClient, format: Format, shard: &ShardArgument) -> Result<(), Failure> {
@@ -46,10 +46,10 @@ pub(super) async fn export(
 ) -> Result<(), Failure> {
     existing(client, shard).await?;
     if file.exists() {
-        return Err(Failure::Refused(format!("{} exists already", file.display())));
+        return Err(Failure::Refused(format!("{} already exists", file.display())));
     }
     let info = ask(client, shard, "export", &[]).await?;
-    let malformed = || ClientError::Malformed("no snapshot in the answer".to_owned());
+    let malformed = || ClientError::Malformed("the reply contains no snapshot".to_owned());
     let id = info["id"].as_str().ok_or_else(malformed)?;
     let bytes = info["stored_bytes"].as_u64().ok_or_else(malformed)?;
     let partial = with_suffix(file, ".partial");
@@ -64,7 +64,7 @@ pub(super) async fn export(
     show(format, &shown)
 }
 
-/// Receives the stored form of a snapshot.
+/// Downloads a snapshot in its stored form.
 async fn pull(
     client: &GridClient,
     shard: &ShardArgument,
@@ -82,7 +82,8 @@ async fn pull(
             let decoded = base64::engine::general_purpose::STANDARD.decode(text);
             decoded.ok().filter(|range| !range.is_empty())
         });
-        let range = range.ok_or_else(|| ClientError::Malformed("an empty range of a snapshot".to_owned()))?;
+        let range =
+            range.ok_or_else(|| ClientError::Malformed("received an empty snapshot range".to_owned()))?;
         file.write_all(&range).map_err(|error| io(partial, &error))?;
         offset += range.len() as u64;
         bar.set_position(offset);
@@ -104,8 +105,8 @@ pub(super) fn verify(format: Format, file: &Path) -> Result<(), Failure> {
     show(format, &shown)
 }
 
-/// Writes the objects of a file into a collection. Objects that exist are left as they are, unless they are to
-/// be overwritten. Expired objects are left out.
+/// Writes the objects of a file into a collection. Existing objects are kept unless `overwrite` is set.
+/// Expired objects are skipped.
 pub(super) async fn import(
     client: &GridClient,
     format: Format,
@@ -113,7 +114,7 @@ pub(super) async fn import(
     collection: &CollectionName,
     overwrite: bool,
 ) -> Result<(), Failure> {
-    // Without it, every single put would be refused.
+    // Fail early if the collection does not exist, because every put would be refused.
     client.meta(collection).await?;
     let refused = |error: odgm_storage::Error| Failure::Refused(error.to_string());
     let scratch = tempfile::tempdir().map_err(|error| io(&std::env::temp_dir(), &error))?;
@@ -126,7 +127,7 @@ pub(super) async fn import(
     let view = ObjectView::new(data.view());
     if ClusterMap::read(&view).is_ok_and(|map| map.counters.is_some()) {
         let message =
-            "holds the records of a cluster (its nodes and collections), and no objects of a collection";
+            "contains the records of a cluster (its nodes and collections), not the objects of a collection";
         return Err(Failure::Refused(format!("{} {message}", file.display())));
     }
     let selection = Selection::all();
@@ -165,7 +166,8 @@ pub(super) async fn import(
 
 enum Outcome {
     Written,
-    /// With as much of its encoding as zenoh carries: what readers got of it where it was exported.
+    /// Written with its encoding truncated to what zenoh carries, which is also what readers of the source
+    /// received.
     Cut,
     Kept,
     Expired,

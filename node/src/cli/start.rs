@@ -16,7 +16,7 @@ use crate::node::{self, Node};
 use crate::output::{self, Failure};
 use crate::telemetry::Metrics;
 
-/// How long after the first signal a second one is ignored.
+/// Time after the first signal during which a second one is ignored.
 const SECOND_SIGNAL_AFTER: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Runs a node until it gets a signal, or fails.
@@ -27,7 +27,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    Cores::start().map_err(|error| Failure::Refused(format!("no threads: {error}")))?;
+    Cores::start().map_err(|error| Failure::Refused(format!("failed to start threads: {error}")))?;
     let mut terminate = signals()?;
     let metrics = Metrics::install();
     let stop = CancellationToken::new();
@@ -75,7 +75,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     };
     tracing::info!(node = name, impatient = is_forced, "stopped");
     stop.cancel();
-    // It only waits for the token.
+    // The task only waits for the cancellation token.
     let _ = upkeep.await;
     if needs_restart && !is_forced {
         return Err(Failure::Refused(format!("failed to restart: {}", restart())));
@@ -99,11 +99,12 @@ fn read_token(path: &str) -> Result<Option<TokenFile>, Failure> {
     token.map_err(|error| Failure::Refused(format!("http.token_file {path}: {error}")))
 }
 
-/// Turns off huge pages, which the allocator asks for. Each thread has its own part of the heap. A node with hundreds
-/// of partitions has hundreds of threads that allocate little, and most of each page of 2 MiB would be empty.
+/// Disables huge pages, which the allocator requests. Each thread has its own part of the heap. A node with
+/// hundreds of partitions has hundreds of threads that allocate little, so most of each 2 MiB page would be
+/// empty.
 fn use_small_pages() {
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        tracing::debug!(%error, "huge pages stay on");
+        tracing::debug!(%error, "failed to disable transparent huge pages");
     }
 }
 
@@ -151,8 +152,8 @@ fn signals() -> Result<Signals, Failure> {
     Ok([listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?])
 }
 
-/// Waits for a second signal. One that comes at once does not count: a process may get the same signal twice, directly
-/// and through its process group.
+/// Waits for a second signal. An immediate one is ignored, because a process may receive the same signal
+/// twice: directly and through its process group.
 async fn second_signal(signals: &mut Signals) {
     let pause = tokio::time::Instant::now() + SECOND_SIGNAL_AFTER;
     loop {

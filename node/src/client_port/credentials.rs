@@ -1,6 +1,6 @@
-//! What the client port reloads while the node runs: users, roles, passwords and certificates.
+//! The credentials that the client port reloads at runtime: users, roles, passwords and certificates.
 //!
-//! A reload applies all that can be used. An entry that cannot be used grants nothing, so a mistake in one entry never
+//! A reload applies every valid entry. An invalid entry grants nothing, so a mistake in one entry never
 //! delays the revocation of another.
 
 use odgm_transport::relay::ServerTls;
@@ -15,7 +15,8 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
-    /// The credentials that follow these, and what could not be used. `config` is that of the start. Waits for the disk.
+    /// Returns the reloaded credentials and any problems with them. `config` is the startup configuration.
+    /// Blocks on disk I/O.
     pub(super) fn reload(&self, loaded: ReloadedAccess, config: &NodeConfig) -> (Credentials, Vec<String>) {
         let now = certificate_time();
         let (tls, unusable) = self.tls.reload(&config.client_session(), now);
@@ -25,7 +26,8 @@ impl Credentials {
         let is_switched = loaded.is_enabled().is_some_and(|is_enabled| is_enabled != self.access.is_some());
         if is_switched {
             problems.push(
-                "access control is turned on or off only by stopping all nodes and starting them".into(),
+                "enabling or disabling access control requires stopping all nodes and starting them again"
+                    .into(),
             );
         }
         let access = self.access.as_ref().map(|access| {

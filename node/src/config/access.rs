@@ -1,4 +1,4 @@
-//! `access`: who may do what on the clients' port. `crate::access` makes rules for zenoh of it.
+//! `access`: access control on the client port. `crate::access` translates it into zenoh rules.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,69 +13,73 @@ use super::error::Fault;
 use super::secret::{Password, wrong_password};
 use super::{NodeConfig, ZenohMode};
 
-/// In a grant: all collections.
+/// Matches all collections in a grant.
 pub(crate) const ALL: &str = "*";
-/// The roles that exist without being configured.
+/// The built-in roles.
 const BUILT_IN: [&str; 3] = ["reader", "writer", "admin"];
 
-/// Who may connect to the clients' port, and what they may do there.
+/// The users and certificates that may connect to the client port, and their permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessOptions {
-    /// Those who log in with a password, by name.
+    /// Users who log in with a password, by name.
     pub users: BTreeMap<String, UserOptions>,
-    /// The roles of those whose TLS certificate has this common name. They log in as `certificate` with the password
-    /// `certificate`, or as a user, whose roles they have too.
+    /// Roles by the common name of a client's TLS certificate. Such a client logs in as `certificate` with
+    /// the password `certificate`, or as a user, in which case it also has that user's roles.
     pub certificates: BTreeMap<String, Vec<String>>,
-    /// Roles beside `reader`, `writer` and `admin`, which are for all collections. A role may do what one of its grants allows.
+    /// Custom roles, in addition to `reader`, `writer` and `admin`, which cover all collections. A role
+    /// permits whatever any of its grants allows.
     pub roles: BTreeMap<String, Vec<Grant>>,
 }
 
-/// Somebody who logs in with a password.
+/// A user who logs in with a password.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct UserOptions {
     /// The password, at least 8 bytes.
     pub password: Password,
-    /// Or a file that holds it. A new one in the file counts without a restart.
+    /// A file that contains the password, as an alternative. Changes to the file take effect without a
+    /// restart.
     pub password_file: String,
-    /// `reader`, `writer`, `admin`, or roles of your own.
+    /// `reader`, `writer`, `admin`, or custom roles.
     pub roles: Vec<String>,
 }
 
-/// What a role may do in some collections.
+/// The permissions of a role on a set of collections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Grant {
-    /// The collections; `["*"]` is all.
+    /// The collections; `["*"]` means all.
     pub collections: Vec<String>,
-    /// Only the objects whose ids begin with one of these; empty is all.
+    /// Restricts the grant to objects whose ids begin with one of these prefixes; empty means all objects.
     pub objects: Vec<String>,
-    /// What is allowed.
+    /// The granted permissions.
     pub allow: Vec<Permission>,
 }
 
-/// What can be allowed.
+/// A permission that can be granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Permission {
     /// Get and list objects.
     Read,
-    /// Commands, plain puts and deletes; transactions too, unless `objects` are given.
+    /// Commands, plain puts and deletes, and also transactions unless `objects` is set.
     Write,
     /// Watch and replay changes.
     Events,
-    /// Create, change and delete the collections, and look after their partitions; with `["*"]` also the nodes.
+    /// Create, change and delete the collections and manage their partitions; with `["*"]`, also manage the
+    /// nodes.
     Admin,
 }
 
-/// Reads the section when it is there. One without content is refused: it must not leave the port open.
+/// Deserializes the section if present. An empty section is rejected, because it must not leave the port
+/// open.
 pub(super) fn given<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<AccessOptions>, D::Error> {
     AccessOptions::deserialize(deserializer).map(Some)
 }
 
 impl AccessOptions {
-    /// What a role may do; nothing when there is none of this name.
+    /// Returns the grants of a role, or none if the role does not exist.
     pub(crate) fn grants(&self, role: &str) -> Vec<Grant> {
         use Permission::{Admin, Events, Read, Write};
         let everywhere = |allow: &[Permission]| {
@@ -89,12 +93,12 @@ impl AccessOptions {
         }
     }
 
-    /// All values that are not allowed.
+    /// Returns all invalid values.
     pub(super) fn check(&self, config: &NodeConfig) -> Vec<Fault> {
         let mut faults = self.check_names();
         for (role, grants) in &self.roles {
             if grants.is_empty() {
-                faults.push(fault(&["roles", role], "allowed is a list with at least one grant"));
+                faults.push(fault(&["roles", role], "must be a list with at least one grant"));
             }
             for (n, grant) in grants.iter().enumerate() {
                 if let Some((key, problem)) = grant.problem() {
@@ -105,17 +109,14 @@ impl AccessOptions {
             }
         }
         if self.users.is_empty() && self.certificates.is_empty() {
-            faults.push(fault(
-                &[],
-                "allowed is at least one of users or certificates: else nobody can connect",
-            ));
+            faults.push(fault(&[], "must define users or certificates, otherwise no client can connect"));
         }
         faults.extend(self.check_rest(config));
         faults
     }
 
-    /// Leaves out each user, certificate, role and grant that [`AccessOptions::check`] objects to. An unknown role is taken
-    /// from its holder, who keeps the others.
+    /// Removes each user, certificate, role and grant that [`AccessOptions::check`] rejects. An unknown role
+    /// is removed from its holder, who keeps the other roles.
     pub(super) fn retain_valid(&mut self) {
         self.roles.retain(|name, grants| {
             grants.retain(|grant| grant.problem().is_none());
@@ -141,15 +142,15 @@ impl AccessOptions {
             let path = ["users", name.as_str()];
             if !is_name(name) || name.starts_with(NODE_USER) || name == CERTIFICATE_USER {
                 let problem = format!(
-                    "allowed as a name are 1 to 63 letters, digits, dots, underscores, hyphens and @, but not \
-                     {CERTIFICATE_USER} and what begins with {NODE_USER}"
+                    "the name must consist of 1 to 63 letters, digits, dots, underscores, hyphens and @, \
+                     and must not be {CERTIFICATE_USER} or begin with {NODE_USER}"
                 );
                 faults.push(fault(&path, problem));
             }
             match (user.password.reveal(), user.password_file.is_empty()) {
                 ("", true) => faults.push(fault(&path, "must have a password or a password_file")),
                 ("", false) => {}
-                (_, false) => faults.push(fault(&path, "allowed is one of password and password_file")),
+                (_, false) => faults.push(fault(&path, "password and password_file are mutually exclusive")),
                 (password, true) => {
                     let path = [path[0], path[1], "password"];
                     faults.extend(wrong_password(password).map(|problem| fault(&path, problem)));
@@ -161,15 +162,15 @@ impl AccessOptions {
             if name.trim().is_empty() {
                 faults.push(fault(
                     &["certificates", name],
-                    "allowed as a name is the common name of a certificate",
+                    "the name must be the common name of a certificate",
                 ));
             }
             faults.extend(self.check_roles(&["certificates", name], None, roles));
         }
         for role in self.roles.keys() {
             if !is_name(role) || BUILT_IN.contains(&role.as_str()) {
-                let problem = "allowed as a name are 1 to 63 letters, digits, dots, underscores, hyphens and @, but not \
-                               reader, writer and admin, which are there already";
+                let problem = "the name must consist of 1 to 63 letters, digits, dots, underscores, hyphens and @, and \
+                 must not be one of the built-in roles reader, writer and admin";
                 faults.push(fault(&["roles", role], problem));
             }
         }
@@ -180,19 +181,22 @@ impl AccessOptions {
         let known = || BUILT_IN.into_iter().chain(self.roles.keys().map(String::as_str));
         let allowed = || known().collect::<Vec<_>>().join(", ");
         if roles.is_empty() {
-            return vec![fault(owner, format!("must have at least one role, allowed are {}", allowed()))];
+            return vec![fault(
+                owner,
+                format!("must have at least one role; available roles: {}", allowed()),
+            )];
         }
         let unknown = roles.iter().enumerate().filter(|(_, role)| !known().any(|known| known == *role));
         unknown
             .map(|(n, _)| {
                 let n = n.to_string();
                 let path: Vec<&str> = owner.iter().copied().chain(key).chain([n.as_str()]).collect();
-                fault(&path, format!("unknown role, allowed are {}", allowed()))
+                fault(&path, format!("unknown role; available roles: {}", allowed()))
             })
             .collect()
     }
 
-    /// What the rest of the configuration must be like for the rules to hold.
+    /// Checks the requirements that access control places on the rest of the configuration.
     fn check_rest(&self, config: &NodeConfig) -> Vec<Fault> {
         let mut faults = Vec::new();
         let mut add = |path: &[&str], problem: &str| {
@@ -202,19 +206,28 @@ impl AccessOptions {
         let zenoh = |path: &str| at(&config.zenoh.config, path).filter(|value| !value.is_null());
         let cluster = &config.cluster;
         if config.zenoh.mode != ZenohMode::Peer {
-            add(&["zenoh", "mode"], "with access, allowed is peer: another mode takes what others pass on");
+            add(
+                &["zenoh", "mode"],
+                "must be peer when access is configured: other modes accept messages relayed by others",
+            );
         }
         if zenoh("access_control").is_some() {
-            add(&["zenoh", "config", "access_control"], "access makes it: allowed is one of the two");
+            add(
+                &["zenoh", "config", "access_control"],
+                "cannot be combined with access, which generates this setting",
+            );
         }
         if zenoh("transport/auth").is_some() {
-            add(&["zenoh", "config", "transport", "auth"], "access makes it: allowed is one of the two");
+            add(
+                &["zenoh", "config", "transport", "auth"],
+                "cannot be combined with access, which generates this setting",
+            );
         }
         for (n, endpoint) in config.zenoh.listen.iter().enumerate() {
             if host(endpoint).parse::<IpAddr>().is_ok_and(|ip| ip.is_multicast()) {
                 add(
                     &["zenoh", "listen", &n.to_string()],
-                    "with access, allowed are no groups: nobody logs in there",
+                    "must not be a multicast group when access is configured: multicast has no authentication",
                 );
             }
         }
@@ -222,15 +235,14 @@ impl AccessOptions {
         let everywhere = zenoh("transport/link/tls/enable_mtls").is_some_and(is_mutual);
         let somewhere = config.zenoh.listen.iter().any(|endpoint| endpoint.contains("enable_mtls=true"));
         if !self.certificates.is_empty() && !everywhere && !somewhere {
-            let problem =
-                "nobody is asked for a certificate: allowed with zenoh.config.transport.link.tls.enable_mtls";
+            let problem = "requires zenoh.config.transport.link.tls.enable_mtls, otherwise no client certificate is requested";
             add(&["access", "certificates"], problem);
         }
         let others =
             !config.zenoh.connect.is_empty() || !cluster.peers.is_empty() || cluster.expected_nodes > 1;
         if others && cluster.secret_file.is_empty() {
-            let problem =
-                "with access, nodes know each other by their secret: allowed is a file that all nodes have";
+            let problem = "must name a file that all nodes share when access is configured: the nodes authenticate \
+                 each other with this secret";
             add(&["cluster", "secret_file"], problem);
         }
         for (key, endpoints) in [("listen", &cluster.listen), ("peers", &cluster.peers)] {
@@ -239,7 +251,7 @@ impl AccessOptions {
                 if !endpoint.starts_with("tcp/") {
                     add(
                         &["cluster", key, &n],
-                        "with access, allowed is tcp/host:port: the nodes put TLS on it",
+                        "must be tcp/host:port when access is configured: the nodes add TLS themselves",
                     );
                 }
             }
@@ -249,28 +261,35 @@ impl AccessOptions {
 }
 
 impl Grant {
-    /// The first thing that is wrong, with its key unless something is missing.
+    /// Returns the first problem, with its key unless the problem is a missing value.
     fn problem(&self) -> Option<(Vec<&'static str>, String)> {
         if self.collections.is_empty() {
             return Some((vec![], "must name collections, or [\"*\"] for all".into()));
         }
         if self.allow.is_empty() {
-            return Some((vec![], "must allow something: read, write, events, admin".into()));
+            return Some((vec![], "must allow at least one of: read, write, events, admin".into()));
         }
         let wrong = |name: &&String| *name != ALL && CollectionName::parse(name).is_err();
         if let Some(name) = self.collections.iter().find(wrong) {
-            let problem =
-                format!("{name:?} is no collection, allowed are [a-z0-9][a-z0-9_-]{{0,62}} and * for all");
+            let problem = format!(
+                "invalid collection name {name:?}: expected [a-z0-9][a-z0-9_-]{{0,62}}, or * for all"
+            );
             return Some((vec!["collections"], problem));
         }
         if self.collections.len() > 1 && self.collections.iter().any(|name| name == ALL) {
-            return Some((vec!["collections"], "* is all collections: allowed is * alone".into()));
+            return Some((
+                vec!["collections"],
+                "* matches all collections and must be the only entry".into(),
+            ));
         }
         if let Some(error) = self.objects.iter().find_map(|prefix| ObjectId::parse(prefix).err()) {
-            return Some((vec!["objects"], format!("allowed is how ids of objects begin: {error}")));
+            return Some((vec!["objects"], format!("invalid object id prefix: {error}")));
         }
         if !self.objects.is_empty() && self.allow.contains(&Permission::Admin) {
-            return Some((vec!["allow"], "admin is for whole collections: allowed without objects".into()));
+            return Some((
+                vec!["allow"],
+                "admin applies to whole collections and cannot be combined with objects".into(),
+            ));
         }
         None
     }
@@ -292,7 +311,7 @@ fn at<'a>(config: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
     steps.try_fold(first, |value, step| value.get(step))
 }
 
-/// The host of an endpoint.
+/// Returns the host of an endpoint.
 pub(super) fn host(endpoint: &str) -> &str {
     let address = endpoint.split_once('/').map_or(endpoint, |(_, address)| address);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);

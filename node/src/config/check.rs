@@ -1,4 +1,4 @@
-//! Checks the values of a configuration, as far as their types do not.
+//! Validates the values of a configuration beyond what their types enforce.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,26 +26,26 @@ impl Faults {
 
     fn size(&mut self, key: &str, value: Size, least: Size, most: Size) {
         if value < least || value > most {
-            self.add(key, format!("allowed is {least} to {most}"));
+            self.add(key, format!("must be between {least} and {most}"));
         }
     }
 
     fn period(&mut self, key: &str, value: Period, least: Period, most: Period) {
         if value < least || value > most {
-            self.add(key, format!("allowed is {least} to {most}"));
+            self.add(key, format!("must be between {least} and {most}"));
         }
     }
 
     fn number(&mut self, key: &str, value: u64, least: u64, most: u64) {
         if value < least || value > most {
-            self.add(key, format!("allowed is {least} to {most}"));
+            self.add(key, format!("must be between {least} and {most}"));
         }
     }
 
     fn name(&mut self, key: &str, value: &str) {
         let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
         if value.is_empty() || value.len() > 63 || !value.bytes().all(plain) {
-            self.add(key, "allowed are 1 to 63 letters, digits, dots, underscores and hyphens");
+            self.add(key, "must consist of 1 to 63 letters, digits, dots, underscores and hyphens");
         }
     }
 
@@ -54,13 +54,13 @@ impl Faults {
             if !is_endpoint(value) {
                 self.add(
                     &format!("{key}.{n}"),
-                    "allowed is tcp|tls|quic|udp/host:port, such as tcp/127.0.0.1:7447",
+                    "must be tcp|tls|quic|udp/host:port, such as tcp/127.0.0.1:7447",
                 );
             }
         }
         let distinct: BTreeSet<_> = values.iter().collect();
         if distinct.len() < values.len() {
-            self.add(key, "names an endpoint twice");
+            self.add(key, "contains a duplicate endpoint");
         }
     }
 }
@@ -68,10 +68,11 @@ impl Faults {
 const DAY: u64 = 24 * 3600;
 
 impl NodeConfig {
-    /// Checks a configuration that a program has built. [`NodeConfig::load`] does this by itself.
+    /// Validates a configuration that was built programmatically. [`NodeConfig::load`] does this
+    /// automatically.
     ///
     /// # Errors
-    /// All values that are not allowed, each with what is.
+    /// Returns all invalid values, each with the allowed values.
     pub fn validate(&self) -> Result<(), ConfigErrors> {
         let figment = Figment::from(Serialized::defaults(self));
         let provenance = Provenance::new(&figment, None);
@@ -97,21 +98,21 @@ impl NodeConfig {
     fn check_identity(&self, faults: &mut Faults) {
         faults.name("node.name", &self.node.name);
         if self.node.data_dir.as_os_str().is_empty() {
-            faults.add("node.data_dir", "allowed is the path of a directory");
+            faults.add("node.data_dir", "must be the path of a directory");
         }
         for (key, text) in [("node.zone", &self.node.zone), ("node.installation", &self.node.installation)] {
             if text.len() > 255 || text.chars().any(char::is_control) {
-                faults.add(key, "allowed are up to 255 bytes without control characters");
+                faults.add(key, "must be at most 255 bytes without control characters");
             }
         }
         faults.name("cluster.name", &self.cluster.name);
         if self.cluster.root.len() > Keys::MAX_ROOT_BYTES {
-            faults.add("cluster.root", format!("allowed are up to {} bytes", Keys::MAX_ROOT_BYTES));
+            faults.add("cluster.root", format!("must be at most {} bytes", Keys::MAX_ROOT_BYTES));
         }
         if self.cluster.root.split('/').any(|chunk| ObjectId::parse(chunk).is_err()) {
             faults.add(
                 "cluster.root",
-                "allowed is a key without * $ ? # and without chunks that are empty or begin with @",
+                "must be a key without * $ ? # and without segments that are empty or begin with @",
             );
         }
         faults.number("cluster.expected_nodes", self.cluster.expected_nodes.into(), 1, 1000);
@@ -121,7 +122,7 @@ impl NodeConfig {
             faults.add(
                 "cluster.bootstrap",
                 format!(
-                    "a node without peers bootstraps its own cluster, allowed is its name {:?}",
+                    "must be this node's name {:?}: a node without peers bootstraps its own cluster",
                     self.node.name
                 ),
             );
@@ -140,19 +141,19 @@ impl NodeConfig {
             if let (Some(at), None) = (numbered, self.ordinal()) {
                 faults.add(
                     &format!("{key}.{at}"),
-                    format!("{ORDINAL} needs a node.name that ends in a number, 0 to 1000"),
+                    format!("{ORDINAL} requires a node.name that ends in a number from 0 to 1000"),
                 );
             }
         }
         if self.cluster.listen.is_empty() {
-            faults.add("cluster.listen", "allowed is at least one endpoint");
+            faults.add("cluster.listen", "must contain at least one endpoint");
         }
         match self.zenoh.mode {
             ZenohMode::Client if !self.zenoh.listen.is_empty() => {
-                faults.add("zenoh.listen", "with mode client, allowed is [] alone");
+                faults.add("zenoh.listen", "must be [] in client mode");
             }
             ZenohMode::Client if self.zenoh.connect.is_empty() => {
-                faults.add("zenoh.connect", "with mode client, allowed is at least one endpoint");
+                faults.add("zenoh.connect", "must contain at least one endpoint in client mode");
             }
             _ => {}
         }
@@ -166,25 +167,25 @@ impl NodeConfig {
         if others && self.login("dictionary_file").is_some() && self.login("user").is_none() {
             faults.add(
                 "zenoh.config.transport.auth.usrpwd",
-                "the nodes ask each other for the login too: allowed is a dictionary_file with user and password of \
-                 one that is in it",
+                "dictionary_file requires the user and password of one of its entries, because the nodes \
+                 also log in to each other",
             );
         }
         let port = self.http.listen.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-            faults.add("http.listen", "allowed is host:port, such as 127.0.0.1:8090");
+            faults.add("http.listen", "must be host:port, such as 127.0.0.1:8090");
         }
     }
 
-    /// Settings that work, but perhaps not as expected.
+    /// Returns warnings about settings that are valid but may not behave as expected.
     pub(super) fn warnings(&self) -> Vec<String> {
         self.open_password().into_iter().chain(self.tls_link()).collect()
     }
 
-    /// The first TLS endpoint that does not go through the relay.
+    /// Returns a warning for the first TLS endpoint that bypasses the relay.
     fn tls_link(&self) -> Option<String> {
         let mut session = self.client_session();
-        // Any identity will do: it only says that there is access control.
+        // Any identity will do: it only signals that access control is enabled.
         session.identities.extend(self.access.as_ref().map(|_| NodeIdentity::derive(b"")));
         let (listen, connect) = session.unrelayed_endpoints();
         let endpoint = listen.into_iter().chain(connect).find(|endpoint| endpoint.starts_with("tls/"))?;
@@ -195,7 +196,7 @@ impl NodeConfig {
         ))
     }
 
-    /// The first endpoint at which passwords and values cross a network that others can listen to.
+    /// Returns a warning for the first endpoint that exposes passwords and values to eavesdroppers.
     fn open_password(&self) -> Option<String> {
         self.access.as_ref()?;
         let is_open = |endpoint: &&String| {
@@ -203,18 +204,18 @@ impl NodeConfig {
         };
         let endpoint = self.zenoh.listen.iter().find(is_open)?;
         Some(format!(
-            "zenoh.listen: {endpoint} is not encrypted: whoever listens to the network sees all values, and can guess weak \
-             passwords. tls/… is encrypted"
+            "zenoh.listen: {endpoint} is not encrypted: an eavesdropper can read all values and guess \
+             weak passwords. Use tls/… for encryption"
         ))
     }
 
-    /// A key of zenoh's login by user and password.
+    /// Returns a setting of zenoh's user and password authentication.
     fn login(&self, key: &str) -> Option<&serde_json::Value> {
         let login = self.zenoh.config.get("transport")?.get("auth")?.get("usrpwd")?;
         login.get(key).filter(|value| !value.is_null())
     }
 
-    /// Splits an error of zenoh's configuration into our name of the key that it begins with, and the problem.
+    /// Splits a zenoh configuration error into the odgm name of its leading key, and the problem.
     fn in_zenoh_config(&self, error: odgm_transport::Error) -> (String, String) {
         let said = match error {
             odgm_transport::Error::Configuration(said) => said,
@@ -241,10 +242,10 @@ impl NodeConfig {
         let snapshot = &storage.snapshot;
         match snapshot.compression {
             Compression::Zstd if !(1..=19).contains(&snapshot.level) => {
-                faults.add("storage.snapshot.level", "allowed is 1 to 19");
+                faults.add("storage.snapshot.level", "must be between 1 and 19");
             }
             Compression::Gzip if !(1..=9).contains(&snapshot.level) => {
-                faults.add("storage.snapshot.level", "allowed is 1 to 9 for gzip");
+                faults.add("storage.snapshot.level", "must be between 1 and 9 for gzip");
             }
             Compression::Zstd | Compression::Gzip | Compression::Lz4 | Compression::None => {}
         }
@@ -255,13 +256,12 @@ impl NodeConfig {
         faults.size("storage.snapshot.retain.bytes", snapshot.retain.bytes, bytes.0, bytes.1);
 
         let data = &storage.data;
-        // After a start, data in memory are read from the stored snapshot and the log after it.
+        // At startup, in-memory data is restored from the stored snapshot and the log that follows it.
         if data.backend == DataBackend::Memory
             && snapshot.backend == SnapshotBackend::MemorySnapshot
             && storage.log.backend != LogBackend::MemoryLog
         {
-            let problem =
-                "with data in memory and a log on disk, allowed is compressed_file: a restart needs it";
+            let problem = "must be compressed_file with data in memory and a log on disk: a restart requires the stored snapshot";
             faults.add("storage.snapshot.backend", problem);
         }
         faults.size("storage.data.cache_bytes", data.cache_bytes, Size::mib(1), bytes.1);
@@ -278,10 +278,13 @@ impl NodeConfig {
         if raft.election.min.duration() < least || raft.election.max <= raft.election.min {
             faults.add(
                 "raft.election",
-                format!("allowed is a rising range from two heartbeats ({})", Period(least)),
+                format!(
+                    "must be an increasing range that starts at two heartbeats ({}) or more",
+                    Period(least)
+                ),
             );
         } else if raft.election.max > Period::from_secs(60) {
-            faults.add("raft.election", "allowed is up to 60s");
+            faults.add("raft.election", "must be at most 60s");
         }
         let limits = &self.limits;
         faults.size("limits.value_bytes", limits.value_bytes, Size(1), Size::mib(8));
@@ -297,11 +300,11 @@ impl NodeConfig {
                 faults.add(&format!("collections.{n}"), error.to_string());
             }
             if !names.insert(&collection.name) {
-                faults.add(&format!("collections.{n}.name"), "is given twice");
+                faults.add(&format!("collections.{n}.name"), "duplicate collection name");
             }
             let nodes = self.cluster.expected_nodes.max(1);
             if collection.replicas.is_some_and(|replicas| replicas > nodes) {
-                let problem = format!("allowed are as many as cluster.expected_nodes, {nodes}");
+                let problem = format!("must not exceed cluster.expected_nodes ({nodes})");
                 faults.add(&format!("collections.{n}.replicas"), problem);
             }
         }

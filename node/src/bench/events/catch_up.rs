@@ -1,5 +1,5 @@
-//! A watcher that is behind catches up by pages of `from=`, while puts go on in the same shard; beside a bare
-//! zenoh reply stream of equal samples, and puts alone.
+//! Measures a lagging watcher that catches up in pages of `from=` while puts continue in the same shard. The
+//! baselines are a bare zenoh reply stream of equal samples, and puts alone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,16 +21,16 @@ use crate::bench::target::{self, Target};
 use crate::output::Failure;
 
 pub(super) const COLLECTION: &str = "behind";
-/// Changes of one of the transactions that make the history.
+/// Changes per transaction when filling the history.
 const BATCH: u64 = 100;
-/// Transactions under way.
+/// Number of transactions in flight.
 const WRITERS: u64 = 8;
-/// What of either rate must be left.
+/// Minimum fraction of each baseline rate that must be reached.
 const LEFT: f64 = 0.5;
-/// When a stream has failed.
+/// Timeout of a stream.
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// Samples or events in a time.
+/// A count of samples or events, and the time they took.
 #[derive(Default)]
 struct Flow {
     count: u64,
@@ -77,17 +77,17 @@ impl Pair {
     }
 }
 
-/// Which way the samples come.
+/// The route of the samples.
 #[derive(Clone, Copy)]
 enum Way {
-    /// From whom the session is with.
+    /// Directly from the node that the session is connected to.
     Direct,
-    /// Through another.
+    /// Relayed by another node.
     Relayed,
 }
 
 impl Way {
-    /// To whom the session is, when this one answers.
+    /// Returns the node to connect to when node `answering` replies.
     fn from(self, answering: usize) -> usize {
         match self {
             Way::Direct => answering,
@@ -151,7 +151,7 @@ impl Rounds {
     }
 }
 
-/// Measures a flow, and the puts that go on for as long as it does.
+/// Measures a flow, and the puts that run concurrently for its duration.
 async fn beside_puts(
     bench: &Bench<'_>,
     target: &Target,
@@ -167,7 +167,7 @@ async fn beside_puts(
     Ok((flow?, puts))
 }
 
-/// Makes the history; how many changes it has.
+/// Fills the history and returns its number of changes.
 async fn fill(target: &Target, bench: &Bench<'_>) -> Result<u64, Failure> {
     let batches = bench.options.behind.div_ceil(BATCH);
     let value = "v".repeat(bench.options.size);
@@ -193,7 +193,7 @@ async fn fill(target: &Target, bench: &Bench<'_>) -> Result<u64, Failure> {
     Ok(batches * BATCH)
 }
 
-/// Takes the whole history, as `odgm watch --from 1` does.
+/// Reads the whole history, as `odgm watch --from 1` does.
 async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> Result<Flow, Failure> {
     let serving = target.serving().await?;
     let session = target::open(&bench.nodes.endpoints(), way.from(serving)).await?;
@@ -203,7 +203,7 @@ async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> 
     for expected in 1..=behind {
         let next = watch.next().await?.map(|(_, event)| event.found.revision);
         if next != Some(expected) {
-            let message = format!("catching up: revision {expected} was due and {next:?} came");
+            let message = format!("catch-up failed: expected revision {expected}, got {next:?}");
             return Err(Failure::Refused(message));
         }
     }
@@ -213,14 +213,14 @@ async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> 
     Ok(Flow { count: behind, took })
 }
 
-/// Takes as many samples of bare zenoh, each as large as an event.
+/// Receives `count` samples over bare zenoh, each the size of an event.
 async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Failure> {
     let session = target::open(&bench.echo_servers.endpoints(), way.from(0)).await?;
     let (ended, end) = tokio::sync::oneshot::channel::<()>();
     let came = Arc::new(AtomicU64::new(0));
     let counted = came.clone();
     let start = Instant::now();
-    // With a time range zenoh does not consolidate, which would keep one of each key.
+    // A time range disables zenoh's consolidation, which would keep only one reply per key.
     let selector = format!("{}/{COLLECTION}/0/**?stream={count};_time=[now(-1h)..]", echo::key(0));
     session
         .zenoh()
@@ -229,19 +229,19 @@ async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Failure
         .attachment(Attachment::default().encode())
         .timeout(DEADLINE)
         .callback(move |reply| {
-            // Dropped with the callback when the query has ended.
+            // Dropped with the callback when the query finishes.
             let _ = &ended;
             let is_whole = reply.result().is_ok_and(|sample| !sample.payload().to_bytes().is_empty());
             counted.fetch_add(u64::from(is_whole), Ordering::Relaxed);
         })
         .await
         .map_err(|error| Failure::Refused(error.to_string()))?;
-    // An error: nothing is ever sent.
+    // Always an error: the sender is dropped without sending.
     let _ = end.await;
     let took = start.elapsed();
     setup::close(session).await;
     match came.load(Ordering::Relaxed) {
         came if came == count => Ok(Flow { count, took }),
-        came => Err(Failure::Refused(format!("the bare stream lost samples: {came} of {count} came"))),
+        came => Err(Failure::Refused(format!("the bare stream lost samples: received {came} of {count}"))),
     }
 }

@@ -1,5 +1,6 @@
-//! Many subscribers over many sessions on one shard, and its leader changes in the middle: every subscriber has
-//! every change, once and in order. What is right is known from the acknowledgements.
+//! Many subscribers over many sessions watch one shard, whose leader changes halfway through. Every
+//! subscriber must receive every change exactly once and in order. The acknowledgements define the expected
+//! sequence.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,28 +24,28 @@ use crate::bench::target::{self, Target};
 use crate::output::Failure;
 
 pub(super) const COLLECTION: &str = "fanout";
-/// A value begins with the number of its change.
+/// Size of the change number at the start of each value.
 pub(super) const NUMBER_BYTES: usize = 8;
-/// How long nothing may go on.
+/// Maximum time without progress.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Samples of the bare publication, at most.
+/// Maximum number of samples in the bare publication.
 const BARE: u64 = 20_000;
 
-/// All subscribers, and what they measure.
+/// All subscribers and their measurements.
 struct Audience {
     followers: Vec<Arc<Follower>>,
-    /// Of each session: its callbacks come one after the other.
+    /// Delivery delays, per session: the callbacks of a session run sequentially.
     delays: Vec<Arc<Mutex<Measured>>>,
     sessions: Vec<Arc<ZenohSession>>,
     filling: JoinSet<()>,
 }
 
-/// What was acknowledged.
+/// The acknowledged writes.
 #[derive(Default)]
 struct Written {
-    /// The number of each change, by its revision.
+    /// Pairs of revision and change number.
     changes: Vec<(u64, u64)>,
     puts: Measured,
 }
@@ -86,18 +87,18 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     whole.fault.map_or(Ok(()), |fault| Err(Failure::Refused(fault)))
 }
 
-/// How many subscribers have what they must, and what another one has not.
+/// The number of subscribers that received all changes, and the first fault among the others.
 struct Whole {
     count: usize,
     fault: Option<String>,
 }
 
-/// Compares what each has with what was acknowledged.
+/// Compares what each subscriber received with the acknowledged writes.
 fn judge(written: &Written, places: &[Received]) -> Whole {
     let mut digest = Digest::default();
     for (expected, (revision, number)) in (1..).zip(&written.changes) {
         if *revision != expected {
-            let fault = format!("revision {revision} was acknowledged where {expected} was due");
+            let fault = format!("revision {revision} was acknowledged, expected {expected}");
             return Whole { count: 0, fault: Some(fault) };
         }
         digest.add(*revision, &number.to_le_bytes());
@@ -106,8 +107,12 @@ fn judge(written: &Written, places: &[Received]) -> Whole {
     let fault_of = |(n, place): (usize, &Received)| {
         let fault = match &place.fault {
             Some(fault) => fault.clone(),
-            None if place.next != next => format!("has all below revision {} of {}", place.next, next - 1),
-            None if place.digest != digest => "has other changes than were acknowledged".to_owned(),
+            None if place.next != next => {
+                format!("received only the changes below revision {} of {}", place.next, next - 1)
+            }
+            None if place.digest != digest => {
+                "the received changes differ from the acknowledged changes".to_owned()
+            }
             None => return None,
         };
         Some(format!("subscriber {n} of {}: {fault}", places.len()))
@@ -169,7 +174,7 @@ impl Audience {
         Ok(())
     }
 
-    /// Waits until all have everything up to this revision, or nothing goes on any more.
+    /// Waits until all subscribers have reached revision `last`, or progress stalls.
     async fn await_revision(&self, last: u64) {
         let (mut sum, mut moved) = (0, Instant::now());
         loop {
@@ -196,12 +201,12 @@ impl Audience {
     }
 }
 
-/// A difference of NTP64 times.
+/// Converts a difference of NTP64 timestamps to a duration.
 fn of_ntp64(passed: u64) -> Duration {
     Duration::from_secs(passed >> 32) + Duration::from_nanos(((passed & 0xffff_ffff) * 1_000_000_000) >> 32)
 }
 
-/// Puts all changes, and in the middle has the leader changed.
+/// Writes all changes and forces a leader change halfway through.
 async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Failure> {
     let options = ClientOptions { deadline: PATIENCE, ..target.client().options().clone() };
     let clients = bench.options.clients as u64;
@@ -242,7 +247,7 @@ async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Failure> {
     disturbed.and(gathered)
 }
 
-/// An object that no other writer has.
+/// Returns an object key that no other writer uses.
 fn key(writer: u64, turn: u64, writers: u64) -> Result<ObjectKey, ClientError> {
     let own = (OBJECTS as u64 / writers).max(1);
     let object = ObjectId::parse(&format!("object-{}", writer + writers * (turn % own)));
@@ -250,14 +255,14 @@ fn key(writer: u64, turn: u64, writers: u64) -> Result<ObjectKey, ClientError> {
     Ok(ObjectKey { object, entry: None })
 }
 
-/// A value that begins with its number.
+/// Returns a value that starts with `number`.
 fn value(number: u64, size: usize) -> Bytes {
     let mut value = vec![b'v'; size.max(NUMBER_BYTES)];
     value[..NUMBER_BYTES].copy_from_slice(&number.to_le_bytes());
     value.into()
 }
 
-/// Once half of the changes are acknowledged, another node must serve.
+/// Forces a leader change once half of the changes are acknowledged.
 async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -> Result<(), Failure> {
     let (mut seen, mut moved) = (0, Instant::now());
     while seen < bench.options.changes / 2 {
@@ -266,7 +271,7 @@ async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -
         if now != seen {
             (seen, moved) = (now, Instant::now());
         } else if moved.elapsed() > PATIENCE {
-            return Err(Failure::Refused(format!("nothing is acknowledged for {PATIENCE:?}")));
+            return Err(Failure::Refused(format!("no write was acknowledged for {PATIENCE:?}")));
         }
     }
     if !bench.options.kill {
@@ -277,7 +282,7 @@ async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -
     bench.nodes.kill(target.serving().await?)
 }
 
-/// Deliveries a second of bare zenoh to as many subscribers over as many sessions.
+/// Measures the deliveries per second of bare zenoh, with the same number of subscribers and sessions.
 async fn bare(bench: &Bench<'_>) -> Result<f64, Failure> {
     let refused = |error: &dyn std::fmt::Display| Failure::Refused(error.to_string());
     let count = bench.options.changes.min(BARE);
@@ -303,12 +308,12 @@ async fn bare(bench: &Bench<'_>) -> Result<f64, Failure> {
         let get = sessions[0].zenoh().get(selector).payload(vec![b'v'; bench.options.size]);
         get.attachment(Attachment::default().encode()).timeout(PATIENCE)
     };
-    // The subscriptions are known at the publisher when one sample reaches all.
+    // The publisher knows all subscriptions once a sample reaches every subscriber.
     let each = all / count;
     let known = Instant::now();
     while came.swap(0, Ordering::Relaxed) < each {
         if known.elapsed() > PATIENCE {
-            return Err(Failure::Refused("a bare publication does not reach its subscribers".into()));
+            return Err(Failure::Refused("the bare publication did not reach its subscribers".into()));
         }
         publish(1).await.map_err(|error| refused(&error))?;
         tokio::time::sleep(PAUSE).await;

@@ -1,6 +1,6 @@
-//! A subscriber that holds itself to the rule for watchers (docs/protocol.md, Watch and miss nothing) and to
-//! nothing else: it drops what it has, takes what comes next, and asks for what is missing by `from=`. Every sample
-//! is judged where zenoh hands it over, so that a subscriber that is too slow makes its link full and not its memory.
+//! A subscriber that follows exactly the rule for watchers (docs/protocol.md, Watch and miss nothing): it
+//! drops duplicates, accepts the next revision, and requests missing revisions with `from=`. Every sample is
+//! checked in the zenoh callback, so a slow subscriber fills its link and not its memory.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -14,16 +14,16 @@ use odgm_transport::Session;
 use odgm_transport::session::Call;
 use tokio::sync::Notify;
 
-/// Changes a page.
+/// Changes per page.
 const PAGE: u64 = 1000;
-/// After so long without a change it asks what it missed.
+/// Idle time after which the subscriber queries for missed changes.
 const QUIET: Duration = Duration::from_secs(5);
-/// After a page that did not come whole.
+/// Delay after an incomplete page.
 const PAUSE: Duration = Duration::from_millis(50);
-/// For a page.
+/// Timeout of a page request.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// How a change came.
+/// How a change was delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Live,
@@ -33,29 +33,29 @@ pub(super) enum Source {
 /// What a subscriber has seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Received {
-    /// The revision that it takes next.
+    /// The next expected revision.
     pub(super) next: u64,
-    /// Of all changes that it took, in their order.
+    /// Digest of all accepted changes, in order.
     pub(super) digest: Digest,
-    /// Came live although it had them: published again, or overtaken by a replay.
+    /// Duplicates received live: republished, or already delivered by a replay.
     pub(super) repeats: u64,
-    /// Times at which something was missing.
+    /// Number of gaps detected.
     pub(super) holes: u64,
-    /// Taken from the history.
+    /// Number of changes read from the history.
     pub(super) replayed: u64,
-    /// What must not be.
+    /// The first protocol violation.
     pub(super) fault: Option<String>,
     incarnation: Option<[u8; 16]>,
-    /// The highest revision that came live and was not taken.
+    /// The highest revision that was received live but not accepted.
     ahead: u64,
 }
 
-/// Tells any two sequences of changes apart.
+/// A hash that distinguishes sequences of changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Digest(u64);
 
 impl Digest {
-    /// Takes in a change: its revision and what was put.
+    /// Adds a change: its revision and its value.
     pub(super) fn add(&mut self, revision: u64, payload: &[u8]) {
         let number = payload.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
         let mixed = (self.0 ^ revision).wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -77,11 +77,11 @@ impl Received {
         }
     }
 
-    /// Judges a change; whether it was taken.
+    /// Checks a change and returns whether it was accepted.
     fn see(&mut self, source: Source, numbers: &Attachment, payload: &[u8]) -> bool {
         let revision = numbers.revision;
         if *self.incarnation.get_or_insert(numbers.incarnation) != numbers.incarnation {
-            self.fail(format!("revision {revision} is of another incarnation"));
+            self.fail(format!("revision {revision} belongs to another incarnation"));
             return false;
         }
         if revision == self.next {
@@ -96,9 +96,9 @@ impl Received {
                 self.holes += u64::from(!self.is_behind());
                 self.ahead = self.ahead.max(revision);
             }
-            // Two servers may answer one query while they change.
+            // During a leader change, two servers may answer the same query.
             Source::Replay if revision < self.next => {}
-            Source::Replay => self.fail(format!("a replay leaps from {} to {revision}", self.next)),
+            Source::Replay => self.fail(format!("a replay skipped from {} to {revision}", self.next)),
         }
         false
     }
@@ -124,11 +124,11 @@ impl Follower {
         Follower { place: Mutex::new(Received::new()), behind: Notify::new() }
     }
 
-    /// Takes what was published; whether it was what comes next.
+    /// Handles a published event and returns whether it was the next expected one.
     pub(super) fn live(&self, attachment: &[u8], payload: &[u8]) -> bool {
         let mut place = self.lock();
         let Some(numbers) = Attachment::decode(&Bytes::copy_from_slice(attachment)) else {
-            place.fail("an event has no attachment of the grid".into());
+            place.fail("an event has no valid odgm attachment".into());
             return false;
         };
         let taken = place.see(Source::Live, &numbers, payload);
@@ -138,15 +138,15 @@ impl Follower {
         taken
     }
 
-    /// Where it stands.
+    /// Returns the current progress.
     pub(super) fn place(&self) -> Received {
         self.lock().clone()
     }
 
-    /// Fills what is missing, for as long as it is polled.
+    /// Fetches missing changes for as long as the future is polled.
     pub(super) async fn fill(&self, session: &dyn Session, keys: &Keys, collection: &CollectionName) {
         let Ok(key) = keys.matching(Plane::Event, collection, Partition(0), "**") else {
-            return self.lock().fail("the collection has no keys".into());
+            return self.lock().fail("failed to build the event key of the collection".into());
         };
         loop {
             let before = self.lock().next;
@@ -177,7 +177,7 @@ impl Follower {
         }
     }
 
-    /// Takes a page; its END, when it came.
+    /// Reads a page and returns its END, if one was received.
     async fn page(&self, session: &dyn Session, call: Call) -> Option<End> {
         let mut replies = session.call(call).ok()?;
         let mut end = None;
@@ -190,9 +190,9 @@ impl Follower {
                 }
                 Answer::End(came) => end = Some(came),
                 Answer::Refused(refused) if refused.code == Code::Compacted => {
-                    self.lock().fail("what was missing is not retained any more".into());
+                    self.lock().fail("the missing changes are no longer retained".into());
                 }
-                // Somebody serves again in a moment.
+                // Transient: the shard will soon be served again.
                 Answer::Refused(_) | Answer::Foreign(_) => {}
             }
         }
@@ -200,7 +200,7 @@ impl Follower {
     }
 
     fn lock(&self) -> MutexGuard<'_, Received> {
-        // Numbers that are whole between any two calls.
+        // The counters are consistent between any two calls.
         self.place.lock().unpoisoned()
     }
 }

@@ -1,5 +1,5 @@
-//! What the history costs: the same puts into a collection that keeps its events and into one that does not,
-//! in turn.
+//! Measures the overhead of the history: runs the same puts alternately against a collection that retains
+//! events and one that does not.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::output::Failure;
 
 pub(super) const WITH: &str = "with";
 pub(super) const WITHOUT: &str = "without";
-/// What of the puts' rate must be left.
+/// Minimum fraction of the put rate that must remain.
 const LEFT: f64 = 0.95;
 
 /// One of the two collections.
@@ -19,21 +19,21 @@ struct Side {
     name: &'static str,
     target: Target,
     measured: Measured,
-    /// Of all nodes.
+    /// Summed over all nodes.
     processor_time: Duration,
 }
 
 pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Failure> {
     let mut sides = [Side::connect(bench, WITH).await?, Side::connect(bench, WITHOUT).await?];
     for side in &sides {
-        // Not counted: what is new costs more than what is there.
+        // Warm-up, not measured: creating objects costs more than overwriting them.
         puts(bench, bench.options.duration).run(&side.target).await;
     }
     for _ in 0..bench.options.rounds {
         for side in &mut sides {
             side.turn(bench).await;
         }
-        // Who comes first changes.
+        // Alternate which side runs first.
         sides.reverse();
     }
     sides.sort_by_key(|side| side.name);

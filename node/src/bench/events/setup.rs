@@ -1,4 +1,4 @@
-//! What the parts of the benchmark share: the nodes and echo servers of a run, and how they are loaded.
+//! Setup shared by the parts of the benchmark: the nodes and echo servers of a run, and the load on them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::bench::load::Load;
 use crate::bench::target::{Operation, Shape};
 use crate::cli::arguments::{BenchEvents, Common};
 
-/// Objects that the changes go through.
+/// Number of objects that the changes cycle through.
 pub(super) const OBJECTS: usize = 10_000;
-/// Sessions of those who put.
+/// Number of writer sessions.
 pub(super) const SESSIONS: usize = 8;
 
-/// What the parts measure.
+/// The system under test.
 pub(super) struct Bench<'a> {
     pub(super) common: &'a Common,
     pub(super) options: &'a BenchEvents,
@@ -25,19 +25,19 @@ pub(super) struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// What is put, over how many sessions.
+    /// Returns the objects, value size and session count of the puts.
     pub(super) fn shape(&self) -> Shape {
         let sessions = SESSIONS.min(self.options.clients);
         Shape { sessions, objects: OBJECTS, size: self.options.size }
     }
 }
 
-/// Puts of all clients, each as soon as its last is acknowledged.
+/// Returns a closed-loop put load: each client writes as soon as its previous put is acknowledged.
 pub(super) fn puts(bench: &Bench<'_>, duration: Duration) -> Load {
     Load { operation: Operation::Put, clients: bench.options.clients, rate: None, duration }
 }
 
-/// Says goodbye, but waits for nobody: what has not closed by then is cut.
+/// Closes the session gracefully, waiting at most one second.
 pub(super) async fn close(session: Arc<ZenohSession>) {
     let closing = tokio::task::spawn_blocking(move || session.close());
     let _ = tokio::time::timeout(Duration::from_secs(1), closing).await;

@@ -1,4 +1,4 @@
-//! What every part of the benchmark needs.
+//! State shared by all parts of the storage benchmark.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use super::scale::Scale;
 use crate::bench::report::{Report, Row};
 use crate::bench::run::Progress;
 
-/// What every part of it needs.
+/// The context of a benchmark run.
 pub(super) struct Bench {
     pub(super) dir: PathBuf,
     pub(super) scale: &'static Scale,
@@ -21,7 +21,7 @@ impl Bench {
         self.report.push(row);
     }
 
-    /// A directory of one part, not made yet.
+    /// Returns the path of a part's directory, without creating it.
     pub(super) fn place(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }

@@ -1,4 +1,4 @@
-//! What is stored: JSON as applications write it, and bytes that no codec shrinks. The same in every run.
+//! Deterministic test data: typical application JSON, and incompressible bytes.
 
 use bytes::Bytes;
 use rand::rngs::StdRng;
@@ -12,8 +12,8 @@ const NAMES: [&str; 12] = [
 const CITIES: [&str; 8] = ["Bangkok", "Berlin", "Bogota", "Dakar", "Hanoi", "Lisbon", "Osaka", "Vancouver"];
 const STATES: [&str; 4] = ["active", "suspended", "invited", "archived"];
 
-/// JSON objects, one a line, of about `bytes` bytes: identifiers, numbers and times that differ, names and
-/// words that repeat.
+/// Returns about `bytes` bytes of JSON objects, one per line, with varying identifiers, numbers and
+/// timestamps, and repeating names and words.
 pub(super) fn json(bytes: usize) -> Bytes {
     let mut random = StdRng::seed_from_u64(SEED);
     let mut text = Vec::with_capacity(bytes + 512);
@@ -46,7 +46,7 @@ pub(super) fn noise(bytes: usize) -> Bytes {
     noise.into()
 }
 
-/// Numbers below a bound, in no order.
+/// Pseudorandom numbers below a bound.
 pub(super) struct Shuffled {
     random: StdRng,
     below: u64,

@@ -1,4 +1,4 @@
-//! The real disk, with a count of the bytes that are written to it.
+//! A wrapper around the real disk that counts written bytes.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use odgm_storage::Result;
 use odgm_storage::disk::{Disk, DiskFile, DiskLock, OpenMode, RealDisk};
 
-/// Counts what all files together are written.
+/// Counts the bytes written to all files.
 #[derive(Debug, Default)]
 pub(super) struct CountedDisk {
     written: Arc<AtomicU64>,

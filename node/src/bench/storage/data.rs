@@ -19,19 +19,19 @@ use crate::bench::load::Measured;
 use crate::bench::report::Row;
 
 const VALUE: usize = 1024;
-/// Different values.
+/// Size of the random buffer that values are sliced from.
 const NOISE: usize = 4 << 20;
-/// Rows of a batch of the load.
+/// Rows per write batch.
 const BATCH: u64 = 16;
-/// Rows that are read again and again, which the block cache holds.
+/// Number of rows that are read repeatedly and stay in the block cache.
 const HOT_ROWS: u64 = 1000;
 /// Rows of a scan that are timed together.
 const SCANNED: usize = 1000;
-/// Reads that wait for the disk before its pages are forgotten again.
+/// Number of cold reads between evictions of the page cache.
 const COLD: u64 = 50;
 const CHECKPOINTS: usize = 5;
-/// Between two batches of the load beside a checkpoint: 32 MiB/s, several times what replicated writes come to. As
-/// fast as the store takes them, writes wait for the disk without any checkpoint, too.
+/// Interval between batches during a checkpoint: 32 MiB/s, several times the rate of replicated writes.
+/// Unthrottled writes would wait for the disk even without a checkpoint.
 const LOAD_EVERY: Duration = Duration::from_micros(500);
 
 pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
@@ -43,7 +43,7 @@ pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
     store.flush()?;
 
     reads(bench, &*store, &rows)?;
-    // First of those that write: the store is still as big as its rows.
+    // Runs before the other write benchmarks, while the store is still the size of its rows.
     checkpoints(bench, &store, &rows)?;
     writes(bench, &*store, &rows)?;
     store.close()?;
@@ -57,7 +57,7 @@ fn open(dir: &Path, options: &DataStoreOptions) -> anyhow::Result<Arc<FjallData>
     Ok(FjallEngine::new(options)?.open(dir)?)
 }
 
-/// What the store holds.
+/// The contents of the store.
 struct Rows {
     noise: Bytes,
     count: u64,
@@ -90,7 +90,7 @@ impl Rows {
 
     fn get(store: &dyn ApplicationDataStorage, row: u64) -> anyhow::Result<()> {
         let value = store.view().get(Keyspace::Data, &Rows::key(row))?;
-        anyhow::ensure!(value.is_some_and(|value| value.len() == VALUE), "row {row} is not there");
+        anyhow::ensure!(value.is_some_and(|value| value.len() == VALUE), "row {row} not found");
         Ok(())
     }
 }
@@ -138,8 +138,8 @@ fn writes(bench: &mut Bench, store: &dyn ApplicationDataStorage, rows: &Rows) ->
     Ok(())
 }
 
-/// The longest write while checkpoints are taken, beside the longest of the same load without one. A write counts from
-/// when it is due.
+/// Measures the longest write during checkpoints, compared with the longest under the same load without one.
+/// Latency is measured from the scheduled time of a write.
 fn checkpoints(bench: &mut Bench, store: &Arc<FjallData>, rows: &Rows) -> anyhow::Result<()> {
     bench.progress.step("data: checkpoints under load");
     let mut without = Measured::default();
@@ -185,7 +185,7 @@ fn checkpoints(bench: &mut Bench, store: &Arc<FjallData>, rows: &Rows) -> anyhow
 }
 
 fn from_disk(bench: &mut Bench, dir: &Path, rows: &Rows) -> anyhow::Result<()> {
-    // The smallest block cache: what is read is read from the files.
+    // Use the smallest block cache, so that reads go to the files.
     let store = open(dir, &DataStoreOptions { cache_bytes: 1 << 20, ..DataStoreOptions::default() })?;
     bench.progress.step("data: gets from disk");
     let mut any = Shuffled::below(rows.count);

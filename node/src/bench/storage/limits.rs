@@ -1,4 +1,4 @@
-//! What the machine allows: a sync of one block, and big files written and read in sequence.
+//! The limits of the machine: the sync of one block, and sequential writes and reads of large files.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -17,11 +17,11 @@ const CHUNK: usize = 1 << 20;
 
 /// The physical limits of a run.
 pub(super) struct Limits {
-    /// 4 KiB and an fdatasync.
+    /// A 4 KiB write followed by an fdatasync.
     pub(super) sync: Measured,
-    /// 10^6 bytes a second into a new file, synced at its end.
+    /// Write throughput to a new file, including the final sync, in 10^6 bytes per second.
     pub(super) write: f64,
-    /// 10^6 bytes a second out of a file that is not in memory.
+    /// Read throughput from an uncached file, in 10^6 bytes per second.
     pub(super) read: f64,
 }
 
@@ -29,7 +29,7 @@ impl Limits {
     pub(super) fn measure(dir: &Path, scale: &Scale) -> anyhow::Result<Self> {
         let sync = SyncedFile::create(&dir.join("fdatasync"))?.measure(scale.round)?;
         let path = dir.join("sequential");
-        // Not zeroes, which a disk may treat as nothing.
+        // Avoid zeroes, which a disk may optimize away.
         let mut chunk: Vec<u8> = super::corpus::noise(CHUNK).to_vec();
         let start = Instant::now();
         let mut file = File::create(&path)?;
@@ -54,7 +54,7 @@ impl Limits {
     }
 }
 
-/// Writes all files under a directory to the disk, and has the operating system forget what they hold.
+/// Syncs all files under a directory and evicts them from the page cache.
 pub(super) fn forget(dir: &Path) -> anyhow::Result<()> {
     for found in fs::read_dir(dir)? {
         let path = found?.path();
@@ -67,7 +67,7 @@ pub(super) fn forget(dir: &Path) -> anyhow::Result<()> {
                 file.sync_all()?;
                 fadvise(&file, 0, None, Advice::DontNeed)?;
             }
-            // A compaction removed it meanwhile.
+            // A concurrent compaction removed the file.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! The log: entries a second, the latency of one, reads, and how near it comes to the bare system calls.
+//! The log: append throughput and latency, reads, and overhead relative to the bare system calls.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -21,16 +21,16 @@ use super::timing::{latency, megabytes_per_second, repeat, times};
 use crate::bench::load::Measured;
 use crate::bench::report::Row;
 
-/// Payload bytes of an entry, but where a row says another size.
+/// Payload size of an entry, unless a row states another size.
 const ENTRY: usize = 256;
-/// Appends under way at once where more than one is.
+/// Number of appends in flight in the pipelined measurements.
 const IN_FLIGHT: usize = 64;
-/// Appends between two purges, where a log is to use its segments again.
+/// Appends between purges, in measurements where the log recycles its segments.
 const PURGED_EVERY: u64 = 64;
-/// Runs of each side that are compared.
+/// Number of runs of each side in a comparison.
 const TURNS: usize = 9;
 const KIB: usize = 1024;
-/// Blocks in which the log and the bare loop write.
+/// Block size of the writes of the log and of the bare loop.
 const BLOCK: usize = 512;
 
 pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
@@ -51,7 +51,7 @@ pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-/// A group of a log that grows.
+/// A log group that entries are appended to.
 pub(super) struct Growing {
     pub(super) group: Arc<dyn RaftLogStorage>,
     next: u64,
@@ -63,7 +63,7 @@ impl Growing {
         Ok(Growing { group: log.group(GroupId(group))?, next: 1, payload: corpus::noise(payload) })
     }
 
-    /// The last entry appended.
+    /// Returns the position of the last appended entry.
     pub(super) fn last(&self) -> LogPosition {
         LogPosition { term: 1, index: self.next - 1 }
     }
@@ -80,18 +80,18 @@ impl Growing {
             .collect()
     }
 
-    /// One append of so many entries, waited for.
+    /// Appends `count` entries and waits until they are durable.
     pub(super) fn append(&mut self, count: usize) -> anyhow::Result<()> {
         let entries = self.entries(count);
         Ok(wait_durable(|durable| self.group.append(entries, durable))?)
     }
 
-    /// Now and then purges all that was appended.
+    /// Periodically purges all appended entries.
     fn purge_at(&self, turn: u64) -> odgm_storage::Result<()> {
         if turn.is_multiple_of(PURGED_EVERY) { self.group.purge(self.last()) } else { Ok(()) }
     }
 
-    /// Appends of so many entries, each waited for by this thread.
+    /// Measures appends of `count` entries, blocking this thread on each.
     fn waited(&mut self, count: usize, duration: Duration) -> anyhow::Result<Measured> {
         repeat(duration, |turn| {
             self.append(count)?;
@@ -99,7 +99,7 @@ impl Growing {
         })
     }
 
-    /// Appends of so many entries, each begun by the callback of the one before.
+    /// Measures appends of `count` entries, each started by the callback of the previous one.
     fn chained(&mut self, count: usize, duration: Duration) -> anyhow::Result<Measured> {
         let (done, ended) = mpsc::sync_channel(1);
         let start = Instant::now();
@@ -107,7 +107,7 @@ impl Growing {
             Growing { group: Arc::clone(&self.group), next: self.next, payload: self.payload.clone() };
         let measured = Measured::default();
         Box::new(Chain { growing, measured, appends: 0, count, until: start + duration, done }).append();
-        let (chain, outcome) = ended.recv().context("the log refused an append of a chain")?;
+        let (chain, outcome) = ended.recv().context("the log rejected a chained append")?;
         outcome?;
         self.next = chain.growing.next;
         let mut measured = chain.measured;
@@ -115,8 +115,8 @@ impl Growing {
         Ok(measured)
     }
 
-    /// Appends of so many entries, [`IN_FLIGHT`] at once, while `go_on` says so of the appends begun. A
-    /// latency is that of one append.
+    /// Measures appends of `count` entries, [`IN_FLIGHT`] at a time, while `go_on` returns true for the
+    /// number of appends started. Latencies are per append.
     fn stream(&mut self, count: usize, go_on: impl Fn(u64) -> bool) -> anyhow::Result<Measured> {
         let (done, durable) = mpsc::channel();
         let mut measured = Measured::default();
@@ -128,7 +128,7 @@ impl Growing {
                 let entries = self.entries(count);
                 let (done, queued) = (done.clone(), Instant::now());
                 let callback = move |outcome| {
-                    // Nobody waits any more after another append failed.
+                    // The receiver is gone if another append has failed.
                     let _ = done.send((queued.elapsed(), outcome));
                 };
                 self.group.append(entries, Box::new(callback))?;
@@ -147,14 +147,14 @@ impl Growing {
     }
 }
 
-/// Appends of which each begins the next.
+/// A chain of appends in which each starts the next.
 struct Chain {
     growing: Growing,
     measured: Measured,
     appends: u64,
     count: usize,
     until: Instant,
-    /// Gets all of it back at the end.
+    /// Receives the chain and its outcome at the end.
     done: mpsc::SyncSender<(Box<Chain>, odgm_storage::Result<()>)>,
 }
 
@@ -170,11 +170,11 @@ impl Chain {
                 self.append();
             } else {
                 let done = self.done.clone();
-                // The receiver waits until then.
+                // The receiver is waiting for this message.
                 let _ = done.send((self, outcome));
             }
         };
-        // A refusal drops the chain, which its receiver sees.
+        // A rejected append drops the chain, which the receiver detects.
         let _ = group.append(entries, Box::new(durable));
     }
 }
@@ -195,7 +195,7 @@ fn appends(bench: &mut Bench, log: &dyn AppendOnlyLogStorage, name: &str) -> any
     );
     let limit = bench.limits.sync.quantile_ms(0.99);
     bench.add(latency(format!("{name}: append local, one at a time, p99"), &local).at_most(1.0).limit(limit));
-    // What they hold would be moved out of old segments beside what is measured next.
+    // Otherwise their entries would be moved out of old segments during the next measurement.
     for group in [1, 2] {
         wait_durable(|durable| {
             log.remove_group(GroupId(group), durable);
@@ -205,10 +205,10 @@ fn appends(bench: &mut Bench, log: &dyn AppendOnlyLogStorage, name: &str) -> any
     Ok(())
 }
 
-/// One entry out of the files, and all of them as a follower that was away gets them.
+/// Measures reads of single entries from the files, and of all entries as for a lagging follower.
 fn reads(bench: &mut Bench) -> anyhow::Result<()> {
     let dir = bench.place("read-log");
-    // Hardly anything stays in memory: what is measured is the way through the files.
+    // Use a minimal cache, to measure the read path through the files.
     let options = AppendLogOptions {
         segment_bytes: bench.scale.segment_bytes,
         cache_bytes: 64 << 10,
@@ -221,7 +221,7 @@ fn reads(bench: &mut Bench) -> anyhow::Result<()> {
     filled.stream(16, |begun| begun < appends)?;
     let last = filled.last().index;
     let from_files = filled.group.cached_from().saturating_sub(1);
-    anyhow::ensure!(from_files > 0, "the log holds everything in memory");
+    anyhow::ensure!(from_files > 0, "all log entries are cached in memory");
 
     bench.progress.step("log: catch-up");
     forget(&dir)?;
@@ -232,7 +232,7 @@ fn reads(bench: &mut Bench) -> anyhow::Result<()> {
         let begun = Instant::now();
         let entries = filled.group.read(next, last + 1, 1 << 20)?;
         caught_up.record(begun.elapsed());
-        anyhow::ensure!(!entries.is_empty(), "entry {next} is not there");
+        anyhow::ensure!(!entries.is_empty(), "entry {next} not found");
         bytes += entries.iter().map(|entry| entry.payload.len() as u64).sum::<u64>();
         next += entries.len() as u64;
     }
@@ -250,7 +250,7 @@ fn reads(bench: &mut Bench) -> anyhow::Result<()> {
     let mut index = Shuffled::below(from_files);
     let mut read_one = |_| {
         let entry = filled.group.get(1 + index.next())?;
-        anyhow::ensure!(entry.is_some_and(|entry| entry.payload.len() == KIB), "an entry is not there");
+        anyhow::ensure!(entry.is_some_and(|entry| entry.payload.len() == KIB), "entry not found");
         Ok(())
     };
     let cached = times(bench.scale.reads, &mut read_one)?;
@@ -263,8 +263,9 @@ fn reads(bench: &mut Bench) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-/// The log and a loop of nothing but pwrite and fdatasync, in turn. The bare loop syncs in the thread that goes on;
-/// the log is measured so, too, and with a thread that waits for each append.
+/// Alternately measures the log and a bare loop of pwrite and fdatasync. The bare loop syncs in the thread
+/// that issues the next write. The log is measured both that way and with a thread that waits for each
+/// append.
 fn against_bare(bench: &mut Bench, log: &dyn AppendOnlyLogStorage) -> anyhow::Result<()> {
     let path = bench.place("bare");
     let bare = Bare::create(&path, bench.scale.segment_bytes)?;
@@ -272,7 +273,8 @@ fn against_bare(bench: &mut Bench, log: &dyn AppendOnlyLogStorage) -> anyhow::Re
     for (group, batch) in [1, 16, 256].into_iter().enumerate() {
         bench.progress.step(format!("log: against the bare system calls, batches of {batch}"));
         let mut appended = Growing::new(log, 10 + group as u64, ENTRY)?;
-        // The bare loop writes one file again and again; so does a log that is purged, once it has its segments.
+        // The bare loop overwrites one file repeatedly, as a purged log does once it has allocated its
+        // segments.
         appended.waited(batch, duration)?;
         let mut runs: [Vec<Measured>; 3] = Default::default();
         for turn in 0..TURNS {
@@ -313,7 +315,7 @@ fn against_bare(bench: &mut Bench, log: &dyn AppendOnlyLogStorage) -> anyhow::Re
     Ok(std::fs::remove_file(&path)?)
 }
 
-/// A file of zeroes that is written over in blocks, as the log writes its segments.
+/// A zero-filled file that is overwritten in blocks, like the segments of the log.
 struct Bare {
     file: File,
     bytes: u64,

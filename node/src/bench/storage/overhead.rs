@@ -1,4 +1,4 @@
-//! What the log writes beside the payloads.
+//! The bytes that the log writes in addition to the payloads.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ const ENTRY: usize = 256;
 const KIB: usize = 1024;
 const BATCH: usize = 16;
 const APPENDS: u64 = 200;
-/// Bytes of a segment that all of these fit into: the next one must not be begun while they count.
+/// A segment size that fits all of these appends: no new segment may be started during the measurement.
 const ONE_SEGMENT: u64 = 8 << 20;
-/// Bytes of a segment where segments are recycled. Small ones have more overhead than those of a node.
+/// Segment size for the recycling measurement. Small segments have more overhead than those of a node.
 const RECYCLED_SEGMENT: u64 = 16 << 20;
-/// Segments that are filled before what is written counts, and while it does.
+/// Number of segments filled before and during the measurement.
 const SEGMENTS: (u64, u64) = (4, 6);
 
 pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
@@ -38,7 +38,7 @@ fn encoding(bench: &mut Bench) -> anyhow::Result<()> {
     let dir = bench.place("overhead");
     let (disk, log) = open(&dir, ONE_SEGMENT)?;
     let mut group = Growing::new(&*log, 1, ENTRY)?;
-    // Segments that are filled ahead must not be counted.
+    // Preallocated segments must not be counted.
     while log.reserve_segments() < AppendLogOptions::default().reserve_segments {
         group.append(BATCH)?;
     }
@@ -48,7 +48,7 @@ fn encoding(bench: &mut Bench) -> anyhow::Result<()> {
         Ok(disk.written() - before)
     };
     let percent = |written: u64, payload: usize| (written as f64 / payload as f64 - 1.0) * 100.0;
-    // Two frames of one append each: what the bigger one has more is records alone, but for a block.
+    // Two frames of one append each: their difference in size consists only of records, to within one block.
     let (small, big) = (written(1024)?, written(3072)?);
     let record = percent(big - small, 2048 * ENTRY);
     let mut file = 0;
@@ -65,7 +65,8 @@ fn encoding(bench: &mut Bench) -> anyhow::Result<()> {
     Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-/// Everything that is written, headers, marks and new files too, while the log is purged behind itself.
+/// Measures all written bytes, including headers, markers and new files, while the log is continuously
+/// purged.
 fn recycled(bench: &mut Bench) -> anyhow::Result<()> {
     let dir = bench.place("recycled");
     let segment_bytes = RECYCLED_SEGMENT.min(bench.scale.segment_bytes);

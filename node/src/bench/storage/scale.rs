@@ -1,30 +1,30 @@
-//! How much is measured: in full, or quickly to see that it works.
+//! The size of a benchmark run: full, or quick as a smoke test.
 
 use std::time::Duration;
 
-/// How much is measured.
+/// The durations and data sizes of a run.
 pub(super) struct Scale {
     /// How long a timed measurement runs.
     pub(super) round: Duration,
-    /// How long each of the runs is that are compared in turn.
+    /// Duration of each run in an alternating comparison.
     pub(super) turn: Duration,
-    /// Bytes that the disk writes and reads in sequence.
+    /// Bytes written and read in the sequential disk measurement.
     pub(super) sequential_bytes: u64,
-    /// Bytes of a segment of the log.
+    /// Size of a log segment.
     pub(super) segment_bytes: u64,
     /// Bytes of entries that a follower catches up on.
     pub(super) catch_up_bytes: u64,
-    /// Bytes of a snapshot's content.
+    /// Content size of a snapshot.
     pub(super) snapshot_bytes: u64,
-    /// The same for the codec that is asked for a gigabyte.
+    /// Content size of a snapshot for the default codec, which is measured with a gigabyte.
     pub(super) long_snapshot_bytes: u64,
-    /// Rows of a kibibyte in the data layer.
+    /// Number of 1 KiB rows in the data layer.
     pub(super) rows: u64,
-    /// Reads of one row or entry.
+    /// Number of reads of a single row or entry.
     pub(super) reads: u64,
-    /// The same when each waits for the disk.
+    /// Number of such reads that go to the disk.
     pub(super) cold_reads: u64,
-    /// Free bytes that it takes, with room for what compactions hold twice.
+    /// Required free disk space, including the data that compactions temporarily duplicate.
     pub(super) needed_bytes: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Snapshots of JSON with every codec: write, read from disk, and what is saved.
+//! Snapshots of JSON with every codec: write throughput, read throughput from disk, and space saved.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use super::timing::megabytes_per_second;
 use crate::bench::load::Measured;
 use crate::bench::report::Row;
 
-/// Different frames of content; after them it begins again, which a codec that works by frame does not see.
+/// Number of distinct content frames. The content then repeats, which a per-frame codec cannot exploit.
 const FRAMES: usize = 16;
-/// What is asked in seconds, for so many bytes.
+/// The time limit in seconds, and the number of bytes that it applies to.
 const LONG: (f64, f64) = (10.0, 1e9);
 
 pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
@@ -31,7 +31,7 @@ pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
         ("gzip", Compression::Gzip),
         ("none", Compression::None),
     ] {
-        // The targets are those of the codec that is used unless another one is chosen.
+        // The targets apply only to the default codec.
         let asked = compression == SnapshotStoreOptions::default().compression;
         let bytes = if asked { bench.scale.long_snapshot_bytes } else { bench.scale.snapshot_bytes };
         bench.progress.step(format!("snapshot: {codec}"));
@@ -57,9 +57,9 @@ pub(super) fn measure(bench: &mut Bench) -> anyhow::Result<()> {
 }
 
 struct Run {
-    /// By frame; the time is that of all, up to durable.
+    /// Latencies per frame. The elapsed time covers all frames until they are durable.
     write: Measured,
-    /// By frame.
+    /// Latencies per frame.
     read: Measured,
     stored_bytes: u64,
 }
@@ -94,7 +94,7 @@ fn run(bench: &Bench, content: &Bytes, compression: Compression, bytes: u64) -> 
         reader.read_exact(&mut frame)?;
         read.record(begun.elapsed());
     }
-    anyhow::ensure!(reader.read(&mut frame)? == 0, "the snapshot is longer than what was written");
+    anyhow::ensure!(reader.read(&mut frame)? == 0, "the snapshot is longer than the written content");
     read.took(start.elapsed().max(Duration::from_nanos(1)));
     drop(reader);
     store.delete(id)?;

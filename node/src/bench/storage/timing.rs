@@ -1,11 +1,11 @@
-//! Calls something again and again, and measures each call.
+//! Calls a function repeatedly and measures each call.
 
 use std::time::{Duration, Instant};
 
 use crate::bench::load::Measured;
 use crate::bench::report::Row;
 
-/// Calls again and again, for so long.
+/// Calls `call` repeatedly for `duration`.
 pub(super) fn repeat(
     duration: Duration,
     mut call: impl FnMut(u64) -> anyhow::Result<()>,
@@ -14,7 +14,7 @@ pub(super) fn repeat(
     measured_while(|_| start.elapsed() < duration, &mut call)
 }
 
-/// Calls so often.
+/// Calls `call` `count` times.
 pub(super) fn times(count: u64, mut call: impl FnMut(u64) -> anyhow::Result<()>) -> anyhow::Result<Measured> {
     measured_while(|turn| turn < count, &mut call)
 }
@@ -36,12 +36,12 @@ fn measured_while(
     Ok(measured)
 }
 
-/// 10^6 bytes a second.
+/// Returns the throughput in 10^6 bytes per second.
 pub(super) fn megabytes_per_second(bytes: u64, elapsed: Duration) -> f64 {
     bytes as f64 / 1e6 / elapsed.as_secs_f64().max(1e-9)
 }
 
-/// A latency that must be met by all but one in a hundred.
+/// Returns a row with the 99th percentile latency.
 pub(super) fn latency(name: impl Into<String>, measured: &Measured) -> Row {
     Row::new(name, measured.quantile_ms(0.99), "ms").latencies(measured)
 }

@@ -1,4 +1,5 @@
-//! The fault of clocks: they are an hour ahead and are set back, and keys that were put for a time end in time.
+//! The clock fault: clocks run an hour ahead and are then set back. Keys with a TTL must still expire on
+//! time.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -12,17 +13,17 @@ use crate::grid::EXPIRING;
 use crate::nemesis::{Nemesis, RECOVERY};
 
 const AHEAD: i64 = 3600;
-/// How long clocks are ahead, in milliseconds.
+/// How long the clocks stay ahead, in milliseconds.
 const WRONG: Range<u64> = 1_000..8_000;
-/// How long the keys are put for.
+/// The TTL of the keys.
 const TTL: Duration = Duration::from_secs(3);
-/// How late they may end on a machine that does something else: far less than the clocks were off.
+/// Allowed delay of expiry on a busy machine, far less than the clock offset.
 const LATE: Duration = Duration::from_secs(60);
-/// Between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(200);
 
 impl Nemesis {
-    /// Sets the clock of a node an hour ahead, or those of all, and back.
+    /// Sets the clock of one node, or of all nodes, an hour ahead and then back.
     pub(crate) async fn set_clock_back(&mut self, node: usize) {
         let count = self.grid.count();
         let nodes = if self.random.random_bool(0.5) { node..node + 1 } else { 0..count };
@@ -37,7 +38,7 @@ impl Nemesis {
         }
     }
 
-    /// No other fault strikes: each is taken.
+    /// No other fault is active, so every put must be accepted.
     async fn put_expiring(&mut self, name: &str) {
         for collection in EXPIRING {
             let put = Put { ttl: Some(format!("{}s", TTL.as_secs())), ..Put::value("x") };
@@ -45,7 +46,7 @@ impl Nemesis {
                 client.put(collection, &key(name), put.clone(), None).await.map(drop)
             };
             if let Err(error) = self.ask(collection, RECOVERY, put).await {
-                let wrong = format!("{collection}/{name} was not taken around a step of the clocks: {error}");
+                let wrong = format!("failed to put {collection}/{name} around a clock step: {error}");
                 self.shared.record.violated(wrong);
             }
         }
@@ -59,8 +60,9 @@ impl Nemesis {
             };
             while self.ask(collection, RECOVERY, find).await != Ok(false) {
                 if start.elapsed() > TTL + LATE {
-                    let wrong =
-                        format!("{collection}/{name}, put for {TTL:?}, is there after a clock was set back");
+                    let wrong = format!(
+                        "{collection}/{name} with ttl {TTL:?} did not expire after a clock was set back"
+                    );
                     self.shared.record.violated(wrong);
                     break;
                 }
@@ -69,7 +71,7 @@ impl Nemesis {
         }
     }
 
-    /// Asks until somebody answers.
+    /// Retries a request until it succeeds or times out.
     async fn ask<T>(
         &mut self,
         collection: &str,
@@ -81,7 +83,7 @@ impl Nemesis {
         loop {
             let told = match self.grid.client().await {
                 Some(client) => question(client, &collection).await.map_err(|error| error.to_string()),
-                None => Err("no node lets anybody in".to_owned()),
+                None => Err("no node accepts connections".to_owned()),
             };
             match told {
                 Err(_) if start.elapsed() < patience => self.grid.reopen().await,

@@ -1,4 +1,4 @@
-//! Faults of disks: a loss of power, flipped bytes, no room.
+//! Disk faults: power loss, flipped bytes, full disks.
 
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
@@ -15,52 +15,52 @@ use crate::nemesis::{Nemesis, RECOVERY};
 
 /// How long a node with damaged files is watched, in milliseconds.
 const WATCHED: std::ops::Range<u64> = 4_000..15_000;
-/// How long a disk is full.
+/// How long a disk stays full.
 const FULL: std::ops::Range<u64> = 3_000..10_000;
 /// How long a disk hangs.
 const HANGING: std::ops::Range<u64> = 5_000..20_000;
-/// Values of a megabyte that fill every disk.
+/// Number of 1 MiB values that is enough to fill every disk.
 const MOST_VALUES: u32 = 1_000;
-/// Refusals in a row after which the disks count as full.
+/// Number of consecutive rejections after which the disks are considered full.
 const REFUSALS: u32 = 5;
-/// From so many bytes on a file is large.
+/// Minimum size of a large file.
 const LARGE: u64 = 4 << 10;
-/// Places that are looked at for a byte that was written.
+/// Number of offsets to try when searching for a written byte.
 const TRIES: u32 = 500;
-/// Between two looks at a node.
+/// Interval for polling a node.
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Nemesis {
-    /// Freezes a node, takes its disk as it is, kills it, and starts it on that.
+    /// Freezes a node, copies its disk image, kills the node, and restarts it on the copy.
     pub(crate) async fn cut_power(&mut self, node: usize) {
         self.grid.freeze(node);
         let taken = tokio::task::block_in_place(|| self.grid.disk(node)?.freeze());
         self.grid.kill(node);
         let lost = taken.and_then(|()| tokio::task::block_in_place(|| self.grid.disk(node)?.lose_power()));
         if let Err(error) = lost {
-            self.note(format!("no loss of power: {error:#}"));
+            self.note(format!("failed to simulate power loss: {error:#}"));
         }
         self.pass(0..2_000).await;
     }
 
-    /// Fills a node's disk, and makes room again. A node that can't write its data may end.
+    /// Fills a node's disk and then frees the space. A node that can't write its data may exit.
     pub(crate) async fn fill_disk(&mut self, node: usize) {
         let left = if self.random.random_bool(0.5) { 0 } else { self.random.random_range(0..1 << 20) };
         if let Err(error) = self.grid.disk(node).and_then(|disk| disk.fill(left)) {
-            self.note(format!("no full disk: {error:#}"));
+            self.note(format!("failed to fill the disk: {error:#}"));
         }
         self.pass(FULL).await;
         if let Err(error) = self.grid.disk(node).and_then(|disk| disk.clear()) {
-            self.note(format!("the disk stays full: {error:#}"));
+            self.note(format!("failed to free disk space: {error:#}"));
         }
         self.pass(0..3_000).await;
         for (node, end) in self.grid.ended() {
-            self.note(format!("odgm-{node} ended on a full disk: {end}"));
+            self.note(format!("odgm-{node} exited on a full disk: {end}"));
         }
     }
 
-    /// Writes to a collection of its own until a disk is full, while the others go on, and deletes it key by key: that must
-    /// make room. No node may end.
+    /// Writes to a dedicated collection until a disk is full, while the other load continues, and then
+    /// deletes it key by key, which must free space. No node may exit.
     pub(crate) async fn fill_disks_by_data(&mut self) {
         let (mut count, mut refused) = (0, 0);
         while count < MOST_VALUES && refused < REFUSALS {
@@ -79,7 +79,7 @@ impl Nemesis {
         for number in 0..count {
             while let Err(code) = self.grid.delete_filler(number).await {
                 if start.elapsed() > RECOVERY {
-                    let late = format!("a delete is refused on full disks: {code:?}");
+                    let late = format!("delete rejected on full disks: {code:?}");
                     return self.shared.record.violated(late);
                 }
                 tokio::time::sleep(PAUSE).await;
@@ -87,31 +87,33 @@ impl Nemesis {
         }
     }
 
-    /// A node whose disk answers nothing, as that of a network does for a while. It may not end.
+    /// Makes a node's disk unresponsive for a while, as can happen with a network disk. The node must not
+    /// exit.
     pub(crate) async fn hang_disk(&mut self, node: usize) {
         if let Err(error) = self.grid.disk(node).and_then(Disk::hang) {
-            self.note(format!("no hanging disk: {error:#}"));
+            self.note(format!("failed to freeze the disk: {error:#}"));
         }
         self.pass(HANGING).await;
         if let Err(error) = self.grid.disk(node).and_then(Disk::go_on) {
-            self.shared.record.violated(format!("the disk of odgm-{node} hangs for good: {error:#}"));
+            self.shared.record.violated(format!("failed to unfreeze the disk of odgm-{node}: {error:#}"));
         }
     }
 
-    /// Kills a node and flips bytes in its files. It then must refuse them, or have a use for none of them; at the
-    /// end an empty node takes its place, so that never two nodes are damaged.
+    /// Kills a node and flips bytes in its files. The node must then reject the damaged data, or not use it.
+    /// Finally an empty node replaces it, so that two nodes are never damaged at once.
     pub(crate) async fn flip_bytes(&mut self, node: usize) {
-        // One replica is damaged, and all others have what it acknowledged: that is what can be survived.
+        // The fault is survivable only if a single replica is damaged and all others have what it
+        // acknowledged.
         self.await_recovery(Kind::FlippedBytes).await;
         self.grid.kill(node);
         let data = self.grid.data(node);
         let flipped = match flip(&data, &mut self.random) {
             Ok(flipped) => flipped,
-            Err(error) => return self.note(format!("no flipped bytes: {error}")),
+            Err(error) => return self.note(format!("failed to flip bytes: {error}")),
         };
-        eprintln!("         flipped in {}", flipped.display());
+        eprintln!("         flipped bytes in {}", flipped.display());
         self.grid.restart(node);
-        self.watch_damaged(node, "as it is").await;
+        self.watch_damaged(node, "unrepaired").await;
         self.grid.kill(node);
         if self.random.random_bool(0.5) {
             let (code, said) = tokio::task::block_in_place(|| self.grid.doctor(node));
@@ -119,7 +121,7 @@ impl Nemesis {
             if !matches!(code, Some(0 | 1)) {
                 self.shared
                     .record
-                    .violated(format!("odgm doctor ended with {code:?} for {}: {said}", flipped.display()));
+                    .violated(format!("odgm doctor exited with {code:?} for {}: {said}", flipped.display()));
             }
             self.grid.restart(node);
             self.watch_damaged(node, "after doctor").await;
@@ -128,7 +130,7 @@ impl Nemesis {
         self.replace(node).await;
     }
 
-    /// It serves or refuses; it does not panic.
+    /// Watches a damaged node, which may serve or refuse but must not panic.
     async fn watch_damaged(&mut self, node: usize, how: &str) {
         let (start, time) = (Instant::now(), self.random.random_range(WATCHED));
         while start.elapsed() < Duration::from_millis(time) {
@@ -143,26 +145,27 @@ impl Nemesis {
             tokio::time::sleep(PAUSE).await;
         }
         let ready = !self.grid.unready().contains(&node);
-        let how = if ready { format!("{how}: serves") } else { format!("{how}: refuses a part") };
+        let how = if ready { format!("{how}: serves") } else { format!("{how}: partly unavailable") };
         self.note(format!("a node with flipped bytes, {how}"));
     }
 
-    /// An empty node takes the place of a stopped one.
+    /// Replaces a stopped node with an empty one.
     pub(crate) async fn replace(&mut self, node: usize) {
         self.grid.kill(node);
         if let Err(error) = self.grid.empty(node) {
-            return self.shared.record.violated(format!("odgm-{node} can't be emptied: {error}"));
+            return self.shared.record.violated(format!("failed to delete the data of odgm-{node}: {error}"));
         }
         self.grid.restart(node);
         let start = Instant::now();
         loop {
-            // Asked for until the empty node was seen; what got no answer may have been done.
+            // Retry until the cluster has seen the empty node. A request without a reply may still have
+            // succeeded.
             let told = self.grid.replace(node).await;
             if told.is_ok() || !self.grid.unready().contains(&node) {
                 return;
             }
             if start.elapsed() > RECOVERY {
-                let refused = format!("odgm-{node} can't be replaced: {told:?}: {}", self.grid.reasons());
+                let refused = format!("failed to replace odgm-{node}: {told:?}: {}", self.grid.reasons());
                 return self.shared.record.violated(refused);
             }
             tokio::time::sleep(PAUSE).await;
@@ -175,16 +178,17 @@ impl Nemesis {
     }
 }
 
-/// Flips bytes of one file below a directory, and tells which.
+/// Flips bytes in one file under a directory and returns its path.
 fn flip(dir: &Path, random: &mut StdRng) -> std::io::Result<PathBuf> {
     let mut files = Vec::new();
     collect(dir, &mut files)?;
-    // In the order of names: the same seed draws the same from the same files.
+    // Sort by name, so that the same seed picks the same file from the same set.
     files.sort_unstable();
     if files.is_empty() {
-        return Err(std::io::Error::other("there is no file with anything in it"));
+        return Err(std::io::Error::other("no non-empty file found"));
     }
-    // Most files are small pointers and marks: as often one of the large ones, where the data is.
+    // Most files are small pointers and markers. Half of the time, pick one of the large files, which hold
+    // the data.
     let large: Vec<_> = files.iter().filter(|(_, bytes)| *bytes >= LARGE).cloned().collect();
     if !large.is_empty() && random.random_bool(0.5) {
         files = large;
@@ -193,7 +197,7 @@ fn flip(dir: &Path, random: &mut StdRng) -> std::io::Result<PathBuf> {
     let file = OpenOptions::new().read(true).write(true).open(&path)?;
     for _ in 0..random.random_range(1..8) {
         let (mut at, mut byte) = (0, [0]);
-        // Segments are zeros where nothing was written yet: a byte of what was, if one is found.
+        // Unwritten parts of a segment are zeros. Prefer a byte that was written.
         for _ in 0..TRIES {
             at = random.random_range(0..bytes);
             file.read_exact_at(&mut byte, at)?;

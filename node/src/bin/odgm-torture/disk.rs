@@ -1,7 +1,7 @@
-//! A disk of a node's own: a small filesystem in an image file, mounted by a loop device. What has reached the
-//! image is what a loss of power leaves; it can be filled up without harm to others.
+//! A dedicated disk for a node: a small filesystem in an image file, mounted through a loop device. The image
+//! holds exactly what would survive a power loss, and it can be filled without affecting anything else.
 //!
-//! Needs root; without it the faults that need a disk are left out, and the report says so.
+//! Requires root. Otherwise the faults that need a disk are skipped, with a note in the report.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-/// How large: for the segments of the log, the data of a run of hours, and snapshots.
+/// Disk size: enough for the log segments, the data of a run of several hours, and snapshots.
 const BYTES: u64 = 1 << 30;
-/// How often the image is copied until nothing was written to it meanwhile.
+/// Maximum number of attempts to copy the image without a concurrent write.
 const COPIES: u32 = 30;
-/// How long a killed process may hold on to its files.
+/// How long a killed process may keep its files open.
 const UNMOUNTING: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A mounted disk. It is unmounted with it.
+/// A mounted disk, unmounted on drop.
 #[derive(Debug)]
 pub(crate) struct Disk {
     image: PathBuf,
@@ -28,10 +28,10 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Makes and mounts one below a directory.
+    /// Creates and mounts a disk under `dir`.
     ///
     /// # Errors
-    /// When the machine does not allow it.
+    /// Fails if the machine does not permit it.
     pub(crate) fn create(dir: &Path, number: usize) -> anyhow::Result<Self> {
         let (image, at) = (dir.join(format!("disk-{number}.img")), dir.join(format!("disk-{number}")));
         File::create(&image)?.set_len(BYTES)?;
@@ -42,42 +42,43 @@ impl Disk {
         Ok(disk)
     }
 
-    /// Where a node keeps its data on it.
+    /// Returns the node's data directory on this disk.
     pub(crate) fn data(&self) -> PathBuf {
         self.at.join("data")
     }
 
-    /// Copies what has reached the disk; the copy takes its place at [`Disk::lose_power`]. The process that
-    /// writes to it stands still.
+    /// Copies the data that has reached the disk. [`Disk::lose_power`] replaces the image with this copy. The
+    /// writing process must be paused.
     ///
     /// # Errors
-    /// When the system goes on writing, or has no room.
+    /// Fails if the operating system keeps writing to the image, or is out of disk space.
     pub(crate) fn freeze(&self) -> anyhow::Result<()> {
         for _ in 0..COPIES {
             let before = self.image.metadata()?.modified()?;
             run(Command::new("cp").arg("--sparse=always").arg(&self.image).arg(self.frozen()))?;
-            // Else parts of it are of different moments, which no disk would show.
+            // Otherwise the copy mixes different points in time, which no real disk would do.
             if self.image.metadata()?.modified()? == before {
                 return Ok(());
             }
         }
-        bail!("the system goes on writing to {}", self.image.display())
+        bail!("the operating system keeps writing to {}", self.image.display())
     }
 
-    /// Goes on from the copy: what had not reached the disk then is gone. No process uses it.
+    /// Switches to the copy, losing everything that had not reached the disk when it was taken. No process
+    /// may be using the disk.
     ///
     /// # Errors
-    /// When it can't be unmounted or mounted.
+    /// Fails if the disk can't be unmounted or mounted.
     pub(crate) fn lose_power(&mut self) -> anyhow::Result<()> {
         self.unmount()?;
         std::fs::rename(self.frozen(), &self.image)?;
         self.mount()
     }
 
-    /// Leaves no room but this much.
+    /// Fills the disk, leaving `left` bytes free.
     ///
     /// # Errors
-    /// What the filesystem answers.
+    /// Returns any filesystem error.
     pub(crate) fn fill(&self, left: u64) -> anyhow::Result<()> {
         let room = rustix::fs::statvfs(&self.at)?;
         let taken = (room.f_bavail * room.f_frsize).saturating_sub(left);
@@ -88,10 +89,10 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes room again.
+    /// Releases the space taken by `fill`.
     ///
     /// # Errors
-    /// What the filesystem answers.
+    /// Returns any filesystem error.
     pub(crate) fn clear(&self) -> anyhow::Result<()> {
         match std::fs::remove_file(self.ballast()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
@@ -99,20 +100,20 @@ impl Disk {
         }
     }
 
-    /// From now on whoever writes waits, until [`Disk::go_on`].
+    /// Blocks all writers until [`Disk::go_on`].
     ///
     /// # Errors
-    /// When the machine does not allow it.
+    /// Fails if the machine does not permit it.
     pub(crate) fn hang(&mut self) -> anyhow::Result<()> {
         run(Command::new("fsfreeze").arg("-f").arg(&self.at))?;
         self.hangs = true;
         Ok(())
     }
 
-    /// Answers again.
+    /// Unblocks the writers.
     ///
     /// # Errors
-    /// When it can't be told to.
+    /// Fails if the filesystem can't be unfrozen.
     pub(crate) fn go_on(&mut self) -> anyhow::Result<()> {
         if self.hangs {
             run(Command::new("fsfreeze").arg("-u").arg(&self.at))?;
@@ -130,8 +131,8 @@ impl Disk {
     }
 
     fn mount(&mut self) -> anyhow::Result<()> {
-        // Nothing reaches the image by time alone soon after it was written: what is not synced is to be lost. What
-        // is removed leaves a hole in the image.
+        // `commit=30` delays periodic writeback, so that unsynced data is lost. `discard` turns removed data
+        // into holes in the image.
         run(Command::new("mount").args(["-o", "loop,discard,commit=30"]).arg(&self.image).arg(&self.at))?;
         self.mounted = true;
         Ok(())
@@ -152,9 +153,9 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // A run that ends has nothing to do about a disk that stays mounted but to say so.
+        // At the end of a run, a disk that stays mounted can only be reported.
         if let Err(error) = self.go_on().and_then(|()| self.unmount()) {
-            eprintln!("{} stays mounted: {error:#}", self.at.display());
+            eprintln!("failed to unmount {}: {error:#}", self.at.display());
         }
     }
 }

@@ -3,11 +3,11 @@
 use clap::ValueEnum;
 use serde::Serialize;
 
-/// What can be done to a cluster.
+/// A fault that can be injected into a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Kind {
-    /// SIGKILL to the node that serves most.
+    /// SIGKILL to the node that serves the most partitions.
     KillLeader,
     /// SIGKILL to any node.
     KillAny,
@@ -17,45 +17,46 @@ pub(crate) enum Kind {
     Freeze,
     /// SIGSTOP, then SIGKILL.
     FreezeThenKill,
-    /// A node without wires to the others, in both directions.
+    /// Cuts a node off from the others, in both directions.
     Isolate,
-    /// A node whom the others do not hear, or who does not hear them.
+    /// Blocks either the outgoing or the incoming traffic of a node.
     IsolateOneWay,
-    /// Two nodes without a wire between them.
+    /// Cuts the link between two nodes.
     CutPair,
-    /// Wires that take up to 300 ms.
+    /// Delays links by up to 300 ms.
     Delay,
-    /// Wires that stall and connections that break.
+    /// Stalls links and breaks connections.
     Loss,
-    /// Wires that carry 10 to 100 Mbit/s, and large values on them.
+    /// Limits links to 10 to 100 Mbit/s and sends large values over them.
     SlowLink,
-    /// The leader of a partition is told to transfer its leadership.
+    /// Transfers the leadership of a partition.
     Transfer,
-    /// SIGTERM to one node after the other, each back before the next.
+    /// SIGTERM to each node in turn, waiting for it to recover before the next.
     RollingRestart,
-    /// Loses what a node had not synced: its disk as it was while the process stood still.
+    /// Discards a node's unsynced writes by reverting its disk to an image taken while the process was
+    /// paused.
     PowerCut,
     /// Damages files of a stopped node, which then must refuse, or be repaired or replaced.
     FlippedBytes,
-    /// Leaves a node no room on its disk.
+    /// Leaves a node out of disk space.
     FullDisk,
-    /// Writes until the disks of all nodes are full, and deletes it again.
+    /// Writes until the disks of all nodes are full, then deletes the data.
     FillDisks,
-    /// A disk that answers nothing for 5 to 20 s.
+    /// Makes a disk unresponsive for 5 to 20 s.
     HangingDisk,
-    /// Takes a replica of each partition away, and soon has a new one made.
+    /// Removes a replica of each partition, and soon adds a new one.
     Resize,
-    /// The clock of a node is an hour ahead, or those of all, and is set back.
+    /// Sets the clock of one node, or of all nodes, an hour ahead and then back.
     ClockBack,
-    /// 2,000 more clients connect and do nothing.
+    /// Connects 2,000 additional idle clients.
     IdleSessions,
-    /// The answers to a node are held back, and arrive after it was cut off.
+    /// Holds back the replies to a node and delivers them after it has been cut off.
     HeldAnswers,
     /// SIGSTOP for 1 to 8 s, which the node's monotonic clock does not count.
     Suspend,
-    /// A node restarts with other Raft timeouts, and then a leader is cut off.
+    /// Restarts a node with different Raft timeouts, then cuts off a leader.
     MixedTiming,
-    /// A node starts on an earlier copy of its data directory.
+    /// Starts a node on an earlier copy of its data directory.
     RestoredVolume,
 }
 
@@ -64,12 +65,12 @@ impl Kind {
         self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Whether it needs a disk of the node's own.
+    /// Whether the fault requires a dedicated disk per node.
     pub(crate) fn needs_disk(self) -> bool {
         matches!(self, Kind::PowerCut | Kind::FullDisk | Kind::FillDisks | Kind::HangingDisk)
     }
 
-    /// Whether it needs clocks that can be set.
+    /// Whether the fault requires adjustable clocks.
     pub(crate) fn needs_clocks(self) -> bool {
         matches!(self, Kind::ClockBack | Kind::Suspend)
     }

@@ -1,4 +1,4 @@
-//! Three nodes, the wires between them and a way to ask them.
+//! Three nodes, the links between them, and a client connection.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,19 +17,19 @@ use rand::RngCore;
 
 use crate::disk::Disk;
 
-/// The collections of keys that end by themselves, by kind; the histories are about another one.
+/// The collections of expiring keys, one per replication kind. The histories use a different collection.
 pub(crate) const EXPIRING: [&str; 2] = ["raft", "mst"];
-/// How many nodes.
+/// Number of nodes.
 pub(crate) const NODES: usize = 3;
-/// Partitions of the collection that the histories are about.
+/// Number of partitions of the collection that the histories cover.
 pub(crate) const PARTITIONS: u32 = 4;
-/// How long the nodes may take to be there at first.
+/// Timeout of the initial startup of the nodes.
 const BOOTSTRAP: Duration = Duration::from_secs(120);
-/// How long a node may take to stop in good order.
+/// Timeout of a graceful shutdown.
 const STOPPING: Duration = Duration::from_secs(90);
 /// How long a running thread may take to stop after SIGSTOP.
 const SIGNAL_DELAY: Duration = Duration::from_millis(50);
-/// Between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The cluster.
@@ -42,17 +42,17 @@ pub(crate) struct Grid {
     connection: Connection,
     collection: CollectionName,
     program: PathBuf,
-    /// Behind the nodes: they end before their disks are taken away.
+    /// Declared after the nodes, so that they exit before their disks are unmounted.
     disks: Vec<Disk>,
-    /// `None` where no clock can be set.
+    /// `None` if the clocks can't be adjusted.
     clocks: Option<WallClocks>,
 }
 
 impl Grid {
-    /// Starts the nodes, with their data in a directory or on disks of their own.
+    /// Starts the nodes, with their data in a directory or on dedicated disks.
     ///
     /// # Errors
-    /// When they do not come up.
+    /// Fails if the nodes do not become ready.
     pub(crate) async fn start(
         dir: &Path,
         program: &Path,
@@ -99,7 +99,7 @@ impl Grid {
         let start = Instant::now();
         while !grid.unready().is_empty() || grid.leaders().await.contains(&None) {
             if let Some((node, end)) = grid.ended().first() {
-                bail!("odgm-{node} ended ({end}):\n{}", grid.log(*node));
+                bail!("odgm-{node} exited ({end}):\n{}", grid.log(*node));
             }
             if start.elapsed() > BOOTSTRAP {
                 bail!("the nodes are not ready: {}", grid.reasons());
@@ -113,12 +113,12 @@ impl Grid {
         NODES
     }
 
-    /// Where clients connect to each node.
+    /// Returns the client endpoint of each node.
     pub(crate) fn endpoints(&self) -> Vec<String> {
         self.nodes.endpoints()
     }
 
-    /// Starts what does not run, thaws what is frozen, repairs the wires.
+    /// Starts stopped nodes, thaws frozen nodes and restores the links.
     pub(crate) fn heal(&mut self) {
         self.wires.restore();
         for node in 0..NODES {
@@ -127,26 +127,26 @@ impl Grid {
         }
     }
 
-    /// Starts a node that does not run.
+    /// Starts a node unless it is already running.
     pub(crate) fn restart(&mut self, node: usize) {
         if !self.nodes[node].is_started() {
             self.nodes[node].launch();
         }
     }
 
-    /// Sets the clock of a node: how many seconds it is ahead.
+    /// Sets the clock of a node `ahead` seconds ahead.
     pub(crate) fn set_clock(&self, node: usize, ahead: i64) {
         if let Some(clocks) = &self.clocks {
-            clocks.set(node, ahead).expect("the directory of this run can be written");
+            clocks.set(node, ahead).expect("the run directory is writable");
         }
     }
 
-    /// A further setting of a node, from its next start on.
+    /// Adds a setting to a node, effective from its next start.
     pub(crate) fn set(&mut self, node: usize, setting: &str) {
         self.nodes[node].set(setting);
     }
 
-    /// Freezes a node until [`Grid::resume`]; returns since when.
+    /// Freezes a node until [`Grid::resume`] and returns the start of the suspension.
     pub(crate) fn suspend(&mut self, node: usize) -> Instant {
         self.freeze(node);
         // The signal takes effect a moment later, and the clock must not go back.
@@ -156,7 +156,7 @@ impl Grid {
     /// Thaws a node whose monotonic clock has not counted the time since it was suspended.
     pub(crate) fn resume(&mut self, node: usize, suspended: Instant) {
         if let Some(clocks) = &self.clocks {
-            clocks.lose(node, suspended.elapsed()).expect("the directory of this run can be written");
+            clocks.lose(node, suspended.elapsed()).expect("the run directory is writable");
         }
         self.thaw(node);
     }
@@ -186,7 +186,7 @@ impl Grid {
         }
     }
 
-    /// SIGTERM; how it ended, when that was not as it should.
+    /// Sends SIGTERM. Returns a description of the exit if it was not clean.
     pub(crate) async fn terminate(&mut self, node: usize) -> Option<String> {
         self.nodes[node].signal_stop();
         let start = Instant::now();
@@ -196,14 +196,14 @@ impl Grid {
                 Some(status) => return Some(status.to_string()),
                 None if start.elapsed() > STOPPING => {
                     self.kill(node);
-                    return Some(format!("nothing within {STOPPING:?}"));
+                    return Some(format!("no exit within {STOPPING:?}"));
                 }
                 None => tokio::time::sleep(PAUSE).await,
             }
         }
     }
 
-    /// Nodes that ended by themselves since they were started.
+    /// Returns the nodes that have exited on their own since they were started.
     pub(crate) fn ended(&mut self) -> Vec<(usize, ExitStatus)> {
         (0..NODES).filter_map(|node| Some((node, self.nodes[node].ended()?))).collect()
     }
@@ -212,13 +212,13 @@ impl Grid {
         self.nodes[node].last_log()
     }
 
-    /// Nodes that are not ready.
+    /// Returns the nodes that are not ready.
     pub(crate) fn unready(&self) -> Vec<usize> {
         let ready = |node: &usize| tokio::task::block_in_place(|| self.nodes[*node].is_ready());
         (0..NODES).filter(|node| !ready(node)).collect()
     }
 
-    /// Why nodes are not ready.
+    /// Returns the reasons why nodes are not ready.
     pub(crate) fn reasons(&self) -> String {
         let reasons = |node: usize| {
             let status = tokio::task::block_in_place(|| self.nodes[node].status()).unwrap_or_default();
@@ -227,7 +227,8 @@ impl Grid {
         (0..NODES).map(reasons).collect::<Vec<_>>().join("; ")
     }
 
-    /// Who serves each partition, as the grid says; nothing while it does not answer.
+    /// Returns the serving node of each partition as reported by the cluster, or an empty list if it does not
+    /// reply.
     pub(crate) async fn leaders(&mut self) -> Vec<Option<usize>> {
         let told = match self.connection.client().await {
             Some(client) => client.meta(&self.collection).await.ok(),
@@ -241,17 +242,17 @@ impl Grid {
         meta.shards.iter().map(|shard| shard.serving.as_ref().and_then(number)).collect()
     }
 
-    /// A client of the grid; `None` when nobody lets it in.
+    /// Returns a client, or `None` if no node accepts a connection.
     pub(crate) async fn client(&mut self) -> Option<&GridClient> {
         self.connection.client().await
     }
 
-    /// The next client is another one: the present one got no answer.
+    /// Replaces the client after it has received no reply.
     pub(crate) async fn reopen(&mut self) {
         self.connection.reopen().await;
     }
 
-    /// Has the nodes tell each other of a large value that is refused in the end, so that no history has it.
+    /// Makes the nodes replicate a large put that is ultimately rejected, so that it appears in no history.
     pub(crate) async fn burden(&mut self, bytes: usize) {
         let told = match self.connection.client().await {
             Some(client) => {
@@ -272,24 +273,24 @@ impl Grid {
         self.administer(&path, "transfer", None).await
     }
 
-    /// Has an empty node take the place of the one of its name.
+    /// Replaces a member with the empty node of the same name.
     ///
     /// # Errors
-    /// What the grid answers, such as that no empty node was seen yet.
+    /// Returns the error from the cluster, for example that no empty node has been seen yet.
     pub(crate) async fn replace(&mut self, node: usize) -> Result<(), String> {
         self.administer(&format!("nodes/odgm-{node}"), "replace", None).await
     }
 
-    /// Gives each partition so many replicas.
+    /// Sets the number of replicas of each partition.
     pub(crate) async fn resize(&mut self, replicas: usize) -> Result<(), String> {
         let path = format!("collections/{}", self.collection);
         self.administer(&path, "update", Some(format!("{{replicas: {replicas}}}"))).await
     }
 
-    /// Writes a value of a megabyte to a collection that holds nothing else.
+    /// Writes a 1 MiB value to a dedicated filler collection.
     ///
     /// # Errors
-    /// Why it was refused; `None` when nobody answered.
+    /// Returns the error code of the refusal, or `None` if there was no reply.
     pub(crate) async fn put_filler(&mut self, number: u32) -> Result<(), Option<Code>> {
         let mut value = vec![0; 1 << 20];
         rand::rng().fill_bytes(&mut value);
@@ -299,7 +300,7 @@ impl Grid {
             Ok(_) => Ok(()),
             Err(error) => {
                 let code = error.code();
-                // The first one makes it.
+                // The first write creates the collection.
                 if code.is_none() || code == Some(Code::NoCollection) {
                     let body = "{partitions: 1, replicas: 3}".to_owned();
                     let _ = self.administer(&format!("collections/{name}"), "create", Some(body)).await;
@@ -309,7 +310,7 @@ impl Grid {
         }
     }
 
-    /// Deletes one again.
+    /// Deletes a filler value.
     ///
     /// # Errors
     /// As [`Grid::put_filler`].
@@ -330,7 +331,7 @@ impl Grid {
     async fn administer(&mut self, path: &str, op: &str, body: Option<String>) -> Result<(), String> {
         let told = match self.connection.client().await {
             Some(client) => client.admin(path, Some(op), &[], body.map(Into::into)).await,
-            None => return Err("no node lets anybody in".to_owned()),
+            None => return Err("no node accepts connections".to_owned()),
         };
         if told.is_err() {
             self.connection.reopen().await;
@@ -343,17 +344,17 @@ impl Grid {
         self.nodes.dir()
     }
 
-    /// Where a node keeps its data.
+    /// Returns the data directory of a node.
     pub(crate) fn data(&self, node: usize) -> PathBuf {
         self.disks.get(node).map_or_else(|| self.nodes[node].data_dir().to_owned(), Disk::data)
     }
 
-    /// Takes the data of a node that does not run.
+    /// Deletes the data of a stopped node.
     pub(crate) fn empty(&self, node: usize) -> std::io::Result<()> {
         std::fs::remove_dir_all(self.data(node))
     }
 
-    /// Has the program mend the data of a node that does not run: its exit code, and what it said.
+    /// Runs `odgm doctor --repair` on the data of a stopped node. Returns its exit code and standard error.
     pub(crate) fn doctor(&self, node: usize) -> (Option<i32>, String) {
         let mut command = Command::new(&self.program);
         match command.args(["doctor", "--repair", "--data"]).arg(self.data(node)).output() {
@@ -365,23 +366,23 @@ impl Grid {
     /// The disk of a node.
     ///
     /// # Errors
-    /// When it has none of its own.
+    /// Fails if the node has no dedicated disk.
     pub(crate) fn disk(&mut self, node: usize) -> anyhow::Result<&mut Disk> {
-        self.disks.get_mut(node).context("no disk of its own")
+        self.disks.get_mut(node).context("the node has no dedicated disk")
     }
 
-    /// Stops all nodes in good order.
+    /// Stops all nodes gracefully.
     pub(crate) async fn stop(&mut self) {
         self.heal();
         self.connection.close().await;
         for node in 0..NODES {
-            // The next run begins anew: how it ends is not asked here.
+            // The next run starts from scratch, so the exit status is ignored.
             let _ = self.terminate(node).await;
         }
     }
 }
 
-/// An object that only takes room.
+/// Returns the collection and key of a filler object, which only takes up space.
 fn filler(number: u32) -> (CollectionName, ObjectKey) {
     let name = CollectionName::parse("filler").expect("letters");
     (name, key(&format!("f{number}")))

@@ -10,24 +10,24 @@ use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// How many clients connect.
+/// Number of clients.
 pub(crate) const CLIENTS: usize = 2_000;
-/// How many connect or leave at a time.
+/// Number of clients that connect or disconnect concurrently.
 const TOGETHER: usize = 32;
-/// How long one tries to connect.
+/// Connection timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Their sessions.
+/// The sessions of the idle clients.
 pub(crate) struct IdleClients(Vec<Arc<ZenohSession>>);
 
 impl IdleClients {
     /// Connects clients to the nodes in turn.
     pub(crate) async fn connect(endpoints: &[String], login: &Login) -> Self {
-        // Each is an open file here, too.
+        // Each client also needs a file descriptor in this process.
         let files = getrlimit(Resource::Nofile);
         let raised = setrlimit(Resource::Nofile, Rlimit { current: files.maximum, maximum: files.maximum });
         if let Err(error) = raised {
-            eprintln!("the limit of open files stays {:?}: {error}", files.current);
+            eprintln!("failed to raise the open file limit from {:?}: {error}", files.current);
         }
         let open = |client: usize| {
             let connect = vec![endpoints[client % endpoints.len()].clone()];
@@ -48,7 +48,7 @@ impl IdleClients {
     /// Closes all sessions.
     pub(crate) async fn leave(self) {
         let close = |session: Arc<ZenohSession>| async move {
-            // What is not closed in good order is closed by its drop.
+            // A session that fails to close gracefully is closed on drop.
             let _ = tokio::task::spawn_blocking(move || session.close()).await;
         };
         futures_util::stream::iter(self.0).map(close).buffer_unordered(TOGETHER).collect::<()>().await;

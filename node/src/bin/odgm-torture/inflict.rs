@@ -1,4 +1,4 @@
-//! How each kind of fault is inflicted.
+//! Injects each kind of fault.
 
 use std::time::{Duration, Instant};
 
@@ -9,19 +9,19 @@ use crate::fault::Kind;
 use crate::idle_clients::{CLIENTS, IdleClients};
 use crate::nemesis::{Hit, Nemesis, RECOVERY};
 
-/// How a node may be frozen, in milliseconds.
+/// How long a node stays frozen, in milliseconds.
 const FREEZE: std::ops::Range<u64> = 1_000..15_000;
-/// How long wires are bad.
+/// Duration of a network fault.
 const WIRES: std::ops::Range<u64> = 2_000..12_000;
-/// Bytes per second of a slow link: 10 to 100 Mbit/s. Slower ones are not served.
+/// Bytes per second of a slow link: 10 to 100 Mbit/s. Slower links are not supported.
 const SLOW: std::ops::Range<u64> = 1_250_000..12_500_000;
-/// Bytes of a large value.
+/// Size of a large value in bytes.
 const LARGE: std::ops::Range<usize> = 1 << 20..7 << 20;
-/// How long a killed node stays away.
+/// How long a killed node stays down.
 const AWAY: std::ops::Range<u64> = 0..5_000;
 
 impl Nemesis {
-    /// Strikes; gives whose partitions were hit. What is left of it is healed by the caller.
+    /// Injects a fault and returns whose partitions were affected. The caller heals any remaining effects.
     pub(crate) async fn inflict(&mut self, kind: Kind, leader: usize) -> Hit {
         let hit = match kind {
             Kind::KillLeader | Kind::MixedTiming => leader,
@@ -91,7 +91,7 @@ impl Nemesis {
             Kind::Transfer => {
                 let partition = self.random.random_range(0..self.shared.workload.partitions);
                 if let Err(error) = self.grid.transfer(partition).await {
-                    self.note(format!("transfer of a partition: {error}"));
+                    self.note(format!("failed to transfer the leadership of a partition: {error}"));
                 }
                 self.pass(100..1_000).await;
             }
@@ -139,7 +139,7 @@ impl Nemesis {
         self.pass(WIRES).await;
     }
 
-    /// What a lossy network does to TCP.
+    /// Simulates the effect of packet loss on TCP.
     async fn lose(&mut self) {
         for _ in 0..self.random.random_range(4..16) {
             let mut pairs = self.grid.wires.pairs();
@@ -162,15 +162,15 @@ impl Nemesis {
             let start = Instant::now();
             while let Err(error) = self.grid.resize(replicas).await {
                 if start.elapsed() > RECOVERY {
-                    self.shared
-                        .record
-                        .violated(format!("no {replicas} replicas within {RECOVERY:?}: {error}"));
+                    self.shared.record.violated(format!(
+                        "failed to resize to {replicas} replicas within {RECOVERY:?}: {error}"
+                    ));
                     return;
                 }
-                self.note(format!("{replicas} replicas: {error}"));
+                self.note(format!("failed to resize to {replicas} replicas: {error}"));
                 self.pass(100..1_000).await;
             }
-            // Some replicas are gone by then, and some are about to go.
+            // By then some replicas have been removed, and others are about to be.
             self.pass(0..3_000).await;
         }
     }
@@ -179,10 +179,11 @@ impl Nemesis {
         for node in 0..self.grid.count() {
             if let Some(end) = self.grid.terminate(node).await {
                 let log = self.grid.log(node);
-                self.shared.record.violated(format!("odgm-{node} ended with {end} on SIGTERM:\n{log}"));
+                self.shared.record.violated(format!("odgm-{node} exited with {end} on SIGTERM:\n{log}"));
             }
             self.grid.heal();
-            // As the operations page says: the next when the last is ready and every shard is served.
+            // As documented on the operations page: continue once the previous node is ready and every shard
+            // is served.
             self.await_recovery(Kind::RollingRestart).await;
         }
     }

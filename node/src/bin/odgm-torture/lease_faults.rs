@@ -1,4 +1,4 @@
-//! Faults that a leader's lease must withstand: answers that arrive late, a machine whose clock stops, and nodes with
+//! Faults that a leader's lease must withstand: late replies, a machine whose clock stops, and nodes with
 //! different timeouts.
 
 use rand::seq::IndexedRandom;
@@ -10,8 +10,8 @@ const TIMINGS: [(&str, &str); 3] =
     [("100ms", "400ms..600ms"), ("100ms", "800ms..1200ms"), ("300ms", "2s..3s")];
 
 impl Nemesis {
-    /// Holds back the answers to a node, and soon its own messages too. The answers of one node after the other arrive
-    /// shortly before the others elect new leaders.
+    /// Holds back the replies to a node, and shortly afterwards also its own messages. The replies of each
+    /// peer are delivered in turn, just before the peers elect new leaders.
     pub(crate) async fn hold_answers(&mut self, node: usize) {
         let others: Vec<usize> = (0..self.grid.count()).filter(|other| *other != node).collect();
         self.block_to(node);
@@ -38,9 +38,10 @@ impl Nemesis {
         self.pass(100..1_000).await;
     }
 
-    /// Restarts a node with other timeouts, which it keeps. Then the node that serves most is cut off.
+    /// Restarts a node with different timeouts, which it keeps, then cuts off the node that serves the most
+    /// partitions.
     pub(crate) async fn change_timing(&mut self, node: usize, leader: usize) {
-        let (heartbeat, election) = *TIMINGS.choose(&mut self.random).expect("there are some");
+        let (heartbeat, election) = *TIMINGS.choose(&mut self.random).expect("TIMINGS is not empty");
         self.grid.kill(node);
         self.grid.set(node, &format!("raft.heartbeat={heartbeat}"));
         self.grid.set(node, &format!("raft.election={election}"));

@@ -1,6 +1,6 @@
-//! `odgm-torture`: three real nodes under load and under faults, and every answer checked.
+//! `odgm-torture`: runs three real nodes under load, injects faults and checks every reply.
 //!
-//! A tool of the developers, no part of `odgm`: see `docs/torture.md`.
+//! A developer tool that is not part of `odgm`. See `docs/torture.md`.
 
 mod clock_fault;
 mod damage;
@@ -29,7 +29,7 @@ use odgm_shard::sim::linearize::{Verdict, check};
 
 use crate::fault::Kind;
 
-/// Tortures three real nodes, and checks every answer.
+/// Runs three real nodes under load, injects faults and checks every reply.
 #[derive(Debug, Parser)]
 #[command(name = "odgm-torture", args_conflicts_with_subcommands = true)]
 struct Arguments {
@@ -41,43 +41,43 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Checks histories again that a run wrote.
+    /// Rechecks histories recorded by an earlier run.
     Check {
-        /// Files of JSON lines.
+        /// History files in JSON Lines format.
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
 }
 
-/// A run.
+/// Options of a run.
 #[derive(Debug, Clone, Parser)]
 struct Options {
-    /// The program under torture. Default: `odgm` beside this one.
+    /// The executable under test. Default: `odgm` next to this executable.
     #[arg(long)]
     odgm: Option<PathBuf>,
-    /// For how long faults strike.
+    /// How long to inject faults.
     #[arg(long = "for", default_value = "60s")]
     time: Period,
-    /// What the faults and the clients are drawn from.
+    /// Random seed for the faults and the clients.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Where data, logs, the history and the report go; must be new or empty.
+    /// Directory for data, logs, the history and the report. Must be new or empty.
     #[arg(long)]
     dir: PathBuf,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long, default_value_t = 9)]
     clients: usize,
-    /// Only these faults. Default: all that this machine allows.
+    /// Inject only these faults. Default: all that this machine supports.
     #[arg(long, value_delimiter = ',')]
     faults: Vec<Kind>,
-    /// Instead of torture, measure so many kills of the leader, a fifth as many transfers and a twentieth as many
-    /// rolling restarts, each on a cluster that is well.
+    /// Measure availability instead: this many leader kills, a fifth as many transfers and a twentieth as
+    /// many rolling restarts, each on a healthy cluster.
     #[arg(long)]
     availability: Option<u64>,
-    /// With access control and TLS on both ports, and with clients that vanish during their handshakes.
+    /// Enable access control and TLS on both ports, and add clients that vanish during their handshakes.
     #[arg(long)]
     encrypted: bool,
-    /// Further settings of the nodes, as `odgm start` takes them.
+    /// Additional node settings, in the format of `odgm start`.
     #[arg(long)]
     set: Vec<String>,
 }
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every object of the histories has an order that explains it.
+/// Returns whether the history of every object is linearizable.
 #[expect(clippy::print_stdout, reason = "the results of a program")]
 fn check_files(files: &[PathBuf]) -> anyhow::Result<bool> {
     let mut good = true;

@@ -1,4 +1,4 @@
-//! What breaks the cluster: draws faults from the seed, one after the other, and heals each.
+//! The fault injector: picks faults based on the seed, injects them one at a time, and heals each.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use crate::fault::Kind;
 use crate::grid::Grid;
 use crate::report::Gap;
 
-/// How long a healed cluster may take until every partition acknowledges again.
+/// How long a healed cluster may take until every partition acknowledges writes again.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(120);
-/// Between two looks at whether it does.
+/// Polling interval during recovery.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Draws and strikes.
+/// Picks and injects faults.
 #[derive(Debug)]
 pub(crate) struct Nemesis {
     pub(crate) grid: Grid,
@@ -27,7 +27,7 @@ pub(crate) struct Nemesis {
     kinds: Vec<Kind>,
     pub(crate) fired: BTreeMap<Kind, u64>,
     pub(crate) gaps: BTreeMap<Kind, Vec<Gap>>,
-    /// Notes that explain figures.
+    /// Notes that explain the results, with their counts.
     pub(crate) notes: BTreeMap<String, u64>,
 }
 
@@ -38,19 +38,20 @@ impl Nemesis {
         Nemesis { grid, shared, random, kinds, fired, gaps, notes }
     }
 
-    /// Strikes until `until`, then heals.
+    /// Injects faults until `until`, then heals the cluster.
     pub(crate) async fn run(&mut self, until: Instant) {
         let mut bag = Vec::new();
         let began = Instant::now();
         while Instant::now() < until {
-            // Every kind comes before any comes again.
+            // Every kind is injected once before any is repeated.
             if bag.is_empty() {
                 bag = self.kinds.clone();
             }
             let kind = bag.swap_remove(self.random.random_range(0..bag.len()));
             eprintln!("{:>6.1} s {}", began.elapsed().as_secs_f64(), kind.name());
             self.strike(kind).await;
-            // A replica that was lost is whole again before anything else is: nobody promises to survive the loss of two.
+            // A lost replica must be restored before the next fault: surviving the loss of two is not
+            // guaranteed.
             if self.random.random_ratio(3, 4) || matches!(kind, Kind::FlippedBytes | Kind::Resize) {
                 self.await_recovery(kind).await;
                 self.pass(500..3_000).await;
@@ -59,7 +60,7 @@ impl Nemesis {
         self.grid.heal();
     }
 
-    /// One fault from its beginning to its end, and how long nothing was acknowledged.
+    /// Injects and heals one fault, and records how long nothing was acknowledged.
     pub(crate) async fn strike(&mut self, kind: Kind) {
         *self.fired.entry(kind).or_default() += 1;
         let led = self.grid.leaders().await;
@@ -74,7 +75,8 @@ impl Nemesis {
                 all.into_iter().filter(|p| led.get(*p as usize) == Some(&Some(node))).collect()
             }
         };
-        // An acknowledgement from before the fault struck may come behind `at`: what counts is one after its end.
+        // An acknowledgement from before the fault may arrive after `at`, so wait for one after the fault has
+        // ended.
         if !hit.is_empty() && self.await_served(Instant::now(), &hit).await {
             let record = &self.shared.record;
             let worst = hit.iter().map(|partition| record.longest_gap(*partition, at)).max();
@@ -83,18 +85,18 @@ impl Nemesis {
         }
         for (node, end) in self.grid.ended() {
             if kind == Kind::FullDisk {
-                self.note(format!("odgm-{node} ended on a full disk: {end}"));
+                self.note(format!("odgm-{node} exited on a full disk: {end}"));
                 continue;
             }
             let log = self.grid.log(node);
             self.shared
                 .record
-                .violated(format!("odgm-{node} ended by itself ({end}) after {}:\n{log}", kind.name()));
+                .violated(format!("odgm-{node} exited unexpectedly ({end}) after {}:\n{log}", kind.name()));
         }
         self.grid.heal();
     }
 
-    /// Whether these partitions acknowledged something since, within the time for it.
+    /// Waits until these partitions have acknowledged an operation after `since`. Returns `false` on timeout.
     async fn await_served(&self, since: Instant, partitions: &[u32]) -> bool {
         let start = Instant::now();
         while !self.shared.record.is_served_since(since, partitions) {
@@ -106,7 +108,8 @@ impl Nemesis {
         true
     }
 
-    /// Waits until all nodes are ready and every partition acknowledges; it is a violation when that does not come.
+    /// Waits until all nodes are ready and every partition acknowledges. A timeout is recorded as a
+    /// violation.
     pub(crate) async fn await_recovery(&mut self, after: Kind) {
         let start = Instant::now();
         let all: Vec<u32> = (0..self.shared.workload.partitions).collect();
@@ -126,13 +129,13 @@ impl Nemesis {
         }
     }
 
-    /// A drawn time, in milliseconds.
+    /// Sleeps for a random number of milliseconds in the range.
     pub(crate) async fn pass(&mut self, millis: std::ops::Range<u64>) {
         let time = Duration::from_millis(self.random.random_range(millis));
         tokio::time::sleep(time).await;
     }
 
-    /// The leader, or another as likely.
+    /// Picks the leader or, with equal probability, a random node.
     pub(crate) fn victim(&mut self, leader: usize) -> usize {
         if self.random.random_bool(0.5) {
             return leader;
@@ -142,13 +145,13 @@ impl Nemesis {
     }
 }
 
-/// Whose partitions a fault hits.
+/// The nodes whose partitions a fault affects.
 pub(crate) enum Hit {
     Node(usize),
     All,
 }
 
-/// Who serves most.
+/// Returns the node that serves the most partitions.
 fn most_led(led: &[Option<usize>], nodes: usize) -> usize {
     let count = |node: usize| led.iter().filter(|leader| **leader == Some(node)).count();
     (0..nodes).max_by_key(|node| count(*node)).unwrap_or(0)

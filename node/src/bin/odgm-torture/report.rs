@@ -1,4 +1,4 @@
-//! The result of a run, for people and as JSON.
+//! The result of a run, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -12,9 +12,9 @@ use crate::fault::Kind;
 /// How long nothing was acknowledged around a fault.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Gap {
-    /// In the partition that waited longest, of those that the fault hit.
+    /// The longest gap among the partitions that the fault affected.
     pub(crate) worst: Duration,
-    /// In the whole cluster.
+    /// The longest gap across the whole cluster.
     pub(crate) any: Duration,
 }
 
@@ -50,25 +50,26 @@ impl Gaps {
     }
 }
 
-/// The smallest that is not below so many per cent of all.
+/// Returns the nearest-rank percentile, in milliseconds.
 fn quantile_ms(sorted: &[Duration], percent: usize) -> u64 {
     let rank = (sorted.len() * percent).div_ceil(100).max(1) - 1;
     sorted.get(rank).map_or(0, |gap| u64::try_from(gap.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// A run.
+/// The report of a run.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) seconds: f64,
     pub(crate) violations: u64,
-    /// The first of them.
+    /// The first violations.
     pub(crate) violated: Vec<String>,
     pub(crate) faults: BTreeMap<Kind, u64>,
     #[serde(flatten)]
     pub(crate) load: Summary,
     pub(crate) gaps: BTreeMap<Kind, Gaps>,
-    /// How often, and for how long at most in milliseconds, this program itself stood still: gaps then say nothing.
+    /// The number of stalls of this process itself, and the longest in milliseconds. Gaps are meaningless
+    /// during a stall.
     pub(crate) stood_still: (u64, u64),
     pub(crate) notes: BTreeMap<String, u64>,
 }

@@ -1,4 +1,4 @@
-//! The fault "a volume is put back": a node starts on an earlier copy of its data directory.
+//! The restored volume fault: a node starts on an earlier copy of its data directory.
 //!
 //! All nodes run for some seconds after the copy, so each of the others can detect the restore, and no acknowledged write
 //! may be lost.
@@ -12,26 +12,26 @@ use rand::Rng;
 use crate::fault::Kind;
 use crate::nemesis::Nemesis;
 
-/// How old the copy is at least when it is put back, in milliseconds.
+/// Minimum age of the copy when it is restored, in milliseconds.
 const AGE: std::ops::Range<u64> = 4_000..10_000;
-/// How long only two nodes take the writes.
+/// How long only two nodes receive the writes.
 const WITHOUT_BYSTANDER: std::ops::Range<u64> = 3_000..6_000;
 /// How long the restored node is alone with the node that lacks these writes.
 const WITHOUT_WRITER: std::ops::Range<u64> = 5_000..10_000;
 
 impl Nemesis {
-    /// Copies the directory of a node that is frozen or stopped, and later starts the node on the copy. In half of the cases
-    /// the only other node that has the last writes is down then.
+    /// Copies the directory of a frozen or stopped node, and later starts the node on the copy. In half of
+    /// the cases, the only other node that has the latest writes is down at that time.
     pub(crate) async fn restore_volume(&mut self, node: usize) {
         self.await_recovery(Kind::RestoredVolume).await;
         let (data, copy) = (self.grid.data(node), self.grid.dir().join("volume-copy"));
         if self.random.random_bool(0.5) {
             self.grid.freeze(node);
         } else if let Some(end) = self.grid.terminate(node).await {
-            self.shared.record.violated(format!("odgm-{node} ended with {end} on SIGTERM"));
+            self.shared.record.violated(format!("odgm-{node} exited with {end} on SIGTERM"));
         }
         if let Err(error) = tokio::task::block_in_place(|| replace(&copy, &data)) {
-            return self.note(format!("no copy of a volume: {error:#}"));
+            return self.note(format!("failed to copy a volume: {error:#}"));
         }
         self.await_recovery(Kind::RestoredVolume).await;
         self.pass(AGE).await;
@@ -45,14 +45,14 @@ impl Nemesis {
         }
         self.grid.kill(node);
         if let Err(error) = tokio::task::block_in_place(|| replace(&data, &copy)) {
-            self.shared.record.violated(format!("failed to put the volume of odgm-{node} back: {error:#}"));
+            self.shared.record.violated(format!("failed to restore the volume of odgm-{node}: {error:#}"));
         }
-        // The next copy replaces what is left of this one.
+        // The next copy replaces any leftovers.
         let _ = std::fs::remove_dir_all(&copy);
         self.grid.restart(node);
         self.grid.restart(bystander);
         self.pass(WITHOUT_WRITER).await;
-        // Until then the node counts as a lost disk, and no other may be lost.
+        // Until it has recovered, the node counts as a lost disk, and no other disk may be lost.
         self.await_recovery(Kind::RestoredVolume).await;
     }
 }

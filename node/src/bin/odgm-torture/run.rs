@@ -1,4 +1,4 @@
-//! A run: clients and watchers at work, faults, healing, and what is checked then.
+//! A run: client and watcher load, fault injection, healing and the final checks.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::grid::{Grid, NODES, PARTITIONS};
 use crate::nemesis::Nemesis;
 use crate::report::{Gaps, Report};
 
-/// Between the operations of a client, at most: under faults, and when availability is measured.
+/// Maximum pause between the operations of a client: under faults, and when measuring availability.
 const UNDER_FAULTS: Duration = Duration::from_millis(40);
 const QUIET: Duration = Duration::from_millis(20);
-/// How often this program checks that it runs itself.
+/// Interval at which this process checks itself for stalls.
 const BEAT: Duration = Duration::from_millis(100);
-/// After a longer pause it stood still.
+/// A longer pause counts as a stall.
 const STILL: Duration = Duration::from_secs(1);
 
-/// Runs, reports; whether nothing was violated.
+/// Performs a run and prints the report. Returns `true` if there were no violations.
 ///
 /// # Errors
-/// When there is nothing to run, or no cluster comes up.
+/// Fails if there is nothing to run, or the cluster does not start.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     let workers = NODES + 3;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
@@ -48,13 +48,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
 
 #[expect(clippy::print_stdout, reason = "the results of a program")]
 async fn torture(options: &Options) -> anyhow::Result<bool> {
-    ensure!(options.clients > 0, "--clients: without a client nothing is tortured");
+    ensure!(options.clients > 0, "--clients must be at least 1");
     std::fs::create_dir_all(&options.dir).with_context(|| options.dir.display().to_string())?;
     let dir = options.dir.canonicalize()?;
     ensure!(dir.read_dir()?.next().is_none(), "--dir: {} is not empty", dir.display());
     let beat = Arc::new(Beat::default());
     let beating = tokio::spawn(beat.clone().run());
-    let collection = CollectionName::parse("default").context("the name of the collection")?;
+    let collection = CollectionName::parse("default").context("invalid collection name")?;
     let mut kinds = options.faults.clone();
     if kinds.is_empty() {
         kinds = Kind::value_variants().to_vec();
@@ -63,7 +63,7 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     let (disks, denied) = if wants_disks { disks(&dir) } else { (Vec::new(), None) };
     if let Some(denied) = &denied {
         kinds.retain(|kind| !kind.needs_disk());
-        ensure!(!kinds.is_empty(), "--faults: no disks of the nodes' own: {denied}");
+        ensure!(!kinds.is_empty(), "--faults: dedicated node disks are unavailable: {denied}");
     }
     let wants_clocks = options.availability.is_none() && kinds.iter().any(|kind| kind.needs_clocks());
     let clocks = if wants_clocks { Some(WallClocks::create(&dir)) } else { None };
@@ -73,13 +73,13 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     };
     if let Some(unset) = &unset {
         kinds.retain(|kind| !kind.needs_clocks());
-        ensure!(!kinds.is_empty(), "--faults: no clocks that can be set: {unset}");
+        ensure!(!kinds.is_empty(), "--faults: adjustable clocks are unavailable: {unset}");
     }
     let program = program(options)?;
     let grid =
         Grid::start(&dir, &program, collection.clone(), (&options.set, options.encrypted), disks, clocks)
             .await?;
-    eprintln!("three nodes serve, in {}", dir.display());
+    eprintln!("three nodes are serving in {}", dir.display());
     let began = Instant::now();
     let load = LoadOptions {
         collection,
@@ -89,17 +89,19 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
         login: grid.login.clone(),
         pause: if options.availability.is_some() { QUIET } else { UNDER_FAULTS },
     };
-    let load = Load::start(grid.endpoints(), &dir, load).context("the history")?;
+    let load = Load::start(grid.endpoints(), &dir, load).context("failed to create the history")?;
     let vanishing = options.encrypted.then(|| crate::vanishing::start(grid.endpoints()));
     let shared = load.shared().clone();
     let mut nemesis = Nemesis::new(grid, shared.clone(), options.seed, kinds);
-    denied.into_iter().for_each(|denied| nemesis.note(format!("no disks of the nodes' own: {denied}")));
-    unset.into_iter().for_each(|unset| nemesis.note(format!("no clocks that can be set: {unset}")));
+    denied
+        .into_iter()
+        .for_each(|denied| nemesis.note(format!("dedicated node disks are unavailable: {denied}")));
+    unset.into_iter().for_each(|unset| nemesis.note(format!("adjustable clocks are unavailable: {unset}")));
     match options.availability {
         Some(kills) => measure(&mut nemesis, kills).await,
         None => nemesis.run(Instant::now() + options.time.duration()).await,
     }
-    eprintln!("everything is healed");
+    eprintln!("all faults healed");
     nemesis.await_recovery(Kind::KillAll).await;
     drop(vanishing);
     let mut report = Report { load: load.finish().await, ..Report::default() };
@@ -115,7 +117,7 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     Ok(report.violations == 0)
 }
 
-/// A disk for each node, or why there are none.
+/// Creates a disk for each node, or returns the reason why that failed.
 fn disks(dir: &Path) -> (Vec<Disk>, Option<String>) {
     match (0..NODES).map(|number| Disk::create(dir, number)).collect() {
         Ok(disks) => (disks, None),
@@ -126,12 +128,12 @@ fn disks(dir: &Path) -> (Vec<Disk>, Option<String>) {
 fn program(options: &Options) -> anyhow::Result<PathBuf> {
     let program = options.odgm.clone().unwrap_or_else(odgm_harness::program);
     if !program.is_file() {
-        bail!("--odgm: there is no program {}", program.display());
+        bail!("--odgm: executable {} not found", program.display());
     }
     Ok(program.canonicalize()?)
 }
 
-/// Kills, transfers and rolling restarts, each on a cluster that is well.
+/// Measures kills, transfers and rolling restarts, each on a healthy cluster.
 async fn measure(nemesis: &mut Nemesis, kills: u64) {
     for (kind, count) in [
         (Kind::KillLeader, kills),
@@ -147,10 +149,10 @@ async fn measure(nemesis: &mut Nemesis, kills: u64) {
     }
 }
 
-/// Whether this program itself gets on.
+/// Detects stalls of this process.
 #[derive(Debug, Default)]
 struct Beat {
-    /// How often it did not, and for how long at most, in milliseconds.
+    /// The number of stalls, and the longest in milliseconds.
     stood_still: std::sync::Mutex<(u64, u64)>,
 }
 

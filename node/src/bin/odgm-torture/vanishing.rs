@@ -1,4 +1,4 @@
-//! Clients that vanish during their handshakes, beside all other faults.
+//! Clients that vanish during their handshakes, concurrently with all other faults.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use odgm_harness::vanishing_clients;
 use tokio_util::task::AbortOnDropHandle;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How many vanish at one node in each interval.
+/// Number of clients that vanish at one node in each interval.
 const STEADY: usize = 10;
-/// In every so many intervals more vanish than a node has handshakes in progress.
+/// Number of intervals between bursts, which exceed a node's limit of concurrent handshakes.
 const BURST_EVERY: usize = 61;
 const BURST: usize = 1_200;
-/// For how many intervals their connections stay open: longer than the deadline of a handshake.
+/// Number of intervals that their connections stay open, which exceeds the handshake timeout.
 const HELD: usize = 15;
 
 /// Runs until the handle is dropped.

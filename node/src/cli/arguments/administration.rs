@@ -12,54 +12,54 @@ use super::keys::{ShardArgument, collection};
 pub enum Collection {
     /// Create a collection.
     Create {
-        /// Its name.
+        /// The name of the collection.
         #[arg(value_parser = collection)]
         name: CollectionName,
-        /// Its whole description, JSON or YAML; - reads stdin.
+        /// File with the full description, in JSON or YAML; - reads stdin.
         #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication"])]
         file: Option<PathBuf>,
-        /// How many partitions; they never change.
+        /// Number of partitions. Cannot be changed later.
         #[arg(long)]
         partitions: Option<u32>,
-        /// How many replicas each.
+        /// Number of replicas per partition.
         #[arg(long)]
         replicas: Option<u32>,
-        /// raft, mst, eventual or none.
+        /// Replication kind: raft, mst, eventual or none.
         #[arg(long)]
         replication: Option<String>,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
     /// Change a collection.
     Update {
-        /// Its name.
+        /// The name of the collection.
         #[arg(value_parser = collection)]
         name: CollectionName,
-        /// What to change, JSON or YAML; - reads stdin.
+        /// File with the changes, in JSON or YAML; - reads stdin.
         #[arg(long)]
         file: PathBuf,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
     /// List the collections.
     List,
-    /// Print one.
+    /// Show the details of a collection.
     Describe {
-        /// Its name.
+        /// The name of the collection.
         #[arg(value_parser = collection)]
         name: CollectionName,
     },
-    /// Delete one with everything in it. On a terminal it asks first.
+    /// Delete a collection and all of its data. Prompts for confirmation on a terminal.
     Delete {
-        /// Its name.
+        /// The name of the collection.
         #[arg(value_parser = collection)]
         name: CollectionName,
-        /// Ask nothing.
+        /// Do not prompt for confirmation.
         #[arg(long)]
         yes: bool,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
@@ -68,9 +68,9 @@ pub enum Collection {
 /// `odgm cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Print nodes, collections and who serves which shard.
+    /// Print the nodes, the collections and the serving node of each shard.
     Status,
-    /// Compare the replicas of every shard while clients continue; a replica that differs is rebuilt.
+    /// Compare the replicas of every shard without interrupting clients. A replica that differs is rebuilt.
     ///
     /// Exits with 1 when replicas differ, and with 3 when some could not be compared.
     Check {
@@ -85,45 +85,45 @@ pub enum Cluster {
 pub enum Node {
     /// List the nodes.
     List,
-    /// Move everything off a node.
+    /// Move all replicas off a node.
     Drain {
         /// The node.
         #[arg(allow_hyphen_values = true)]
         name: String,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
-    /// Let a node hold shards again.
+    /// Allow a node to hold shards again.
     Undrain {
         /// The node.
         #[arg(allow_hyphen_values = true)]
         name: String,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
-    /// Forget a node.
+    /// Remove a node from the cluster.
     Remove {
         /// The node.
         #[arg(allow_hyphen_values = true)]
         name: String,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
-        /// End with 0 when there is no such node: it is removed already.
+        /// Exit with 0 if the node does not exist, for example because it was already removed.
         #[arg(long)]
         ignore_not_found: bool,
     },
-    /// Give the place of a lost node to an empty one of the same or another name.
+    /// Replace a lost node with an empty node of the same or a different name.
     Replace {
         /// The lost node.
         #[arg(allow_hyphen_values = true)]
         name: String,
-        /// The node that takes its place; by default an empty one of the same name.
+        /// The replacement node. Defaults to an empty node of the same name.
         #[arg(long)]
         with: Option<String>,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
@@ -137,22 +137,22 @@ pub enum Shard {
         /// collection/partition
         shard: ShardArgument,
     },
-    /// Have another replica serve.
+    /// Transfer leadership to another replica.
     Transfer {
         /// collection/partition
         shard: ShardArgument,
-        /// The node that shall serve; by default the best.
+        /// The node to transfer to. Defaults to the best candidate.
         #[arg(long)]
         to: Option<String>,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
-    /// Take a snapshot now, and keep it as a file as long as storage.snapshot.retain says.
+    /// Take a snapshot now. Its file is retained according to storage.snapshot.retain.
     Snapshot {
         /// collection/partition
         shard: ShardArgument,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
@@ -160,7 +160,7 @@ pub enum Shard {
     Compact {
         /// collection/partition
         shard: ShardArgument,
-        /// The request id; a repeat with the same one gets the first answer.
+        /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
     },
@@ -174,27 +174,27 @@ pub enum Snapshot {
         /// collection/partition
         shard: ShardArgument,
     },
-    /// Write a shard's data, as of now, to a file.
+    /// Write the current data of a shard to a file.
     Export {
         /// collection/partition
         shard: ShardArgument,
-        /// The file; it must not exist.
+        /// The output file, which must not exist.
         #[arg(allow_hyphen_values = true)]
         file: PathBuf,
     },
-    /// Write the objects of a file into a collection; those that exist stay as they are.
+    /// Write the objects of a file into a collection. Existing objects are kept.
     Import {
-        /// A file that was exported, or one of a node's directory.
+        /// An exported file, or a snapshot file from a node's directory.
         #[arg(allow_hyphen_values = true)]
         file: PathBuf,
         /// The collection, which must exist.
         #[arg(value_parser = collection)]
         collection: CollectionName,
-        /// Overwrite objects that exist.
+        /// Overwrite existing objects.
         #[arg(long)]
         overwrite: bool,
     },
-    /// Read all of a file and compare every checksum; asks nobody.
+    /// Read a whole file and verify every checksum, without contacting a node.
     Verify {
         /// The file.
         #[arg(allow_hyphen_values = true)]

@@ -11,26 +11,26 @@ use super::period;
 /// `odgm bench`.
 #[derive(Debug, Subcommand)]
 pub enum Bench {
-    /// Puts and linearizable gets, beside the disk's fdatasync and a bare zenoh query.
+    /// Measure puts and linearizable gets, compared with the disk's fdatasync and a bare zenoh query.
     Kv(BenchKv),
-    /// This program and another one in turns: rates, latencies, and what a request costs the nodes.
+    /// Compare this executable with another in alternating runs: rates, latencies and node cost per request.
     Compare(BenchCompare),
-    /// Events: subscribers through a change of leader, catching up, and what the history costs.
+    /// Measure events: delivery across a leader change, catch-up, and the overhead of the history.
     Events(BenchEvents),
-    /// The storage layers, beside the disk's fdatasync, sequential write and read.
+    /// Measure the storage layers, compared with the disk's fdatasync and sequential writes and reads.
     Storage(BenchStorage),
-    /// Of the storage layers the snapshots alone: written and read with every codec.
+    /// Measure only the snapshot layer: writes and reads with every codec.
     Snapshot(BenchStorage),
-    /// Answers queries: the other side of the bare echo.
+    /// Run the server side of the bare echo.
     #[command(hide = true)]
     EchoServer {
-        /// Where to listen.
+        /// The endpoint to listen on.
         #[arg(long)]
         listen: String,
-        /// The other servers.
+        /// The endpoints of the other servers.
         #[arg(long, value_delimiter = ',')]
         peers: Vec<String>,
-        /// The key it answers on.
+        /// The key prefix to serve.
         #[arg(long)]
         serves: String,
     },
@@ -39,38 +39,38 @@ pub enum Bench {
 /// `odgm bench kv`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchKv {
-    /// How many clients, one row each.
+    /// Client counts to measure, one row each.
     #[arg(long, value_delimiter = ',', default_value = "1,64,256")]
     pub clients: Vec<usize>,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     #[arg(long, default_value_t = 256)]
     pub size: usize,
-    /// How long each measurement runs.
+    /// Duration of each measurement.
     #[arg(long, default_value = "3s", value_parser = period)]
     pub duration: Duration,
-    /// How often the measurements are repeated, in turn.
+    /// Number of times that the sequence of measurements is repeated.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// Objects that are written and read.
+    /// Number of objects that are written and read.
     #[arg(long, default_value_t = 10_000)]
     pub objects: usize,
-    /// zenoh sessions that the clients share.
+    /// Number of zenoh sessions that the clients share.
     #[arg(long, default_value_t = 8)]
     pub sessions: usize,
-    /// Partitions of the collection that is made: each is a Raft group of its own. One is what etcd has; more are for
-    /// more cores, since fewer commands then share a log entry.
+    /// Number of partitions of the created collection, each a separate Raft group. One matches etcd. Use more
+    /// only with more cores, since fewer commands then share a log entry.
     #[arg(long, default_value_t = 1)]
     pub partitions: u32,
-    /// Rates of the open loop as parts of the closed loop's, in percent; 0 leaves it out.
+    /// Open-loop rates, as percentages of the closed-loop rate. 0 skips the open loop.
     #[arg(long, value_delimiter = ',', default_value = "50")]
     pub open: Vec<u32>,
-    /// Measure these nodes instead of three own ones.
+    /// Measure these nodes instead of starting three.
     #[arg(long, value_delimiter = ',', value_parser = endpoint::complete)]
     pub nodes: Vec<String>,
     /// The collection to use with --nodes.
     #[arg(long, default_value = "default")]
     pub collection: String,
-    /// Where the own nodes keep their data for the time being.
+    /// Directory for the temporary data of the started nodes.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
     /// Print JSON.
@@ -81,30 +81,30 @@ pub struct BenchKv {
 /// `odgm bench compare`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchCompare {
-    /// The other program: an `odgm` of another version.
+    /// The executable to compare with: another version of `odgm`.
     pub program: PathBuf,
-    /// How many clients, one group of rows each.
+    /// Client counts to measure, one group of rows each.
     #[arg(long, value_delimiter = ',', default_value = "1,64")]
     pub clients: Vec<usize>,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     #[arg(long, default_value_t = 256)]
     pub size: usize,
-    /// How long each turn runs.
+    /// Duration of each turn.
     #[arg(long, default_value = "3s", value_parser = period)]
     pub duration: Duration,
-    /// How many turns each program has.
+    /// Number of turns per executable.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// Objects that are written and read.
+    /// Number of objects that are written and read.
     #[arg(long, default_value_t = 10_000)]
     pub objects: usize,
-    /// zenoh sessions that the clients share, spread over the nodes.
+    /// Number of zenoh sessions that the clients share, spread over the nodes.
     #[arg(long, default_value_t = 3)]
     pub sessions: usize,
-    /// Partitions of the collection.
+    /// Number of partitions of the collection.
     #[arg(long, default_value_t = 1)]
     pub partitions: u32,
-    /// Where the nodes keep their data for the time being.
+    /// Directory for the temporary data of the nodes.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
     /// Print JSON.
@@ -115,48 +115,48 @@ pub struct BenchCompare {
 /// A part of `odgm bench events`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum EventsPart {
-    /// Puts into a collection with history beside puts into one without.
+    /// Puts into a collection with history, compared with puts into one without.
     History,
-    /// A watcher that is behind catches up.
+    /// A lagging watcher catches up.
     Behind,
-    /// Every subscriber gets every change, once and in order, while the leader changes.
+    /// Every subscriber receives every change exactly once and in order across a leader change.
     Fanout,
 }
 
 /// `odgm bench events`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchEvents {
-    /// What is measured.
+    /// The parts to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "history,behind,fanout")]
     pub parts: Vec<EventsPart>,
-    /// Client sessions that subscribe.
+    /// Number of subscribing client sessions.
     #[arg(long, default_value_t = 4)]
     pub sessions: usize,
-    /// Subscribers of each session.
+    /// Number of subscribers per session.
     #[arg(long, default_value_t = 5)]
     pub subscribers: usize,
-    /// Changes that all of them must see.
+    /// Number of changes that every subscriber must receive.
     #[arg(long, default_value_t = 20_000)]
     pub changes: u64,
-    /// Kill the leader in the middle instead of moving its leadership.
+    /// Kill the leader halfway through instead of transferring its leadership.
     #[arg(long)]
     pub kill: bool,
-    /// How many changes the watcher that catches up is behind.
+    /// Number of changes that the lagging watcher must catch up on.
     #[arg(long, default_value_t = 100_000)]
     pub behind: u64,
-    /// Clients that put meanwhile.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 64)]
     pub clients: usize,
-    /// Bytes of a value.
+    /// Size of a value in bytes.
     #[arg(long, default_value_t = 256)]
     pub size: usize,
-    /// How long puts are measured alone.
+    /// Duration of the measurements of puts alone.
     #[arg(long, default_value = "3s", value_parser = period)]
     pub duration: Duration,
-    /// How often catching up and the cost of the history are measured, in turn with what they are compared to.
+    /// Number of times that catch-up and history overhead are measured, alternating with their baselines.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// Where the nodes keep their data for the time being.
+    /// Directory for the temporary data of the nodes.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
     /// Print JSON.
@@ -167,10 +167,10 @@ pub struct BenchEvents {
 /// `odgm bench storage` and `odgm bench snapshot`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchStorage {
-    /// Where the measured files are kept for the time being: the disk that is measured.
+    /// Directory for temporary files, on the disk to measure.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
-    /// A few seconds and megabytes instead of minutes and gigabytes: shows that it runs, and roughly how.
+    /// Use seconds and megabytes instead of minutes and gigabytes, as a smoke test with rough results.
     #[arg(long)]
     pub quick: bool,
     /// Print JSON.

@@ -1,5 +1,5 @@
-//! Named contexts: how to reach each of several grids, in a file of the user. Their values are defaults of the arguments: a
-//! variable counts before them, and an argument before both.
+//! Named contexts: connection settings for several clusters, stored in a per-user file. They supply argument
+//! defaults: an environment variable overrides them, and an argument overrides both.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,18 +11,18 @@ use serde::Deserialize;
 
 use crate::config::Document;
 
-/// The variable that names the file.
+/// The environment variable that names the file.
 const FILE: &str = "ODGM_CONTEXTS";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Contexts {
-    /// The one that counts where none is named.
+    /// The context to use if none is specified.
     current: Option<String>,
     contexts: BTreeMap<String, Context>,
 }
 
-/// What the arguments of the same names take.
+/// Values for the arguments of the same names.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Context {
@@ -36,7 +36,7 @@ struct Context {
 }
 
 impl Context {
-    /// The defaults by the ids of the arguments. Paths count from the directory of the file.
+    /// Returns the defaults by argument id. Paths are relative to the directory of the file.
     fn defaults(self, dir: &Path) -> Vec<(&'static str, Vec<OsString>)> {
         let texts = |texts: Vec<String>| texts.into_iter().map(OsString::from).collect::<Vec<_>>();
         let path =
@@ -55,7 +55,7 @@ impl Context {
     }
 }
 
-/// Where the contexts of the user are; `None` for a user without a home.
+/// Returns the path of the user's contexts file, or `None` for a user without a home directory.
 pub(super) fn file() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     directory(FILE).or_else(|| {
@@ -64,10 +64,11 @@ pub(super) fn file() -> Option<PathBuf> {
     })
 }
 
-/// The command with the defaults of the context that was chosen, or of the file's `current` one. `None` when there is none.
+/// Returns the command with the defaults of the chosen context, or of the file's `current` context. Returns
+/// `None` if there is neither.
 ///
 /// # Errors
-/// What is wrong with the file or the choice.
+/// Fails if the file is invalid or the context does not exist.
 pub(super) fn apply(
     command: Command,
     chosen: Option<&str>,
@@ -77,11 +78,11 @@ pub(super) fn apply(
         None => Ok(None),
         Some(name) => Err(format!("--context {name}: {place} (ODGM_CONTEXTS can name another file)")),
     };
-    let Some(file) = file else { return missing("there is no HOME for a file of contexts") };
+    let Some(file) = file else { return missing("cannot locate the contexts file because HOME is not set") };
     let bytes = match std::fs::read(&file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return missing(&format!("there is no {}", file.display()));
+            return missing(&format!("{} does not exist", file.display()));
         }
         Err(error) => return Err(format!("{}: {error}", file.display())),
     };
@@ -91,7 +92,7 @@ pub(super) fn apply(
     let Some(name) = chosen.map(str::to_owned).or(contexts.current) else { return Ok(None) };
     let Some(context) = contexts.contexts.remove(&name) else {
         let known: Vec<String> = contexts.contexts.into_keys().collect();
-        return Err(format!("{} has no context {name:?}: it has {}", file.display(), known.join(", ")));
+        return Err(format!("{} has no context {name:?}; available: {}", file.display(), known.join(", ")));
     };
     let defaults = context.defaults(file.parent().unwrap_or_else(|| Path::new("")));
     let with = |command: Command, (id, values)| command.mut_arg(id, |arg| arg.default_values(values));
@@ -115,7 +116,7 @@ contexts:
   lab: {connect: ['tcp/lab:7447'], cacert: /etc/lab.pem}
 ";
 
-    /// What a command is told, with a file of this text.
+    /// Returns the options that a command receives with the given contexts file.
     fn read(file: &str, chosen: Option<&str>, arguments: &[&str]) -> Result<Common, String> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("contexts.yaml");
@@ -146,10 +147,10 @@ contexts:
     #[test]
     fn what_is_wrong_with_a_context_is_said() {
         for (file, chosen, reason) in [
-            (FILE, Some("home"), "has no context \"home\": it has lab, site"),
+            (FILE, Some("home"), "has no context \"home\"; available: lab, site"),
             ("contexts: {a: {conect: []}}", None, "contexts.a.conect"),
             ("contexts: {a: {connect: [10.0.0.1]}}", Some("a"), "10.0.0.1"),
-            ("a: [", None, "is no YAML"),
+            ("a: [", None, "invalid YAML"),
         ] {
             let refused = read(file, chosen, &[]).unwrap_err();
             assert!(refused.contains(reason), "{refused}");

@@ -1,7 +1,8 @@
-//! Which parts of a command line are values although they begin with a dash.
+//! Recognizes command-line values that begin with a dash.
 //!
-//! clap takes all that begins with a dash for options, and reads `-hello` as `-h`, which asks for help. Here an option
-//! is what the command has as one; the rest are values, and are handed to clap behind `--`.
+//! clap treats everything that begins with a dash as an option, and reads `-hello` as `-h`, which prints the
+//! help. Here only the options that the command defines count as options. All other arguments are values, and
+//! are passed to clap after `--`.
 
 use std::ffi::OsString;
 use std::iter::Peekable;
@@ -9,7 +10,7 @@ use std::iter::Peekable;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, Error};
 
-/// The same command line, so that clap takes its values for values. `root` is built.
+/// Rewrites a command line so that clap parses its values as values. `root` must already be built.
 pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsString>, Error> {
     let mut parts = line.into_iter().peekable();
     let mut protected: Vec<OsString> = parts.next().into_iter().collect();
@@ -36,14 +37,14 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
             Some(option) if asks(option) && awaited.is_some_and(|value| value.get_id() == "value") => {
                 let name = command.get_name();
                 let message = format!(
-                    "{text} could be the value or ask for help: `odgm {name} KEY -- {text}` stores it, `odgm help \
-                     {name}` explains"
+                    "{text} is ambiguous: use `odgm {name} KEY -- {text}` to store it as the value, or \
+                     `odgm help {name}` for help"
                 );
                 return Err(refuse(command, message));
             }
             Some(option) => take(command, option, part, &text, &mut parts, &mut protected),
             None if awaited.is_some_and(Arg::is_allow_hyphen_values_set) => values.push(part),
-            // clap would find an option in its first letter.
+            // clap would parse the first letter as an option.
             None if !text.starts_with("--") => {
                 return Err(refuse(command, format!("unexpected argument '{text}' found")));
             }
@@ -73,13 +74,14 @@ fn asks(option: &Arg) -> bool {
     )
 }
 
-/// The positional argument that comes next.
+/// Returns the next expected positional argument.
 fn awaited(command: &Command, given: usize) -> Option<&Arg> {
     let last = command.get_positionals().last().filter(|last| matches!(last.get_action(), ArgAction::Append));
     command.get_positionals().nth(given).or(last)
 }
 
-/// The option that a part names: `--name`, `--name=value`, `-n`, and `-nvalue` when that is one of its values.
+/// Returns the option that an argument names: `--name`, `--name=value`, `-n`, or `-nvalue` if the value is
+/// valid for that option.
 fn option<'a>(command: &'a Command, text: &str) -> Option<&'a Arg> {
     if !is_dashed(text) {
         return None;
@@ -99,7 +101,7 @@ fn option<'a>(command: &'a Command, text: &str) -> Option<&'a Arg> {
     fits.then_some(option)
 }
 
-/// Takes an option with its value, which may begin with a dash unless it is an option itself.
+/// Consumes an option and its value, which may begin with a dash unless it is an option itself.
 fn take(
     command: &Command,
     option: &Arg,
@@ -126,8 +128,8 @@ fn take(
     protected.push(part);
 }
 
-/// `--name` or `--name=value` for `-n`, `-n=value` and `-nvalue`. clap takes `-n=value` for a value where the command's
-/// next one may begin with a dash.
+/// Converts `-n`, `-n=value` and `-nvalue` to `--name` or `--name=value`. clap treats `-n=value` as a value
+/// if the next positional argument may begin with a dash.
 fn long(option: &Arg, text: &str) -> Option<String> {
     let (name, short) = (option.get_long()?, option.get_short()?);
     let attached = text.strip_prefix('-')?.strip_prefix(short)?;

@@ -1,13 +1,13 @@
-//! What the commands name: keys, patterns and shards.
+//! Argument types for keys, patterns and shards.
 
 use odgm_shard::object::{CollectionName, ObjectKey};
 
-/// A key of the command line: `collection/object[/entry]`.
+/// A key on the command line: `collection/object[/entry]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyArgument {
     /// The collection.
     pub collection: CollectionName,
-    /// The key in it.
+    /// The key within the collection.
     pub key: ObjectKey,
 }
 
@@ -16,7 +16,7 @@ impl std::str::FromStr for KeyArgument {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let Some((collection, key)) = text.split_once('/') else {
-            return Err("a key is collection/object or collection/object/entry".into());
+            return Err("expected collection/object or collection/object/entry".into());
         };
         if key.matches('/').count() > 1 {
             return Err("a key has at most three parts: collection/object/entry".into());
@@ -35,12 +35,12 @@ impl std::fmt::Display for KeyArgument {
     }
 }
 
-/// What of a collection is listed or watched: `collection[/object[/entry]]`, wildcards allowed.
+/// The part of a collection to list or watch: `collection[/object[/entry]]`, wildcards allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PatternArgument {
     /// The collection.
     pub collection: CollectionName,
-    /// The object and entry chunks as zenoh takes them; `None` is the whole collection.
+    /// The object and entry segments as a zenoh key expression. `None` selects the whole collection.
     pub pattern: Option<String>,
 }
 
@@ -56,7 +56,7 @@ impl std::str::FromStr for PatternArgument {
         if let Some(pattern) = pattern
             && pattern.split('/').any(|chunk| chunk.is_empty() || chunk.starts_with('@'))
         {
-            return Err("a pattern has no empty parts and none that begin with @".into());
+            return Err("the parts of a pattern must not be empty or begin with @".into());
         }
         let parts = pattern.iter().flat_map(|pattern| pattern.split('/'));
         if parts.filter(|part| *part != "**").count() > 2 {
@@ -67,7 +67,7 @@ impl std::str::FromStr for PatternArgument {
 }
 
 impl PatternArgument {
-    /// No wildcards.
+    /// Returns the key if the pattern has no wildcards.
     pub fn key(&self) -> Option<KeyArgument> {
         format!("{}/{}", self.collection, self.pattern.as_ref()?).parse().ok()
     }
@@ -86,14 +86,14 @@ impl std::str::FromStr for ShardArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let refused = || "a shard is collection/partition, such as users/3".to_owned();
+        let refused = || "expected collection/partition, such as users/3".to_owned();
         let (collection, partition) = text.split_once('/').ok_or_else(refused)?;
         let partition = partition.parse().map_err(|_| refused())?;
         Ok(ShardArgument { collection: self::collection(collection)?, partition })
     }
 }
 
-/// The name of a collection.
+/// Parses the name of a collection.
 pub(super) fn collection(text: &str) -> Result<CollectionName, String> {
     CollectionName::parse(text).map_err(|error| error.to_string())
 }

@@ -9,7 +9,7 @@ pub enum Kubernetes {
     Secrets {
         /// The name of the StatefulSet.
         name: String,
-        /// A name for the nodes' certificate. Without any, no certificate is issued.
+        /// A name for the nodes' certificate. If none is given, no certificate is issued.
         #[arg(long = "tls-name", value_name = "NAME")]
         tls_names: Vec<String>,
     },
@@ -20,7 +20,7 @@ pub enum Kubernetes {
         /// The name of the pod.
         #[arg(long, env = "ODGM_NODE__NAME")]
         pod: String,
-        /// How many seconds the pod keeps serving in any case.
+        /// Minimum number of seconds that the pod keeps serving.
         #[arg(long, default_value_t = 0)]
         delay: u64,
     },

@@ -7,12 +7,12 @@ use odgm_shard::object::CollectionName;
 
 use super::keys::{KeyArgument, PatternArgument, collection};
 
-/// How fresh a read is.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Consistency {
     /// Sees every write that was acknowledged before it.
     Linearizable,
-    /// What the serving replica has applied.
+    /// Reads the state that the serving replica has applied.
     Local,
 }
 
@@ -22,10 +22,10 @@ pub struct Get {
     /// collection/object[/entry]
     #[arg(required = true)]
     pub keys: Vec<KeyArgument>,
-    /// How fresh; by default the strongest that the collection offers.
+    /// Consistency level. Defaults to the strongest that the collection offers.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
-    /// The bytes alone, without a line end.
+    /// Print only the bytes, without a trailing newline.
     #[arg(long)]
     pub raw: bool,
 }
@@ -35,28 +35,28 @@ pub struct Get {
 pub struct Put {
     /// collection/object[/entry]
     pub key: KeyArgument,
-    /// The value; - reads stdin. One that is an option too, such as --ttl, stands behind --.
+    /// The value; - reads stdin. Put -- before a value that is also an option, such as --ttl.
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
     pub value: Option<String>,
-    /// The file that holds the value.
+    /// Read the value from this file.
     #[arg(long)]
     pub file: Option<PathBuf>,
     /// The value's zenoh encoding, such as application/json.
     #[arg(long, default_value = "")]
     pub encoding: String,
-    /// When the value ends, such as 30s.
+    /// Time to live, such as 30s.
     #[arg(long)]
     pub ttl: Option<String>,
-    /// Only when the object has this revision.
+    /// Only if the object has this revision.
     #[arg(long, group = "condition")]
     pub if_revision: Option<u64>,
-    /// Only when the key has no value.
+    /// Only if the key has no value.
     #[arg(long, group = "condition")]
     pub if_absent: bool,
-    /// Only when the key has a value.
+    /// Only if the key has a value.
     #[arg(long, group = "condition")]
     pub if_present: bool,
-    /// The request id; a repeat with the same one gets the first answer.
+    /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
 }
@@ -70,10 +70,10 @@ pub struct Delete {
     /// Delete everything that a pattern matches.
     #[arg(long)]
     pub yes: bool,
-    /// Only when the object has this revision.
+    /// Only if the object has this revision.
     #[arg(long)]
     pub if_revision: Option<u64>,
-    /// The request id; a repeat with the same one gets the first answer.
+    /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
 }
@@ -83,10 +83,10 @@ pub struct Delete {
 pub struct Increment {
     /// collection/object[/entry]
     pub key: KeyArgument,
-    /// What to add.
+    /// The amount to add.
     #[arg(long, default_value_t = 1, allow_negative_numbers = true)]
     pub by: i64,
-    /// The request id; a repeat with the same one gets the first answer.
+    /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
 }
@@ -99,7 +99,7 @@ pub struct Touch {
     /// The new time to live, or none.
     #[arg(long)]
     pub ttl: String,
-    /// The request id; a repeat with the same one gets the first answer.
+    /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
 }
@@ -110,28 +110,28 @@ pub struct Touch {
 pub struct List {
     /// collection[/object[/entry]], wildcards allowed
     pub pattern: PatternArgument,
-    /// Stop after so many.
+    /// Maximum number of results.
     #[arg(long)]
     pub limit: Option<usize>,
-    /// Print the values too.
+    /// Also print the values.
     #[arg(long)]
     pub values: bool,
-    /// Print only how many there are.
+    /// Print only the number of matches.
     #[arg(long, conflicts_with_all = ["values", "limit"])]
     pub count: bool,
-    /// Only the objects that this index finds, in its order in each partition.
+    /// List only the objects found by this index, in index order within each partition.
     #[arg(long, requires = "bounds")]
     pub index: Option<String>,
-    /// With this value: a JSON scalar, or text as it is.
+    /// Match indexed values equal to this: a JSON scalar, or literal text.
     #[arg(long, groups = ["bounds"], requires = "index", conflicts_with_all = ["ge", "lt"], allow_hyphen_values = true)]
     pub eq: Option<String>,
-    /// With this value or a higher one.
+    /// Match indexed values greater than or equal to this.
     #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
     pub ge: Option<String>,
-    /// With a lower value.
+    /// Match indexed values less than this.
     #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
     pub lt: Option<String>,
-    /// How fresh; by default the strongest that the collection offers.
+    /// Consistency level. Defaults to the strongest that the collection offers.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
 }
@@ -144,7 +144,7 @@ pub struct WatchArguments {
     /// Replay from this revision first.
     #[arg(long, value_name = "REV")]
     pub from: Option<u64>,
-    /// End after so many changes.
+    /// Exit after this many changes.
     #[arg(long)]
     pub count: Option<u64>,
 }
@@ -158,7 +158,7 @@ pub struct Txn {
     /// JSON: {"if": […], "then": […], "else": […]}; - reads stdin.
     #[arg(long)]
     pub file: PathBuf,
-    /// The request id; a repeat with the same one gets the first answer.
+    /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
 }

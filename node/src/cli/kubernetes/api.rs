@@ -19,7 +19,7 @@ use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertSt
 /// Where Kubernetes mounts the token, the namespace and the CA certificate.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A request that gets no answer, or a server error, is sent this often.
+/// Maximum number of attempts for a request that gets no response or a server error.
 const ATTEMPTS: u32 = 3;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
@@ -52,8 +52,9 @@ impl Api {
     }
 
     pub(super) fn in_pod() -> anyhow::Result<Self> {
-        let variable =
-            |name: &str| std::env::var(name).with_context(|| format!("{name}: this is not a Kubernetes pod"));
+        let variable = |name: &str| {
+            std::env::var(name).with_context(|| format!("{name} is not set: not running in a Kubernetes pod"))
+        };
         let (host, port) =
             (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
         let trusted =
@@ -71,12 +72,12 @@ impl Api {
         Ok(Api { host, port, namespace: read("namespace")?.trim().to_owned(), tls: Arc::new(tls) })
     }
 
-    /// `None` when there is no such object.
+    /// Returns `None` if the object does not exist.
     pub(super) async fn get(&self, kind: Kind, name: &str) -> anyhow::Result<Option<Value>> {
         self.request(Method::GET, &self.path(kind, name), None).await
     }
 
-    /// Fails when the object exists.
+    /// Fails if the object already exists.
     pub(super) async fn create(&self, kind: Kind, object: &Value) -> anyhow::Result<()> {
         let path = self.path(kind, "");
         let created = self.request(Method::POST, path.trim_end_matches('/'), Some(object)).await?;
@@ -86,7 +87,7 @@ impl Api {
     /// Applies a JSON merge patch (RFC 7396).
     pub(super) async fn patch(&self, kind: Kind, name: &str, patch: &Value) -> anyhow::Result<()> {
         let patched = self.request(Method::PATCH, &self.path(kind, name), Some(patch)).await?;
-        patched.map(drop).with_context(|| format!("{kind:?} {name} was deleted meanwhile"))
+        patched.map(drop).with_context(|| format!("{kind:?} {name} was deleted concurrently"))
     }
 
     fn path(&self, kind: Kind, name: &str) -> String {
@@ -108,7 +109,7 @@ impl Api {
         let mut attempt = 1;
         let (status, answer) = loop {
             let sent = tokio::time::timeout(TIMEOUT, self.send(&method, path, body)).await;
-            match sent.unwrap_or_else(|_| bail!("no answer within {TIMEOUT:?}")) {
+            match sent.unwrap_or_else(|_| bail!("no response within {TIMEOUT:?}")) {
                 Ok((status, answer)) if !status.is_server_error() || attempt == ATTEMPTS => {
                     break (status, answer);
                 }
@@ -146,7 +147,7 @@ impl Api {
             .uri(path)
             .header(header::HOST, server.to_string())
             .header(header::USER_AGENT, "odgm")
-            // Read for each request: the kubelet renews it.
+            // Read the token for each request, because the kubelet renews it.
             .header(header::AUTHORIZATION, format!("Bearer {}", read("token")?.trim()))
             .header(
                 header::CONTENT_TYPE,

@@ -11,10 +11,10 @@ use crate::output::{Failure, say};
 pub(super) async fn run(common: &Common, change: &Prepare) -> anyhow::Result<()> {
     let Prepare { name, replicas, .. } = change;
     if !Api::is_available() {
-        // It is not known whether there is a cluster, or whether it becomes smaller.
+        // Without the API it is unknown whether a cluster exists, or whether it is being scaled down.
         return match remove_from(common, name, *replicas).await {
             Err(error) if matches!(error.downcast_ref(), Some(Failure::Unreachable(_))) => {
-                say(&format!("no node is removed: {error}"));
+                say(&format!("no node was removed: {error}"));
                 Ok(())
             }
             done => done,
@@ -62,7 +62,8 @@ async fn add_service_ports(api: &Api, name: &str, wanted: &Value) -> anyhow::Res
     }
 }
 
-/// The live ports and the wanted ones that add a protocol to one of their numbers; `None` when there are none to add.
+/// Returns the live ports plus the wanted ports that add a protocol to an existing port number, or `None` if
+/// there are none to add.
 fn ports_with(live: &Value, wanted: &Value) -> Option<Vec<Value>> {
     let mut ports = live.as_array()?.clone();
     let adds_protocol = |port: &&Value| {

@@ -13,15 +13,15 @@ use crate::cli::session::Connected;
 use crate::output::say;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Between the attempts of a pod whose removal was refused.
+/// Delay before retrying a refused removal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns when the pod may stop. While its node cannot be removed, the pod keeps serving: until the StatefulSet is scaled up
-/// again, or the grace period ends.
+/// Returns when the pod may stop. While its node cannot be removed, the pod keeps serving until the
+/// StatefulSet is scaled up again or the grace period ends.
 pub(super) async fn before_stop(common: &Common, pod: &str) -> anyhow::Result<()> {
     let (name, ordinal) = split(pod).with_context(|| format!("{pod} is not a pod of a StatefulSet"))?;
     let api = Api::in_pod()?;
-    // With no pods at all the cluster is stopped, not made smaller.
+    // Scaling to zero stops the cluster instead of shrinking it.
     let scaled_down_to = async || -> anyhow::Result<Option<u64>> {
         let set = api.get(Kind::StatefulSet, name).await?.unwrap_or_default();
         let is_deleted = !set["metadata"]["deletionTimestamp"].is_null();
@@ -110,7 +110,7 @@ fn next_step(nodes: &Value, name: &str, replicas: u64) -> Step {
     highest.map_or(Step::Done, |(set, ordinal)| Step::Remove(format!("{set}-{ordinal}")))
 }
 
-/// The StatefulSet and the ordinal of a pod.
+/// Splits a pod name into its StatefulSet and its ordinal.
 fn split(pod: &str) -> Option<(&str, u64)> {
     let (name, ordinal) = pod.rsplit_once('-')?;
     Some((name, ordinal.parse().ok()?))

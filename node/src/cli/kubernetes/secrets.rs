@@ -1,4 +1,4 @@
-//! Creates the Secrets for access control once, and never replaces a password, the cluster secret or the authority.
+//! Creates the Secrets for access control once, and never replaces a password, the cluster secret or the CA.
 //!
 //! | Secret | keys |
 //! |---|---|
@@ -38,8 +38,9 @@ async fn ensure_certificate(api: &Api, name: &str, names: &[String]) -> anyhow::
         let Some(missing) = missing_name(&field(installed, "tls.crt")?, names)? else { return Ok(()) };
         if ca.as_ref().is_none_or(|ca| ca["data"]["ca.crt"] != installed["data"]["ca.crt"]) {
             bail!(
-                "the certificate in Secret {tls_name} is not valid for {missing}, and the key of its authority was not \
-                 kept. Delete that Secret and upgrade again to get a new authority; all clients then need its ca.crt"
+                "the certificate in Secret {tls_name} is not valid for {missing}, and the key of its CA \
+                 was not kept. Delete that Secret and upgrade again to get a new CA; all clients then \
+                 need its ca.crt"
             );
         }
     }
@@ -76,7 +77,8 @@ fn authority(name: &str) -> CertificateParams {
     parameters
 }
 
-/// A certificate for these names and its key, in PEM. It does not expire: nothing would renew it.
+/// Issues a certificate for these names and returns it with its key, in PEM. It does not expire, because
+/// nothing would renew it.
 fn issue(name: &str, names: &[String], ca_key: &str) -> anyhow::Result<(String, String)> {
     let issuer = Issuer::new(authority(name), KeyPair::from_pem(ca_key).context("ca.key")?);
     let (mut parameters, key) = (CertificateParams::new(names)?, KeyPair::generate()?);
@@ -84,13 +86,13 @@ fn issue(name: &str, names: &[String], ca_key: &str) -> anyhow::Result<(String, 
     Ok((parameters.signed_by(&key, &issuer)?.pem(), key.serialize_pem()))
 }
 
-/// The first name for which a certificate is not valid.
+/// Returns the first name for which the certificate is not valid.
 fn missing_name<'a>(certificate: &str, names: &'a [String]) -> anyhow::Result<Option<&'a String>> {
     let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).context("tls.crt")?;
     let parsed = ParsedCertificate::try_from(&certificate).context("tls.crt")?;
     for name in names {
         let example = ServerName::try_from(name.replacen('*', "any", 1));
-        let example = example.with_context(|| format!("{name:?} is no host name or IP address"))?;
+        let example = example.with_context(|| format!("{name:?} is not a valid host name or IP address"))?;
         if verify_server_name(&parsed, &example).is_err() {
             return Ok(Some(name));
         }
@@ -98,7 +100,8 @@ fn missing_name<'a>(certificate: &str, names: &'a [String]) -> anyhow::Result<Op
     Ok(None)
 }
 
-/// What keeps Helm, Argo CD and Flux from deleting a Secret that an earlier chart has rendered.
+/// Returns the annotations that keep Helm, Argo CD and Flux from deleting a Secret rendered by an earlier
+/// chart.
 fn keep() -> Value {
     json!({
         "helm.sh/resource-policy": "keep",
