@@ -1,1 +1,1 @@
-//! Examples of odgm: one file each beside this folder, each run by a test in `tests/it`.
+//! Examples for odgm. Each is a single file next to this directory, and is run by a test in `tests/it`.

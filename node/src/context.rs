@@ -1,4 +1,4 @@
-//! What the parts of a node share: each finds the others here. Nothing here runs by itself.
+//! State shared by the components of a node, through which they find each other. This module runs no tasks.
 
 pub(crate) mod access_status;
 pub(crate) mod client_reach;
@@ -41,21 +41,21 @@ use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::messages::ReplicaReport;
 use crate::stores::Stores;
 
-/// Why a node stopped by itself.
+/// The reason why a node stopped on its own.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The log could not be written or synced: nothing is acknowledged any more.
-    #[error("the storage failed: {0}")]
+    /// The log could not be written or synced, so no further writes are acknowledged.
+    #[error("storage failure: {0}")]
     Storage(String),
     /// Another process runs as this node, or the node was replaced or removed.
     #[error("{0}")]
     Identity(String),
-    /// A part could not start.
+    /// A component failed to start.
     #[error("{0}")]
     Start(String),
 }
 
-/// What the parts of a node share: one per node, from its start to its end.
+/// State shared by the components of a node. There is one per node, for its entire lifetime.
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) config: NodeConfig,
@@ -63,11 +63,11 @@ pub(crate) struct NodeContext {
     pub(crate) stores: Arc<Stores>,
     /// The session that clients connect to.
     pub(crate) client: Arc<dyn Session>,
-    /// The same session, for what can make it leave its network.
+    /// The same session, with the operations that disconnect it from its network.
     pub(crate) clients: Arc<ClientSession>,
     pub(crate) access: AccessStatus,
     pub(crate) other_clusters: OtherClusters,
-    /// To the other nodes.
+    /// Links to the other nodes.
     pub(crate) links: Arc<Links>,
     pub(crate) factory: ShardFactory<CoreRuntime>,
     pub(crate) volume: Arc<VolumeGuard>,
@@ -76,7 +76,7 @@ pub(crate) struct NodeContext {
     pub(crate) low_disks: LowDisks,
     pub(crate) client_reach: ClientReach,
     pub(crate) disk_probe: DiskProbe,
-    /// Whether the node was ready when that was last checked.
+    /// Whether the node was ready at the last check.
     pub(crate) ready: AtomicBool,
     pub(crate) shards: Shards,
     pub(crate) consistency: Consistency,
@@ -84,7 +84,7 @@ pub(crate) struct NodeContext {
     pub(crate) budget: Arc<Budget>,
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
-    /// This node was removed from its cluster, and runs until no group needs it.
+    /// Whether this node was removed from its cluster. It keeps running until no group needs it.
     pub(crate) was_removed: AtomicBool,
     pub(crate) system: OnceLock<Arc<SystemShard>>,
     started: Instant,
@@ -92,7 +92,7 @@ pub(crate) struct NodeContext {
 }
 
 impl NodeContext {
-    /// The parts of a node that has just opened its storage and its sessions.
+    /// Creates the context of a node that has just opened its storage and its sessions.
     pub(crate) fn new(
         config: NodeConfig,
         stores: Arc<Stores>,
@@ -138,17 +138,17 @@ impl NodeContext {
         })
     }
 
-    /// The system shard; `None` until this node is a member.
+    /// Returns the system shard, or `None` until this node is a member.
     pub(crate) fn system(&self) -> Option<Arc<SystemShard>> {
         self.system.get().cloned()
     }
 
-    /// The cluster's records as this node knows them; empty before it is a member.
+    /// Returns this node's copy of the cluster records, which is empty until the node is a member.
     pub(crate) fn records(&self) -> Arc<ClusterMap> {
         self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
     }
 
-    /// The limits of requests to a collection: its own, and no more than those of this node.
+    /// Returns the request limits of a collection, capped by the limits of this node.
     pub(crate) fn limits_of(&self, spec: &LimitsSpec) -> Limits {
         let of_node = self.limits.value_bytes;
         let value_bytes = spec.value_bytes.map_or(of_node, |size| size.bytes().min(of_node));
@@ -160,7 +160,7 @@ impl NodeContext {
         Limits { value_bytes, quota, ..self.limits.clone() }
     }
 
-    /// The Raft replica of a group on this node.
+    /// Returns the local Raft replica of a group.
     pub(crate) fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
         match group {
             SYSTEM_GROUP => self.system().map(|system| system.raft.clone()),
@@ -168,7 +168,8 @@ impl NodeContext {
         }
     }
 
-    /// The groups whose replica here is behind for lack of room. One that left out an entry may have been elected since.
+    /// Returns the groups whose local replica lags for lack of disk space. A replica that dropped an entry
+    /// may have been elected leader since.
     pub(crate) fn behind_for_lack_of_room(&self) -> BTreeSet<GroupId> {
         let mut groups = self.factory.raft_router.room().behind();
         groups.retain(|group| {
@@ -177,7 +178,7 @@ impl NodeContext {
         groups
     }
 
-    /// The replicas of this node, with the voters of the groups that it leads.
+    /// Returns the replicas of this node, with the voters of the groups that it leads.
     pub(crate) fn replica_reports(&self) -> Vec<ReplicaReport> {
         let system = self.system().map(|system| ReplicaReport {
             group: SYSTEM_GROUP,
@@ -192,20 +193,21 @@ impl NodeContext {
         system.into_iter().chain(shards).collect()
     }
 
-    /// The node that serves a group: a replica here knows it best, else what the nodes report counts.
+    /// Returns the node that serves a group, according to the local replica if possible, otherwise according
+    /// to the reports of the nodes.
     pub(crate) fn server_of(&self, group: GroupId) -> Option<NodeId> {
         let here = self.shards.get(group).and_then(|running| running.serving());
         here.or_else(|| self.serving.of(group, self.now()))
     }
 
-    /// Time since the start.
+    /// Returns the node's uptime.
     pub(crate) fn now(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// Makes the node stop; the first reason counts.
+    /// Stops the node. Only the first failure is recorded.
     pub(crate) fn fail(&self, failure: Failure) {
-        tracing::error!(%failure, "this node stops");
+        tracing::error!(%failure, "stopping the node after a failure");
         self.failure.send_if_modified(|known| {
             let first = known.is_none();
             if first {

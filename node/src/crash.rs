@@ -1,19 +1,20 @@
-//! Ends the process when one of its threads panics.
+//! Exits the process when any of its threads panics.
 //!
-//! A panic poisons the locks that the thread held, those of zenoh and of the node. The process would look alive, with
-//! links that can't send and shards that do not answer. After a restart the node is whole: what it acknowledged is on
-//! disk.
+//! A panic poisons the locks that the thread held, in both zenoh and the node. The process would appear
+//! alive, with links that cannot send and shards that do not respond. A restart recovers fully, because all
+//! acknowledged writes are on disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::output;
 
-/// The process is already stopping.
+/// Whether the process is already stopping.
 static STOPPING: AtomicBool = AtomicBool::new(false);
 
-/// From now on a panic of any thread ends the process with [`output::FAULT`], once it was printed and logged.
+/// Installs a panic hook that prints and logs a panic in any thread, then exits with [`output::FAULT`].
 ///
-/// `odgm start` does so. A program with a node inside calls it too, unless it notices panics itself and restarts.
+/// `odgm start` calls this. A program that embeds a node should also call it, unless it detects panics and
+/// restarts on its own.
 pub fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -21,17 +22,18 @@ pub fn end_on_panic() {
         if cfg!(panic = "unwind") && STOPPING.load(Ordering::Relaxed) {
             return;
         }
-        let thread = std::thread::current().name().unwrap_or("without a name").to_owned();
+        let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
         tracing::error!(
             thread,
             code = output::FAULT,
-            "a thread panicked, a fault of the program: the node ends"
+            "internal error: a thread panicked; the node is exiting"
         );
         std::process::exit(output::FAULT.into());
     }));
 }
 
-/// Notes that the process is stopping: where panics unwind, none ends it from now on before the rest is closed.
+/// Records that the process is stopping. If panics unwind, they no longer exit the process, so that shutdown
+/// can complete.
 pub(crate) fn stopping() {
     STOPPING.store(true, Ordering::Relaxed);
 }
@@ -54,7 +56,7 @@ mod tests {
                 let _held = LOCK.lock();
                 panic!("the codec can't write");
             });
-            // As a node whose other threads go on.
+            // Simulates a node whose other threads keep running.
             let _ = held.unwrap().join();
             std::process::exit(0);
         }

@@ -1,5 +1,5 @@
-//! The HTTP port: probes, metrics, status. It is read only and never waits for a quorum. The number and the duration of
-//! connections are limited, so that clients that hold them open can't block the probes.
+//! The HTTP port: probes, metrics and status. It is read-only and never waits for a quorum. Connections are
+//! limited in number and duration, so that clients that hold them open cannot block the probes.
 
 mod token;
 
@@ -28,19 +28,19 @@ use self::token::Caller;
 pub use self::token::TokenFile;
 use crate::checks::Check;
 
-/// How many requests read the status at the same time.
+/// Maximum number of concurrent status reads.
 const STATUS_READS: usize = 16;
-/// How long reading the status may take.
+/// Timeout for reading the status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the port shows of the node.
+/// The node state exposed on the HTTP port.
 #[derive(Clone)]
 pub struct Views {
-    /// The conditions for the node to be ready.
+    /// The readiness checks of the node.
     pub checks: Arc<dyn Fn() -> Vec<Check> + Send + Sync>,
     /// The node, its shards and its layers.
     pub status: Arc<dyn Fn() -> serde_json::Value + Send + Sync>,
-    /// Prometheus' text format.
+    /// Metrics in the Prometheus text format.
     pub metrics: Arc<dyn Fn() -> String + Send + Sync>,
 }
 
@@ -62,15 +62,15 @@ impl HttpServer {
     /// Listens on `host:port` and serves until stopped.
     ///
     /// # Errors
-    /// When the address can't be listened on.
+    /// Fails if the address cannot be bound.
     pub async fn start(listen: &str, views: Views) -> std::io::Result<Self> {
         Self::bounded(listen, router(views), Bounds::default()).await
     }
 
-    /// The same, where callers from other machines show a token for all but the probes.
+    /// Like `start`, but remote callers must present a token for everything except the probes.
     ///
     /// # Errors
-    /// When the address can't be listened on.
+    /// Fails if the address cannot be bound.
     pub async fn start_with_token(listen: &str, views: Views, token: TokenFile) -> std::io::Result<Self> {
         let router = router(views).layer(middleware::from_fn_with_state(token, token::admit));
         Self::bounded(listen, router, Bounds::default()).await
@@ -84,12 +84,12 @@ impl HttpServer {
         Ok(HttpServer { address, stop, task })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Stops; connections that are idle or slow are dropped.
+    /// Stops the server. Idle and slow connections are dropped.
     pub async fn stop(self) {
         self.stop.cancel();
         let abort = self.task.abort_handle();
@@ -99,16 +99,16 @@ impl HttpServer {
     }
 }
 
-/// The limits of connections.
+/// Connection limits.
 #[derive(Debug, Clone, Copy)]
 struct Bounds {
-    /// How many are open at the same time; others wait to be accepted.
+    /// Maximum number of open connections; further connections wait to be accepted.
     connections: usize,
-    /// How long the head of a request may take, from its beginning or from the end of the last request.
+    /// Timeout for reading a request head, measured from its start or from the end of the previous request.
     head: Duration,
-    /// After this time a connection takes no new request.
+    /// Age after which a connection accepts no new requests.
     age: Duration,
-    /// How long a request may still take then, or when the server stops.
+    /// Grace period for an in-flight request when the connection reaches that age or the server stops.
     end: Duration,
 }
 
@@ -141,8 +141,8 @@ async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: Canc
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "the http port could not accept a connection");
-                // Perhaps too many files are open; some may be closed soon.
+                tracing::warn!(%error, "failed to accept an HTTP connection");
+                // The process may have run out of file descriptors; some may be released soon.
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -155,7 +155,7 @@ fn from_caller(router: &Router, ip: IpAddr) -> Router {
     router.clone().layer(Extension(Caller(ip)))
 }
 
-/// Answers the requests of one connection.
+/// Serves the requests of one connection.
 async fn answer(stream: TcpStream, router: Router, bounds: Bounds, stop: CancellationToken) {
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -170,7 +170,7 @@ async fn answer(stream: TcpStream, router: Router, bounds: Bounds, stop: Cancell
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection of the http port failed");
+        tracing::debug!(%error, "HTTP connection failed");
     }
 }
 
@@ -185,10 +185,10 @@ fn router(views: Views) -> Router {
         .with_state(views)
 }
 
-/// Reads the status, which may need the disk. If the disk hangs, requests get an error after a timeout, and further
-/// requests at once.
+/// Reads the status, which may require disk I/O. If the disk hangs, pending requests fail after a timeout and
+/// further requests fail immediately.
 async fn status(views: Views, reads: Arc<Semaphore>) -> Response {
-    let refused = (StatusCode::SERVICE_UNAVAILABLE, "the disk does not answer: see /readyz?verbose\n");
+    let refused = (StatusCode::SERVICE_UNAVAILABLE, "the disk is not responding: see /readyz?verbose\n");
     let Ok(place) = reads.try_acquire_owned() else { return refused.into_response() };
     let reading = tokio::task::spawn_blocking(move || {
         let status = (views.status)();
@@ -225,10 +225,10 @@ async fn readyz(State(views): State<Views>, RawQuery(query): RawQuery) -> Respon
     (status, format!("{lines}{word}\n")).into_response()
 }
 
-/// A line for a node that is ready, but refuses commands that add data.
+/// Returns the line for a node that is ready but rejects commands that add data.
 fn nearly_full(status: &serde_json::Value) -> Option<String> {
     let disk = status.pointer("/health/disk").filter(|disk| disk["read_only"] == true)?;
-    Some(format!("[!] disk: only deletes are taken, {}\n", disk["reason"].as_str()?))
+    Some(format!("[!] disk: only deletes are accepted, {}\n", disk["reason"].as_str()?))
 }
 
 async fn metrics(State(views): State<Views>) -> Response {
@@ -274,13 +274,13 @@ mod tests {
         assert!(fetch(server.address(), "/livez").await.starts_with("HTTP/1.1 200"));
         for mut stream in silent {
             let mut reply = Vec::new();
-            // A reset is an end too.
+            // A reset also counts as a close.
             let _ = stream.read_to_end(&mut reply).await;
         }
         server.stop().await;
     }
 
-    /// On one thread: a call that waited there would keep all others from being answered.
+    /// Runs on a single thread, so that a blocking call would stall all other requests.
     #[tokio::test]
     async fn a_status_that_waits_for_the_disk_keeps_no_probe_waiting() {
         let (answer, disk) = std::sync::mpsc::channel::<()>();

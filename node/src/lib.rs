@@ -1,8 +1,8 @@
 //! The odgm node: configuration, lifecycle, administration and command line.
 //!
-//! The groups of modules stand in the order in which they use each other, from the top down.
+//! The module groups are listed in dependency order, from the top down.
 
-// The program, and how it talks to people.
+// The program and its user interface.
 mod bench;
 pub mod cli;
 pub mod crash;
@@ -11,22 +11,22 @@ pub mod output;
 pub mod telemetry;
 mod terminal;
 
-// A node, from its start to its end.
+// Node lifecycle.
 pub mod node;
 
-// What a running node does.
+// Activities of a running node.
 mod admin;
 mod consistency;
 mod message_handler;
 mod monitor;
 mod shards;
 
-// What it says about itself.
+// Status reporting.
 mod availability;
 mod checks;
 mod status;
 
-// What its parts share, and what that consists of.
+// Shared state and its components.
 mod access;
 mod client_port;
 mod client_session;

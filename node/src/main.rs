@@ -1,7 +1,7 @@
 //! The odgm program.
 
-/// A node allocates on many threads and frees on others; under load a tenth of its sampled time went to
-/// the allocator of glibc.
+/// A node allocates on many threads and frees on others. Under load, the glibc allocator accounted for a
+/// tenth of the profile samples.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

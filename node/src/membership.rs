@@ -1,4 +1,4 @@
-//! This node as a member of its cluster: who it is, how it becomes a member, and the records that all members share.
+//! Cluster membership of this node: its identity, how it joins, and the records that all members share.
 
 pub(crate) mod abandoned_records;
 pub(crate) mod bootstrap;

@@ -1,4 +1,4 @@
-//! Handles the requests of other nodes that are not about a shard's own replication.
+//! Handles requests from other nodes, except for shard replication traffic.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use crate::membership::bootstrap;
 use crate::membership::system::{ChangeError, SystemShard};
 use crate::messages::{self, Hello, LogEnd, NodeReply, NodeRequest, ask};
 
-/// Requests that may wait. More are dropped, and their senders ask again.
+/// Capacity of the request queue. Excess requests are dropped, and their senders retry.
 const QUEUE: usize = 1024;
 
-/// Passes the shards' messages on to their routers, and puts the requests of nodes into a queue.
+/// Forwards shard messages to their routers, and enqueues node requests.
 pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let (raft, mst) = (context.factory.raft_router.clone(), context.factory.mst_router.clone());
@@ -32,10 +32,10 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
         Some(&messages::FAMILY) => {
-            // A full queue drops the message; its sender asks again.
+            // If the queue is full, the message is dropped and its sender retries.
             let _ = sender.try_send(incoming);
         }
-        _ => tracing::debug!(from = %incoming.from, "a message of an unknown family"),
+        _ => tracing::debug!(from = %incoming.from, "dropping a message of an unknown family"),
     };
     context.links.serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
     receiver
@@ -80,19 +80,19 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
 /// Sends a request to the node that serves the system shard, which may be this one.
 ///
 /// # Errors
-/// In words: nobody serves it, no reply, or why it refused.
+/// Describes the failure: no node serves the system shard, there was no reply, or the request was rejected.
 pub(crate) async fn ask_system_shard(context: &Arc<NodeContext>, request: NodeRequest) -> Result<(), String> {
-    let system = context.system().ok_or("this node is no member yet")?;
+    let system = context.system().ok_or("this node is not a cluster member yet")?;
     let reply = if system.serves() {
         handle(context, PeerId(context.node.0), Uuid::nil(), request).await
     } else {
-        let serving = system.raft.status().borrow().serving.ok_or("nobody serves the system shard")?;
+        let serving = system.raft.status().borrow().serving.ok_or("no node serves the system shard")?;
         ask(&context.links, PeerId(serving.0), &request).await?
     };
     match reply {
         NodeReply::Done => Ok(()),
         NodeReply::Refused(reason) => Err(reason),
-        _ => Err("an answer to another question".into()),
+        _ => Err("unexpected reply type".into()),
     }
 }
 
@@ -138,11 +138,13 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         },
         NodeRequest::IsRemoved { group, replica } => match context.raft(group) {
             Some(raft) if raft.is_without(replica) => NodeReply::Done,
-            _ => NodeReply::Refused("this node does not serve the group, or the group counts on it".into()),
+            _ => NodeReply::Refused(
+                "this node does not serve the group, or the group still depends on the replica".into(),
+            ),
         },
         NodeRequest::Log { group } => match context.raft(group) {
             Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
-            None => NodeReply::Refused("no replica of the group runs here".into()),
+            None => NodeReply::Refused("no replica of the group runs on this node".into()),
         },
         NodeRequest::Consistency { group, request } => {
             NodeReply::Consistency(consistency::answer::answer(context, group, request).await)
@@ -229,8 +231,8 @@ fn is_member(context: &NodeContext, node: NodeId) -> bool {
     system.is_some_and(|system| system.map().borrow().nodes.contains_key(&node))
 }
 
-/// Whether a node was removed from this cluster. Only the leader of the system shard says so, after a quorum has
-/// confirmed that it leads: other nodes may not know a new member yet.
+/// Whether a node was removed from this cluster. Only the leader of the system shard reports this, after a
+/// quorum has confirmed its leadership, because other nodes may not know about a new member yet.
 async fn was_removed(context: &NodeContext, node: NodeId) -> bool {
     let Some(system) = context.system().filter(|system| system.serves()) else { return false };
     if system.map().borrow().nodes.contains_key(&node) || system.raft.read_barrier().await.is_err() {
@@ -239,7 +241,7 @@ async fn was_removed(context: &NodeContext, node: NodeId) -> bool {
     match ClusterMap::read(&system.raft.view()) {
         Ok(map) => map.counters.is_some() && !map.nodes.contains_key(&node),
         Err(error) => {
-            tracing::error!(%error, "the cluster's records can't be read");
+            tracing::error!(%error, "failed to read the cluster records");
             false
         }
     }

@@ -1,7 +1,8 @@
-//! What nodes ask and tell each other outside of their shards: who they are, who is a member, and who serves what.
+//! Messages between nodes outside of shard replication: identity, membership, and which node serves which
+//! shard.
 //!
-//! One byte that tells them from the messages of the shards, then JSON: they are few, and a person who reads a trace
-//! should understand them.
+//! A message is one byte that distinguishes it from shard messages, followed by JSON. These messages are
+//! infrequent, and should be readable in a trace.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,18 +20,18 @@ use uuid::Uuid;
 
 use crate::consistency::messages::{CheckReply, CheckRequest};
 
-/// How long a node may take to answer.
+/// Timeout for a node's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first byte of a node's message.
+/// The first byte of a node message.
 pub(crate) const FAMILY: u8 = 2;
 
-/// What one node asks or tells another.
+/// A request or notification from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NodeRequest {
-    /// Who are you, and which cluster do you belong to?
+    /// Requests the receiver's identity and cluster.
     Hello,
-    /// You are an initial member of this new cluster. Repeats change nothing.
+    /// Makes the receiver an initial member of a new cluster. Idempotent.
     #[serde(rename = "found")]
     Bootstrap {
         /// The cluster's id.
@@ -38,21 +39,22 @@ pub(crate) enum NodeRequest {
         /// All initial members.
         members: Vec<NodeRecord>,
     },
-    /// You are a new member of this cluster. Repeats change nothing.
+    /// Makes the receiver a new member of this cluster. Idempotent.
     #[serde(rename = "adopt")]
     Join {
         /// The cluster's id.
         cluster: Uuid,
-        /// Your record.
+        /// The receiver's record.
         record: NodeRecord,
     },
-    /// Create those of these collections that do not exist. For the node that serves the system shard.
+    /// Creates the listed collections that do not exist. Sent to the node that serves the system shard.
     #[serde(rename = "ensure")]
     CreateCollections {
-        /// The collections of the asking node's configuration.
+        /// The collections in the sender's configuration.
         collections: Vec<CollectionSpec>,
     },
-    /// Was this replica removed from its group, for good? For the node that serves the group.
+    /// Asks whether this replica was permanently removed from its group. Sent to the node that serves the
+    /// group.
     #[serde(rename = "without")]
     IsRemoved {
         /// The group.
@@ -60,35 +62,36 @@ pub(crate) enum NodeRequest {
         /// The replica.
         replica: ReplicaId,
     },
-    /// The records name a new replica of this group on my node, but the old one is still here: name the old one
-    /// instead. For the node that serves the system shard.
+    /// The records assign a new replica of this group to the sender, which still has the old one. Requests
+    /// that the records list the old replica instead. Sent to the node that serves the system shard.
     #[serde(rename = "keep")]
     KeepReplica {
         /// The group.
         group: GroupId,
-        /// The replica that is here.
+        /// The sender's existing replica.
         replica: ReplicaId,
     },
-    /// Whether my disk is nearly full. One-way.
+    /// Reports whether the sender's disk is nearly full. One-way.
     #[serde(rename = "room")]
     DiskSpace {
-        /// It takes only what frees space.
+        /// Whether the sender accepts only commands that free space.
         #[serde(rename = "short")]
         low: bool,
-        /// Absent while my replicas take all that they are sent.
+        /// Absent while the sender's replicas accept everything that is sent to them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         behind: Option<Behind>,
     },
-    /// The group may have lost changes that it had acknowledged: replace this incarnation of its collection by a new
-    /// one. For the node that serves the system shard.
+    /// Replaces this incarnation of the group's collection with a new one, because the group may have lost
+    /// acknowledged changes. Sent to the node that serves the system shard.
     #[serde(rename = "renew")]
     RenewIncarnation {
         /// The group.
         group: GroupId,
-        /// The incarnation that the asking node knows.
+        /// The incarnation known to the sender.
         incarnation: String,
     },
-    /// This replica is to serve its group from now on: name it first. For the node that serves the system shard.
+    /// Lists this replica first, so that it serves its group from now on. Sent to the node that serves the
+    /// system shard.
     PreferReplica {
         /// The group.
         group: GroupId,
@@ -102,50 +105,51 @@ pub(crate) enum NodeRequest {
         /// The step.
         request: CheckRequest,
     },
-    /// Which replicas do you run, and who votes in the groups that you serve?
+    /// Requests the receiver's running replicas, and the voters of the groups that it serves.
     Replicas,
-    /// What are the cluster's records now? Asked by a node that was removed, and gets no changes any more. For the node
-    /// that serves the system shard.
+    /// Requests the current cluster records. Sent to the node that serves the system shard by a removed node,
+    /// which no longer receives changes.
     Records,
-    /// I serve these groups in these terms. One-way.
+    /// Reports the groups that the sender serves, with their terms. One-way.
     Serving {
         /// Groups with their terms.
         groups: Vec<(GroupId, u64)>,
-        /// Whether I am ready. Earlier versions do not say so.
+        /// Whether the sender is ready. Earlier versions omit this field.
         #[serde(default)]
         ready: bool,
     },
-    /// What is the last log entry of your replica of this group, and may entries be missing that it acknowledged?
+    /// Requests the last log entry of the receiver's replica of this group, and whether acknowledged entries
+    /// may be missing.
     Log {
         /// The group.
         group: GroupId,
     },
 }
 
-/// The replicas of a node that are behind for lack of room.
+/// The replicas of a node that lag for lack of disk space.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Behind {
-    /// Their groups.
+    /// The groups of these replicas.
     pub(crate) groups: BTreeSet<GroupId>,
-    /// The size of a snapshot that would fit.
+    /// The largest snapshot size that would fit.
     pub(crate) snapshot_bytes: u64,
 }
 
-/// The answer.
+/// The reply to a node request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum NodeReply {
-    /// The answer to a hello.
+    /// The reply to a hello.
     Hello(Hello),
-    /// Done, and durable.
+    /// The request succeeded and is durable.
     Done,
-    /// Not done.
+    /// The request was rejected.
     Refused(String),
-    /// The answer to a step of a consistency check.
+    /// The reply to a step of a consistency check.
     Consistency(CheckReply),
     /// The log of a replica.
     Log(LogEnd),
-    /// The replicas that a node runs, and the other clusters that it saw.
+    /// The replicas that a node runs, and the other clusters that it has seen.
     Replicas {
         /// The replicas.
         replicas: Vec<ReplicaReport>,
@@ -161,7 +165,7 @@ pub(crate) enum NodeReply {
 pub(crate) struct LogEnd {
     /// Term and index of the last entry; `None` for an empty log.
     pub(crate) last: Option<(u64, u64)>,
-    /// Entries that the replica acknowledged may be missing.
+    /// Whether entries that the replica acknowledged may be missing.
     pub(crate) incomplete: bool,
 }
 
@@ -172,55 +176,57 @@ impl LogEnd {
     }
 }
 
-/// A replica on the node that replies.
+/// A replica on the replying node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplicaReport {
-    /// Its group.
+    /// The group.
     pub(crate) group: GroupId,
     /// The replica.
     pub(crate) replica: ReplicaId,
-    /// The voters of the group, if this replica leads it.
+    /// The voters of the group, if this replica is the leader.
     pub(crate) votes: Option<Votes>,
 }
 
-/// Who a node is.
+/// A node's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
-    /// Its id.
+    /// The node id.
     pub(crate) node: NodeId,
-    /// Its configured name.
+    /// The configured name.
     pub(crate) name: String,
-    /// Its configured zone.
+    /// The configured zone.
     pub(crate) zone: String,
-    /// Its cluster.
+    /// The cluster that the node belongs to.
     pub(crate) cluster: Option<Uuid>,
-    /// The node that asks was a member of this cluster, and is no longer.
+    /// Whether the requesting node was removed from this cluster.
     pub(crate) you_were_replaced: bool,
-    /// It leads the cluster's records, and they name the node that asks. Earlier versions do not say so.
+    /// Whether the node is the leader of the system shard and the records list the requesting node. Earlier
+    /// versions omit this field.
     #[serde(default)]
     pub(crate) you_are_member: bool,
-    /// It belongs to no cluster, and its directory holds data of one. Earlier versions do not say so.
+    /// Whether the node belongs to no cluster but its directory holds data of one. Earlier versions omit this
+    /// field.
     #[serde(default)]
     pub(crate) holds_data: bool,
-    /// It belongs to no cluster, has no data, and wants to become a member without a command.
+    /// Whether the node belongs to no cluster, has no data, and wants to join automatically.
     #[serde(default)]
     pub(crate) auto_join: bool,
-    /// What it runs. Earlier versions do not say so.
+    /// The program that the node runs. Earlier versions omit this field.
     #[serde(default)]
     pub(crate) program: Program,
 }
 
-/// Another cluster with the same root, as a node saw it.
+/// Another cluster with the same root, as seen by a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OtherCluster {
     pub(crate) cluster: Uuid,
-    /// Its nodes that were seen.
+    /// The nodes of that cluster that were seen.
     pub(crate) nodes: BTreeSet<String>,
-    /// How long ago it was seen last.
+    /// Time since the cluster was last seen.
     pub(crate) seen_ms_ago: u64,
 }
 
-/// Encodes a message behind its family byte.
+/// Encodes a message, prefixed with the family byte.
 pub(crate) fn encode<T: Serialize>(message: &T) -> Bytes {
     let mut bytes = vec![FAMILY];
     serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
@@ -238,7 +244,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 /// Sends a request to another node, and waits for the reply.
 ///
 /// # Errors
-/// In words: no reply, or why it refused.
+/// Describes the failure: there was no reply, or the request was rejected.
 pub(crate) async fn ask(links: &Links, peer: PeerId, request: &NodeRequest) -> Result<NodeReply, String> {
     let answer = links.request(peer, Class::Control, encode(request), REQUEST_TIMEOUT);
     let bytes = answer.await.map_err(|error| error.to_string())?;
@@ -249,17 +255,17 @@ async fn hello(links: &Links, peer: PeerId) -> Option<Hello> {
     match ask(links, peer, &NodeRequest::Hello).await {
         Ok(NodeReply::Hello(hello)) => Some(hello),
         Ok(other) => {
-            tracing::warn!(%peer, ?other, "a peer did not introduce itself");
+            tracing::warn!(%peer, ?other, "unexpected reply to a hello request");
             None
         }
         Err(error) => {
-            tracing::debug!(%peer, error, "a peer does not answer yet");
+            tracing::debug!(%peer, error, "peer is not responding yet");
             None
         }
     }
 }
 
-/// Asks all connected nodes who they are; those that answer.
+/// Sends a hello to all connected nodes and returns the replies.
 pub(crate) async fn hello_all(links: &Links) -> Vec<Hello> {
     let peers: Vec<PeerId> = links.peers().keys().copied().collect();
     let mut answers = Vec::with_capacity(peers.len());

@@ -1,5 +1,5 @@
-//! What a running node watches, in tasks that end with it: its disk, its storage, whether it is ready, whether another
-//! cluster has the same root, and whether it is still a member.
+//! Monitoring tasks that run for the lifetime of a node. They watch its disk, storage, readiness and
+//! membership, and detect other clusters with the same root.
 
 pub(crate) mod disk_probe;
 pub(crate) mod disk_space;

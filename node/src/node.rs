@@ -1,9 +1,10 @@
-//! A node: starts its parts in order, and stops them in reverse. Each phase logs a line before it begins.
+//! A node: starts its components in order and stops them in reverse order. Each phase logs a line before it
+//! begins.
 //!
-//! [`Node::start`] opens the storage, the cluster's session and the clients' session, and makes sure that no other
-//! process runs with this node id. Then it returns, and a task goes on: it waits until this node is a member of a
-//! cluster, starts the system shard, and then the shards that the records want here. A node that waits for its cluster
-//! is alive, and not ready.
+//! [`Node::start`] opens the storage, the cluster session and the client session, and verifies that no other
+//! process runs with this node id. It then returns, and a background task waits until this node is a cluster
+//! member, starts the system shard, and starts the shards that the records assign to this node. A node that
+//! is waiting for its cluster is live but not ready.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,7 +41,7 @@ use crate::stores::Stores;
 use crate::tasks::Tasks;
 use crate::{checks, message_handler, status};
 
-/// How long a starting node looks for another process with its node id, at least.
+/// Minimum time for which a starting node searches for another process with its node id.
 const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
 
 /// How long a process that is about to exit waits for its sessions to close.
@@ -56,15 +57,19 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the storage and both sessions, and starts to take part. Returns before the node is ready.
+    /// Opens the storage and both sessions, and starts joining the cluster. Returns before the node is ready.
     ///
     /// # Errors
-    /// When the data directory is in use, damaged or a copy of a running node's, or a port is taken.
+    /// Fails if the data directory is in use, damaged or a copy of a running node's directory, or if a port
+    /// is in use.
     pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
         let secrets = config.read_secrets()?;
         let count = secrets.all().count();
         if count > 1 {
-            tracing::info!(count, "the cluster has several secrets: the first one signs, all are accepted");
+            tracing::info!(
+                count,
+                "multiple cluster secrets configured: signing with the first, accepting all"
+            );
         }
         let access = Access::read(&config, &secrets)?;
 
@@ -81,22 +86,22 @@ impl Node {
         let node = identity.node;
         let promise = VotePromise::open(&stores.disk, &stores.dir, config.raft.election.max.duration())?;
 
-        tracing::info!("opening the cluster's session");
+        tracing::info!("opening the cluster session");
         let options = match &access {
             Some(access) => access.between_nodes(config.cluster_session())?,
             None => config.cluster_session(),
         };
-        let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster's session")?;
+        let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster session")?;
         tracing::info!(endpoints = nodes.locators().join(" "), "listening for other nodes");
         let cluster: Arc<dyn Session> = nodes.clone();
 
-        tracing::info!(%node, "looking for other processes with this node id");
+        tracing::info!(%node, "checking for other processes with this node id");
         let epoch = new_epoch();
         let mut presence = Presence::open(&cluster, &config.cluster.name, node, epoch, secrets.clone())?;
         let listen = if config.cluster.peers.is_empty() { Duration::ZERO } else { DUPLICATE_SEARCH };
         presence.admit(listen).await?;
 
-        tracing::info!("opening the clients' session");
+        tracing::info!("opening the client session");
         let port = Arc::new(ClientPort::open(&config, access.clone(), nodes.clone()).await?);
         let guarded = match &access {
             Some(access) => Some(GuardedSession::open(access, &config, &nodes, port.session()).await?),
@@ -137,10 +142,10 @@ impl Node {
         Ok(Node { context, cluster, port, tasks })
     }
 
-    /// Completes when the node is ready and somebody serves every shard that it holds a replica of.
+    /// Completes when the node is ready and every shard with a replica on this node is being served.
     ///
     /// # Errors
-    /// When the node fails first.
+    /// Fails if the node fails before it is ready.
     pub async fn ready(&self) -> Result<(), Failure> {
         let mut failure = self.context.failure.subscribe();
         loop {
@@ -156,45 +161,47 @@ impl Node {
         }
     }
 
-    /// Whether the node can serve; the reasons why not. Never asks for a quorum.
+    /// Checks whether the node can serve requests. Never contacts a quorum.
     ///
     /// # Errors
-    /// One line for each reason.
+    /// Returns one line for each reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), Vec<String>> {
         checks::readiness(&self.context)
     }
 
-    /// The node, its shards and its layers.
+    /// Returns the status of the node, its shards and its storage layers.
     pub fn status(&self) -> serde_json::Value {
         status::status(&self.context)
     }
 
-    /// Reloads the section `access` from what `load` returns, and the files with passwords and certificates. When users,
-    /// roles or passwords change, clients lose their connections and log in again. The rest of the configuration takes effect
-    /// at the next start. Never completes; [`Node::status`] reports what could not be applied.
+    /// Reloads the `access` section from the result of `load`, along with the password and certificate files.
+    /// When users, roles or passwords change, clients are disconnected and log in again. The rest of the
+    /// configuration takes effect at the next start. Never completes; [`Node::status`] reports what could not
+    /// be applied.
     pub async fn follow_access(&self, load: impl Fn() -> anyhow::Result<NodeConfig> + Send + Sync + 'static) {
         let invalid = |error: anyhow::Error| ReloadedAccess::invalid(None, vec![format!("{error:#}")]);
         self.reload_access(Arc::new(move || load().map_or_else(invalid, ReloadedAccess::valid))).await;
     }
 
-    /// The same with what can be used of an invalid configuration.
+    /// Like `follow_access`, but also applies the usable part of an invalid configuration.
     pub(crate) async fn reload_access(&self, load: LoadAccess) {
         self.port.follow(load, &self.context.access).await;
     }
 
-    /// A handle that outlives borrows of the node, for HTTP.
+    /// Returns an owned handle to the node's state, for the HTTP server.
     pub fn probe(&self) -> Probe {
         Probe { context: self.context.clone() }
     }
 
-    /// Completes when the node failed and must stop.
+    /// Completes when the node has failed and must stop.
     pub async fn failed(&self) -> Failure {
         let mut failure = self.context.failure.subscribe();
         let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
         failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node is gone".into()))
     }
 
-    /// Whether the node has failed only to rebuild its copy of the cluster's records. Stop it and start it again.
+    /// Whether the node failed only because it must rebuild its copy of the cluster records. If so, stop it
+    /// and start it again.
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.failure.borrow(), Some(Failure::Start(_)));
         has_failed && self.context.volume.recovery().discard.contains(&SYSTEM_GROUP)
@@ -205,8 +212,9 @@ impl Node {
         self.stop_within(Duration::MAX).await;
     }
 
-    /// The same for a process that exits next, which closes its sockets anyway. zenoh closes a session only after its attempts
-    /// to connect have timed out, which takes seconds when other nodes have stopped at the same time.
+    /// Like `stop`, for a process that is about to exit, which closes its sockets anyway. zenoh closes a
+    /// session only after its connection attempts have timed out, which takes seconds if other nodes have
+    /// stopped at the same time.
     pub(crate) async fn stop_before_exit(self) {
         self.stop_within(CLOSE_BEFORE_EXIT).await;
     }
@@ -236,12 +244,12 @@ impl Node {
         let client = context.client.clone();
         let closed = tokio::task::spawn_blocking(move || {
             if !failed && let Err(error) = context.stores.log.close() {
-                tracing::error!(%error, "the log did not close cleanly");
+                tracing::error!(%error, "failed to close the log cleanly");
             }
             context.links.close();
         });
         if let Err(error) = closed.await {
-            tracing::error!(%error, "stopping failed");
+            tracing::error!(%error, "shutdown task failed");
         }
         let close = |session: Arc<dyn Session>| {
             if let Err(error) = session.close() {
@@ -254,37 +262,37 @@ impl Node {
             close(cluster);
         });
         if tokio::time::timeout(closing, sessions).await.is_err() {
-            tracing::info!("the sessions did not close in time; they close with the process");
+            tracing::info!("timed out closing the sessions; they will close when the process exits");
         }
     }
 }
 
-/// Shows the state of a node to others, such as its HTTP port.
+/// Exposes the state of a node, for example to its HTTP port.
 #[derive(Debug, Clone)]
 pub struct Probe {
     context: Arc<NodeContext>,
 }
 
 impl Probe {
-    /// What must be well for the node to serve, and what of it is not; as [`Node::readiness`].
+    /// Returns the readiness checks and their failures; see [`Node::readiness`].
     pub fn checks(&self) -> Vec<Check> {
         checks::checks(&self.context)
     }
 
-    /// As [`Node::status`].
+    /// See [`Node::status`].
     pub fn status(&self) -> serde_json::Value {
         status::status(&self.context)
     }
 }
 
-/// A number for this start of the node. Later starts have greater numbers, as far as the clock is right, and no two are
-/// equal. It has 63 bits, like node ids.
+/// Returns a unique number for this start of the node. Later starts have greater numbers, provided that the
+/// clock is correct. Like node ids, it has 63 bits.
 fn new_epoch() -> u64 {
     const RANDOM: u64 = (1 << 20) - 1;
     (CoreRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
 }
 
-/// Starts the tasks that watch the node, whether it is a member yet or not.
+/// Starts the monitoring tasks, which run whether or not the node is a member.
 fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
     tasks.spawn(watchdog::watch(context.clone(), presence));
     tasks.spawn(restore::watch(context.clone()));
@@ -297,7 +305,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(admin::health::serve(context.clone()));
 }
 
-/// The second half of the start: from the membership of a cluster to running shards.
+/// The second half of startup: from cluster membership to running shards.
 async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     let joining = context.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
@@ -315,11 +323,11 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     ));
     tasks.spawn(restore::watch_for_fork(context.clone(), system.raft.clone(), context.stop.clone()));
 
-    tracing::info!("looking for other clusters with the same root on the clients' network");
+    tracing::info!("checking for other clusters with the same root on the client network");
     let announced = other_clusters::announce(&context, membership.cluster).await;
     tasks.spawn(other_clusters::follow(context.clone(), membership.cluster, announced));
 
-    tracing::info!("starting the shards and answering clients");
+    tracing::info!("starting the shards and serving clients");
     tasks.spawn(shards::follow(context.clone()));
     tasks.spawn(leader_balance::follow(context.clone()));
     tasks.spawn(background::follow(context.clone()));
@@ -337,8 +345,12 @@ async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership
     tracing::info!("waiting until this node is a member of a cluster");
     bootstrap::wait_for_membership(&context.config, &context.links, &context.stores, &context.enrolment)
         .await?;
-    let membership =
-        context.enrolment.membership().borrow().clone().context("membership was granted and is gone")?;
+    let membership = context
+        .enrolment
+        .membership()
+        .borrow()
+        .clone()
+        .context("membership is missing after it was granted")?;
     context.links.set_cluster(membership.cluster);
 
     tracing::info!(cluster = %membership.cluster, "starting the system shard");

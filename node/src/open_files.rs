@@ -1,21 +1,22 @@
-//! The limit of open files: raises it, and divides it between the storage and the clients.
+//! Raises the open file limit and divides it between storage and clients.
 //!
-//! Services start with a soft limit of 1,024, which is meant for old programs, and may raise it to the hard limit. Each
-//! client session is an open file, or three behind the relay, and so are the tables of the storage. A node that can't open those stops.
+//! Services start with a soft limit of 1,024, intended for legacy programs, and may raise it to the hard
+//! limit. Each client session uses one file descriptor, or three behind the relay, and each storage table
+//! uses one. A node that cannot open its tables stops.
 
 use odgm_transport::options::MOST_SESSIONS;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Files that are kept for the storage, but no more than half of all.
+/// File descriptors reserved for storage, up to half of the limit.
 const STORAGE: u64 = 8_192;
-/// Files for HTTP, the connections between the nodes, logs and system libraries.
+/// File descriptors for HTTP, inter-node connections, logs and system libraries.
 const OTHERS: u64 = 192;
-/// Files of a session behind the relay: its connection, and both ends of a local socket.
+/// File descriptors per session behind the relay: its connection and both ends of a local socket.
 const RELAYED: u64 = 3;
-/// The limit to ask for when there is no hard limit: the kernel's default maximum for a process.
+/// The limit to request when there is no hard limit: the kernel's default per-process maximum.
 const UNLIMITED: u64 = 1 << 20;
 
-/// Raises the soft limit to the hard one. Returns how many client sessions there may be.
+/// Raises the soft limit to the hard limit. Returns the maximum number of client sessions.
 pub(crate) fn raise_limit(is_relayed: bool) -> usize {
     let before = getrlimit(Resource::Nofile);
     let wanted = before.maximum.unwrap_or(UNLIMITED);
@@ -24,7 +25,7 @@ pub(crate) fn raise_limit(is_relayed: bool) -> usize {
         Some(current) if current < wanted => match setrlimit(Resource::Nofile, raised) {
             Ok(()) => wanted,
             Err(error) => {
-                tracing::warn!(%error, wanted, "the limit of open files can't be raised");
+                tracing::warn!(%error, wanted, "failed to raise the open file limit");
                 current
             }
         },
@@ -34,14 +35,20 @@ pub(crate) fn raise_limit(is_relayed: bool) -> usize {
     let sessions = sessions_within(files, if is_relayed { RELAYED } else { 1 });
     let was = before.current.unwrap_or(files);
     if sessions < MOST_SESSIONS {
-        tracing::warn!(files, was, sessions, "few open files are allowed: so many client sessions are taken");
+        tracing::warn!(
+            files,
+            was,
+            sessions,
+            "the open file limit is low; reducing the maximum number of client sessions"
+        );
     } else {
-        tracing::info!(files, was, sessions, "open files, and how many client sessions are taken");
+        tracing::info!(files, was, sessions, "open file limit and maximum number of client sessions");
     }
     sessions
 }
 
-/// What is left for clients, minus a reserve for connections that are being made: a fifth, and 1,000 at most.
+/// Returns the number of sessions that fit in the remaining descriptors, minus a reserve for pending
+/// connections: one fifth, up to 1,000.
 fn sessions_within(files: u64, per_session: u64) -> usize {
     let clients = files.saturating_sub(STORAGE.min(files / 2) + OTHERS) / per_session;
     let connecting = (clients / 5).min(1_000);

@@ -1,4 +1,4 @@
-//! How results and failures of a command are printed, and the exit codes they end with.
+//! Prints the results and failures of commands, and defines their exit codes.
 
 use std::io::{ErrorKind, Write};
 
@@ -9,15 +9,15 @@ use serde_json::{Map, Value, json};
 
 use crate::terminal;
 
-/// Done.
+/// Success.
 pub const DONE: u8 = 0;
-/// The grid refused, or something does not exist.
+/// The grid rejected the request, or the target does not exist.
 pub const REFUSED: u8 = 1;
-/// The command line is wrong.
+/// Invalid command line.
 pub const USAGE: u8 = 2;
-/// There was no answer, or the outcome is unknown.
+/// There was no reply, or the outcome is unknown.
 pub const UNREACHABLE: u8 = 3;
-/// A thread of a node panicked: a bug of the program (EX_SOFTWARE).
+/// A thread of a node panicked, which indicates a bug (EX_SOFTWARE).
 pub const FAULT: u8 = 70;
 /// The storage of a running node failed (EX_IOERR).
 pub const STORAGE: u8 = 74;
@@ -25,10 +25,10 @@ pub const STORAGE: u8 = 74;
 /// How results are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 
@@ -41,31 +41,32 @@ pub enum Failure {
     /// No session could be opened.
     #[error("unreachable: {0}")]
     Unreachable(odgm_transport::Error),
-    /// Refused before anything was sent.
+    /// The command was rejected before anything was sent.
     #[error("{0}")]
     Refused(String),
-    /// The arguments are wrong.
+    /// The arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The results can't be printed.
+    /// The results cannot be printed.
     #[error("stdout: {0}")]
     Output(#[from] std::io::Error),
 }
 
 impl Failure {
-    /// The exit code.
+    /// Returns the exit code.
     pub fn code(&self) -> u8 {
         match self {
             Failure::Client(ClientError::Invalid(_)) | Failure::Usage(_) => USAGE,
             Failure::Client(ClientError::Unknown { .. } | ClientError::Transport(_))
             | Failure::Unreachable(_) => UNREACHABLE,
-            // A reader that stops early, such as `head`, is no failure.
+            // A reader that stops early, such as `head`, is not a failure.
             Failure::Output(error) if error.kind() == ErrorKind::BrokenPipe => DONE,
             Failure::Client(_) | Failure::Refused(_) | Failure::Output(_) => REFUSED,
         }
     }
 
-    /// The same without the request id, for a command that sends several requests: it can't be repeated with one id.
+    /// Removes the request id from the failure. A command that sends several requests cannot be retried with
+    /// a single id.
     #[must_use]
     pub fn without_rid(self) -> Self {
         match self {
@@ -76,13 +77,13 @@ impl Failure {
         }
     }
 
-    /// Prints it to stderr.
+    /// Prints the failure to stderr.
     pub fn report(&self, format: Format) {
         if self.code() == DONE {
             return;
         }
         let mut stderr = Vec::new();
-        // Writing to memory can't fail.
+        // Writing to memory cannot fail.
         let _ = match (format, self) {
             (Format::Json, Failure::Client(ClientError::Refused(refused))) => {
                 writeln!(stderr, "{}", String::from_utf8_lossy(&refused.encode().payload))
@@ -104,14 +105,14 @@ pub fn say(text: &str) {
 
 fn tell(text: &[u8]) {
     let mut stderr = std::io::stderr().lock();
-    // If nobody reads stderr, there is nothing to do.
+    // Nothing can be done if stderr is closed.
     let _ = stderr.write_all(&terminal::escaped_for(text, &stderr)).and_then(|()| stderr.flush());
 }
 
-/// Ignores that nobody reads stdout, for a command that has done its work anyway.
+/// Ignores a broken pipe on stdout, for a command that has already done its work.
 ///
 /// # Errors
-/// When stdout fails for another reason.
+/// Fails if writing to stdout failed for another reason.
 pub fn read_or_not(printed: Result<(), Failure>) -> Result<(), Failure> {
     match printed {
         Err(failure) if failure.code() == DONE => Ok(()),
@@ -119,7 +120,7 @@ pub fn read_or_not(printed: Result<(), Failure>) -> Result<(), Failure> {
     }
 }
 
-/// ` (revision 7, entries 2)` and the end of the line.
+/// Writes the facts, such as ` (revision 7, entries 2)`, and a newline.
 fn facts(to: &mut impl Write, facts: &Map<String, Value>) -> std::io::Result<()> {
     let facts: Vec<String> = facts
         .iter()
@@ -133,7 +134,7 @@ fn facts(to: &mut impl Write, facts: &Map<String, Value>) -> std::io::Result<()>
 /// Prints a line on stdout.
 ///
 /// # Errors
-/// When stdout is gone.
+/// Fails if stdout cannot be written.
 pub fn line(text: impl AsRef<[u8]>) -> std::io::Result<()> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(&terminal::escaped_for(text.as_ref(), &stdout))?;
@@ -144,7 +145,7 @@ pub fn line(text: impl AsRef<[u8]>) -> std::io::Result<()> {
 /// Prints bytes on stdout, unchanged; on a terminal, control characters are escaped.
 ///
 /// # Errors
-/// When stdout is gone.
+/// Fails if stdout cannot be written.
 pub fn raw(bytes: &[u8]) -> std::io::Result<()> {
     let mut stdout = std::io::stdout().lock();
     stdout.write_all(&terminal::escaped_for(bytes, &stdout))?;
@@ -154,7 +155,7 @@ pub fn raw(bytes: &[u8]) -> std::io::Result<()> {
 /// Prints a table, or a sentence if it has no rows.
 ///
 /// # Errors
-/// When stdout is gone.
+/// Fails if stdout cannot be written.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>, none: &str) -> std::io::Result<()> {
     if rows.is_empty() {
         return line(none);
@@ -168,7 +169,7 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>, none: &str) -> std::io::Re
     line(text.join("\n"))
 }
 
-/// A value as JSON: text as a string, else base64.
+/// Converts a value to JSON: a string if it is UTF-8, otherwise base64.
 pub fn value_json(value: &[u8]) -> (&'static str, Value) {
     match std::str::from_utf8(value) {
         Ok(text) => ("value", json!(text)),
@@ -176,7 +177,7 @@ pub fn value_json(value: &[u8]) -> (&'static str, Value) {
     }
 }
 
-/// A key with its value and metadata, as JSON.
+/// Converts a key with its value and metadata to JSON.
 pub fn found_json(
     collection: &CollectionName,
     partition: Option<Partition>,
@@ -212,7 +213,7 @@ pub fn found_json(
     shown
 }
 
-/// `object[/entry]`.
+/// Formats a key as `object[/entry]`.
 pub fn key_text(key: &ObjectKey) -> String {
     match &key.entry {
         Some(entry) => format!("{}/{entry}", key.object),
@@ -220,7 +221,7 @@ pub fn key_text(key: &ObjectKey) -> String {
     }
 }
 
-/// A key of a list as a line.
+/// Formats a listed key as a line.
 pub fn listed_line(collection: &CollectionName, listed: &Listed, with_value: bool) -> Vec<u8> {
     let mut text = format!("{collection}/{}", key_text(&listed.key)).into_bytes();
     if with_value {
@@ -230,7 +231,7 @@ pub fn listed_line(collection: &CollectionName, listed: &Listed, with_value: boo
     text
 }
 
-/// A change as a line: kind, key, revision, value.
+/// Formats a change as a line: kind, key, revision, value.
 pub fn event_line(collection: &CollectionName, event: &Event) -> Vec<u8> {
     let kind = if event.deleted { "delete" } else { "put" };
     let key = key_text(&event.key);

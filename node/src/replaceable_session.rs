@@ -1,4 +1,4 @@
-//! A session that can be replaced while it is in use: what was declared on it is declared again on the next one.
+//! A session that can be replaced while in use. Its declarations are redeclared on the replacement.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -12,12 +12,12 @@ use odgm_transport::session::{
 };
 use odgm_transport::{Error, KeyExpr, OwnedKeyExpr, Result, Session};
 
-/// Between two sessions there is none. What is declared then waits for the next one, and what is published is lost, as it is
-/// to clients without a connection.
+/// During a replacement there is no session. New declarations are deferred until the next session, and
+/// publications are lost, as they are for disconnected clients.
 #[derive(Debug)]
 pub(crate) struct ReplaceableSession {
     current: RwLock<Current>,
-    /// Those that still exist are declared on every session. Locked before `current`.
+    /// The declarations that are still alive are redeclared on every session. Locked before `current`.
     declared: Mutex<Vec<Weak<dyn Renewed>>>,
 }
 
@@ -37,11 +37,11 @@ impl Current {
     }
 }
 
-/// What is declared anew on each session.
+/// A declaration that is redeclared on each session.
 trait Renewed: Send + Sync + fmt::Debug {
     fn renew(&self, session: &dyn Session) -> Result<()>;
     fn end(&self);
-    /// Whether it is used to send: zenoh complains of errors when the session is closed by then.
+    /// Whether the declaration sends data. zenoh reports errors if such a declaration outlives its session.
     fn sends(&self) -> bool;
 }
 
@@ -50,7 +50,7 @@ type Declare<T> = dyn Fn(&dyn Session) -> Result<Box<T>> + Send + Sync;
 struct Slot<T: ?Sized> {
     sends: bool,
     declare: Box<Declare<T>>,
-    /// What exists on the current session.
+    /// The declaration on the current session.
     made: RwLock<Option<Box<T>>>,
 }
 
@@ -107,7 +107,7 @@ impl ReplaceableSession {
         })
     }
 
-    /// Closes the session, to go on with another one. `false` when there was none.
+    /// Closes the session so that it can be replaced. Returns `false` if no session was open.
     pub(crate) fn pause(&self) -> bool {
         let mut current = self.current.write().unpoisoned();
         let Current::Open(session) = &*current else { return false };
@@ -120,16 +120,17 @@ impl ReplaceableSession {
         };
         end(|slot| slot.sends());
         if let Err(error) = session.close() {
-            tracing::debug!(%error, "closing the session before the next one");
+            tracing::debug!(%error, "failed to close the session that is being replaced");
         }
         end(|_| true);
         true
     }
 
-    /// Goes on with another session.
+    /// Resumes with a new session.
     ///
     /// # Errors
-    /// When something can't be declared on it, or this was closed meanwhile. Then the session is closed too.
+    /// Fails if a declaration fails on the new session. The new session is closed in that case, and also if
+    /// `self` has been closed in the meantime.
     pub(crate) fn resume(&self, next: Arc<dyn Session>) -> Result<()> {
         let mut declared = self.declared();
         declared.retain(|slot| slot.strong_count() > 0);
@@ -160,7 +161,7 @@ impl ReplaceableSession {
     ) -> Result<Renewable<T>> {
         let (made, mut declared) = loop {
             let session = self.current();
-            // Not under the lock: shards that start together do not wait for each other.
+            // Declare outside the lock, so that shards that start together do not block each other.
             let made = match &session {
                 Current::Open(session) => Some(declare(&**session)),
                 Current::BetweenTwo => None,
@@ -236,7 +237,7 @@ impl Session for ReplaceableSession {
         let key = key.clone();
         let alive: Arc<Mutex<HashSet<OwnedKeyExpr>>> = Arc::default();
         let declare = move |session: &dyn Session| {
-            // Who goes between two sessions is seen by neither.
+            // Neither session sees a token that is withdrawn during the replacement.
             let before = std::mem::take(&mut *alive.lock().unpoisoned());
             before.into_iter().for_each(|key| handler(key.into(), false));
             let (alive, handler) = (alive.clone(), handler.clone());
@@ -281,7 +282,7 @@ mod tests {
         KeyExpr::try_from(text.to_owned()).unwrap()
     }
 
-    /// Answers with the key that was declared.
+    /// Replies with the declared key.
     fn answer(with: &'static str) -> QueryHandler {
         Arc::new(move |query| {
             let sample = Sample {

@@ -1,4 +1,4 @@
-//! Runs the replicas that the cluster's records want on this node, and no others.
+//! Runs exactly the replicas that the cluster records assign to this node.
 
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
@@ -22,12 +22,12 @@ use self::start::{WantedReplica, start};
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 
-/// How long to wait after something could not be started or stopped.
+/// Retry delay after a replica could not be started or stopped.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// How many replicas start at the same time: each waits for the disk several times.
+/// Maximum number of replicas that start concurrently. Each waits for the disk several times.
 const MAX_STARTING: usize = 8;
 
-/// Follows the records until the node stops.
+/// Reconciles the replicas with the records until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
     let mut map = system.map();
@@ -35,7 +35,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     while restore::before_reconcile(&context, &system).await {
         let present = map.borrow_and_update().clone();
         let complete = if system.raft.is_quarantined() {
-            // These records may be wrong: no replica is stopped or deleted because of them.
+            // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             start_missing(&context, wanted(&context, &present)).await;
             false
         } else {
@@ -58,11 +58,11 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     }
 }
 
-/// Starts and stops replicas; `true` when all that are wanted run, and no others.
+/// Starts and stops replicas. Returns `true` if exactly the assigned replicas are running.
 async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
     let wanted = wanted(context, map);
     let mut complete = stop_unwanted(context, map, &wanted).await;
-    // A node that was removed from the cluster deletes nothing: its data may still help somebody.
+    // A node that was removed from the cluster deletes nothing, because its data may still be useful.
     if map.nodes.contains_key(&context.node) {
         complete &= stop::delete_unwanted(context).await;
     }
@@ -70,7 +70,8 @@ async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
     complete & start_missing(context, wanted).await
 }
 
-/// The replicas that the records want here, and those that their groups have not released yet.
+/// Returns the replicas that the records assign to this node, and those that their groups have not released
+/// yet.
 fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica> {
     let (mut wanted, formats) = (BTreeMap::new(), common_formats(map));
     for (name, collection, partition, shard) in map.shards() {
@@ -98,7 +99,8 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
     wanted
 }
 
-/// Stops replicas that are not wanted, or not as they run; `false` when some have to be looked at again.
+/// Stops replicas that are unassigned or no longer match the records. Returns `false` if another pass is
+/// needed.
 async fn stop_unwanted(
     context: &Arc<NodeContext>,
     map: &ClusterMap,
@@ -107,11 +109,11 @@ async fn stop_unwanted(
     let mut complete = true;
     for (group, running) in context.shards.all() {
         match wanted.get(&group) {
-            // Under a new incarnation a shard numbers its changes from the start.
+            // Under a new incarnation, a shard restarts the numbering of its changes.
             Some(wanting)
                 if wanting.record == running.record && wanting.incarnation != running.incarnation =>
             {
-                tracing::info!(%group, "the collection has another incarnation: its shard starts again");
+                tracing::info!(%group, "the collection has a new incarnation; restarting its shard");
                 running.close().await;
                 context.shards.remove(group);
             }
@@ -131,8 +133,8 @@ async fn stop_unwanted(
     complete
 }
 
-/// Starts the wanted replicas that do not run, and gives the others their settings; `false` when some have to be looked
-/// at again.
+/// Starts the assigned replicas that are not running, and updates the settings of the others. Returns `false`
+/// if another pass is needed.
 async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, WantedReplica>) -> bool {
     let mut complete = true;
     let mut starting = JoinSet::new();
@@ -143,11 +145,12 @@ async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, Wan
             running.object.allow_formats(wanting.formats);
             continue;
         }
-        // A group has one log on a node, and it is deleted with the earlier replica: that comes first.
+        // A group has one log per node, which is deleted with the previous replica, so that deletion must
+        // finish first.
         if context.shards.to_delete().iter().any(|(left, _)| *left == group) {
             continue;
         }
-        // A replica that was released meanwhile does not have to start.
+        // A replica that has been released in the meantime does not need to start.
         let was_not_released =
             context.shards.not_released().contains_key(&group) && wanting.replication == Replication::Raft;
         if was_not_released && stop::is_removed_from_group(context, group, wanting.record.replica).await {
@@ -171,12 +174,12 @@ async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, Wan
 
 type Started = (GroupId, anyhow::Result<Arc<RunningReplica>>);
 
-/// Notes that a replica has started or failed; `false` when it has to be looked at again.
+/// Records that a replica has started or failed. Returns `false` if another pass is needed.
 fn started(context: &NodeContext, ended: Option<Result<Started, JoinError>>) -> bool {
     let (group, outcome) = match ended {
         Some(Ok(started)) => started,
         Some(Err(error)) => {
-            tracing::error!(%error, "starting a shard failed");
+            tracing::error!(%error, "shard startup task failed");
             return false;
         }
         None => return true,
@@ -188,7 +191,7 @@ fn started(context: &NodeContext, ended: Option<Result<Started, JoinError>>) -> 
         }
         Err(error) => {
             let reason = format!("{error:#}");
-            tracing::error!(%group, reason, "a shard can't start");
+            tracing::error!(%group, reason, "failed to start a shard");
             context.shards.note_failure(group, reason);
             false
         }

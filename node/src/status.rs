@@ -1,4 +1,4 @@
-//! What a node says about itself: the status that `/status` shows, and its parts.
+//! The node status returned by `/status`, and its sections.
 
 use odgm_shard::cluster::formats::{common_formats, held_back_by};
 use odgm_shard::object::{GroupId, ReplicaId};
@@ -17,7 +17,7 @@ use crate::context::shards::RunningReplica;
 use crate::membership::restore_status;
 use crate::membership::system::SYSTEM_GROUP;
 
-/// The status of a replica of a data shard.
+/// Returns the status of a data shard replica.
 pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningReplica) -> Value {
     let Opened { state, raft, mst } = &running.replica;
     let mut shown = replica(context, (group, running.record.replica), &**state, raft.as_deref());
@@ -30,7 +30,8 @@ pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningRepl
     shown
 }
 
-/// The contents and the traffic of a replica that takes writes by itself. Replicas with equal roots are equal.
+/// Returns the digest and traffic of a replica that accepts writes independently. Replicas with equal roots
+/// are equal.
 fn digest(mst: &MstShard<CoreRuntime>) -> Value {
     let digest = mst.digest();
     let traffic = digest.traffic;
@@ -38,7 +39,7 @@ fn digest(mst: &MstShard<CoreRuntime>) -> Value {
         "root": digest.root,
         "items": digest.items,
         "tombstones": digest.tombstones,
-        // Always 0 now; programs written for earlier versions read it.
+        // Always 0; kept for programs written for earlier versions.
         "held": 0,
         "exchanged": {
             "requests": traffic.requests, "pages": traffic.pages,
@@ -55,7 +56,7 @@ fn replica(
     raft: Option<&RaftShard<CoreRuntime>>,
 ) -> Value {
     let status = raft.map_or_else(|| state.status().borrow().clone(), RaftShard::present_status);
-    // The status is some milliseconds old; this is the present position.
+    // The status may be a few milliseconds old, so read the current position.
     let applied = raft.map_or(status.applied, RaftShard::applied);
     let map = context.records();
     let members = |members: &[(ReplicaId, odgm_shard::object::NodeId)]| -> Value {
@@ -86,7 +87,7 @@ fn replica(
     })
 }
 
-/// What is shown of a snapshot.
+/// Describes a snapshot as JSON.
 pub(crate) fn snapshot(info: &SnapshotInfo) -> Value {
     let position = info.meta.position;
     json!({
@@ -117,7 +118,7 @@ fn layer(status: &Status) -> Value {
     }
 }
 
-/// The free space on the disk; without figures where the file system does not report any.
+/// Describes the free disk space. Figures that the file system does not report are null.
 fn disk(measured: &DiskMeasurement) -> Value {
     let room = measured.space();
     let inodes = |count: u64| (measured.total.inodes != u64::MAX).then_some(count);
@@ -135,7 +136,7 @@ fn disk(measured: &DiskMeasurement) -> Value {
     })
 }
 
-/// The node, its shards and its layers.
+/// Returns the status of the node, its shards and its storage layers.
 pub(crate) fn status(context: &NodeContext) -> Value {
     let mut shards = Vec::new();
     if let Some(system) = context.system() {
@@ -180,7 +181,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
             "id": context.enrolment.cluster(),
             "peers": context.links.peers().values().collect::<Vec<_>>(),
             "others_met": context.other_clusters.met(context.now()),
-            // As the nodes said last; empty of those that never did.
+            // As last reported by each node; empty for nodes that never reported a version.
             "versions": versions,
             "formats": common_formats(&map),
             "formats_wait_for": held_back_by(&map),

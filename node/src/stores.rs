@@ -1,4 +1,4 @@
-//! What this node keeps on disk: its [`CompositeStorage`] and its [`Identity`].
+//! This node's on-disk state: its [`CompositeStorage`] and its [`Identity`].
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use crate::config::{LogBackend, NodeConfig};
 use crate::membership::identity::Identity;
 use crate::membership::installation;
 
-/// The file by which an operator tells that the data directory was restored from an earlier copy.
+/// The marker file with which an operator indicates that the data directory was restored from an earlier
+/// copy.
 const RESTORED: &str = "restored";
 
 /// The storage of one node.
@@ -29,16 +30,16 @@ pub(crate) struct Stores {
     pub(crate) dir: PathBuf,
     pub(crate) log: Arc<dyn AppendOnlyLogStorage>,
     pub(crate) storage: Arc<CompositeStorage>,
-    /// The directory of replicas that were there when the storage was opened; `None` if there were none.
+    /// The directory of the replicas that existed when the storage was opened; `None` if there were none.
     pub(crate) old_data: Option<PathBuf>,
     opened: Instant,
 }
 
 impl Stores {
-    /// Opens the data directory of a node, and creates it if there is none. Waits for the disk.
+    /// Opens the data directory of a node, creating it if necessary. Blocks on disk I/O.
     ///
     /// # Errors
-    /// When another process uses it, other backends wrote it, or a layer can't be opened.
+    /// Fails if another process uses the directory, different backends wrote it, or a layer cannot be opened.
     pub(crate) fn open(config: &NodeConfig) -> anyhow::Result<Self> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let dir = config.node.data_dir.clone();
@@ -54,11 +55,11 @@ impl Stores {
         Ok(stores)
     }
 
-    /// Prevents that replicas vote without entries that they had acknowledged.
+    /// Prevents replicas from voting if they may have lost acknowledged entries.
     ///
-    /// With the backend `memory_log` the log is gone after each start: the node gets a new identity and new replicas.
-    /// With `sync: none` the end of the log may be gone after the machine stopped: the replicas are marked as
-    /// incomplete, and do not vote until they have caught up.
+    /// With the `memory_log` backend, the log is lost at every restart, so the node gets a new identity and
+    /// new replicas. With `sync: none`, a machine crash may lose the tail of the log, so the replicas are
+    /// marked as incomplete and do not vote until they have caught up.
     fn check_log_is_complete(&self, config: &NodeConfig) -> anyhow::Result<()> {
         if config.storage.log.backend == LogBackend::MemoryLog {
             Identity::forget(&self.disk, &self.dir)?;
@@ -70,28 +71,31 @@ impl Stores {
             let replicas = self.storage.mark_incomplete()?;
             tracing::warn!(
                 replicas,
-                "the machine stopped before all writes had reached the disk (storage.log.sync: none): what is missing \
-                 comes from the other replicas; where there is none, the last writes may be lost"
+                "the machine stopped before all writes had reached the disk (storage.log.sync: none): \
+                 missing entries will be recovered from other replicas; without another replica, the last \
+                 writes may be lost"
             );
         }
-        self.storage.note_boot(&boot).context("noting the boot of the system")
+        self.storage.note_boot(&boot).context("recording the boot id")
     }
 
-    /// Opens the guard against restored data directories, and takes over the operator's mark. Waits for the disk.
+    /// Opens the guard against restored data directories, and consumes the operator's marker file. Blocks on
+    /// disk I/O.
     pub(crate) fn volume_guard(&self, router: &RaftRouter<CoreRuntime>) -> anyhow::Result<Arc<VolumeGuard>> {
         let guard = VolumeGuard::open(self.disk.clone(), &self.dir, router)
             .with_context(|| format!("reading the generation of {}", self.dir.display()))?;
         let mark = self.dir.join(RESTORED);
         if mark.is_file() {
             guard.declare_restored();
-            guard.save().context("saving the state of the recovery")?;
+            guard.save().context("saving the recovery state")?;
             let removed = self.disk.remove(&mark).and_then(|()| self.disk.sync_dir(&self.dir));
             removed.with_context(|| format!("removing {}", mark.display()))?;
         }
         Ok(guard)
     }
 
-    /// The directory that holds replicas, in use or set aside. No new cluster is made beside them.
+    /// Returns the directory that holds replicas, whether in use or set aside. Their presence prevents
+    /// bootstrapping a new cluster.
     fn find_replicas(&self) -> anyhow::Result<Option<PathBuf>> {
         for holder in [self.dir.join("shards"), self.dir.join("damaged").join("shards")] {
             let replicas = match self.disk.list(&holder) {
@@ -105,7 +109,7 @@ impl Stores {
         Ok(None)
     }
 
-    /// Opens the storage of one replica, and creates it if there is none. Waits for the disk.
+    /// Opens the storage of one replica, creating it if necessary. Blocks on disk I/O.
     pub(crate) fn replica(
         &self,
         group: GroupId,
@@ -133,20 +137,20 @@ impl Stores {
         })
     }
 
-    /// Whether entries that a replica acknowledged may be missing. Waits for the disk.
+    /// Whether entries that a replica acknowledged may be missing. Blocks on disk I/O.
     pub(crate) fn is_incomplete(&self, group: GroupId, replica: ReplicaId) -> anyhow::Result<bool> {
         let marked = self.storage.is_incomplete(odgm_storage::log::GroupId(group.0), replica.0);
         marked.with_context(|| format!("replica {replica} of group {group}"))
     }
 
-    /// Removes the mark of an incomplete replica: it has caught up, or its group continues without the missing entries.
-    /// Waits for the disk.
+    /// Clears the incomplete flag of a replica that has caught up, or whose group continues without the
+    /// missing entries. Blocks on disk I/O.
     pub(crate) fn set_complete(&self, group: GroupId, replica: ReplicaId) -> anyhow::Result<()> {
         let unmarked = self.storage.set_complete(odgm_storage::log::GroupId(group.0), replica.0);
         unmarked.with_context(|| format!("replica {replica} of group {group}"))
     }
 
-    /// Deletes a replica; `false` while something has its files open. Waits for the disk.
+    /// Deletes a replica. Returns `false` if its files are still open. Blocks on disk I/O.
     pub(crate) fn remove_replica(&self, group: GroupId, replica: ReplicaId) -> anyhow::Result<bool> {
         match self.storage.remove_shard(odgm_storage::log::GroupId(group.0), replica.0) {
             Ok(()) => Ok(true),
@@ -155,26 +159,27 @@ impl Stores {
         }
     }
 
-    /// The replicas on disk, open or not. Waits for the disk.
+    /// Lists the replicas on disk, whether open or not. Blocks on disk I/O.
     pub(crate) fn replicas(&self) -> anyhow::Result<Vec<(GroupId, ReplicaId)>> {
         let found = self.storage.replicas().context("listing the replicas on disk")?;
         Ok(found.into_iter().map(|(group, replica)| (GroupId(group.0), ReplicaId(replica))).collect())
     }
 
-    /// Writes a few bytes and syncs them, to see whether the disk answers. Waits for it.
+    /// Writes and syncs a few bytes to test whether the disk responds. Blocks on disk I/O.
     pub(crate) fn write_something(&self) -> odgm_storage::Result<()> {
         let file = self.disk.open(&self.dir.join("disk-check"), OpenMode::Create)?;
         file.write_at(&self.opened.elapsed().as_millis().to_le_bytes(), 0)?;
         file.sync_data()
     }
 
-    /// Checks every layer. Waits for the disk.
+    /// Checks every layer. Blocks on disk I/O.
     pub(crate) fn check(&self) -> Health {
         self.storage.check(self.opened.elapsed())
     }
 }
 
-/// Identifies the present boot of the operating system. Where that is unknown, each start of the node counts as a boot.
+/// Identifies the current boot of the operating system. If the boot id is unavailable, each node start counts
+/// as a new boot.
 fn boot_id() -> String {
     let read = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
     read.map_or_else(|_| uuid::Uuid::new_v4().to_string(), |id| id.trim().to_owned())
@@ -196,7 +201,8 @@ mod tests {
         config
     }
 
-    /// Writes an entry and ends as its machine does: without a close, and noted by another boot.
+    /// Writes an entry and simulates a machine crash: the log is not closed, and a different boot id is
+    /// recorded.
     fn stop_with_the_machine(stores: &Stores) {
         Identity::open(&stores.disk, &stores.dir).unwrap();
         let shard = stores.storage.shard(odgm_storage::log::GroupId(GROUP.0), 1).unwrap();
@@ -220,7 +226,7 @@ mod tests {
         let identity = Identity::read(dir.path()).unwrap();
         drop(stores);
         for _ in 0..2 {
-            // The second start is in the same boot, and the mark still counts.
+            // The second start is in the same boot, and the flag still applies.
             let stores = Stores::open(&config).unwrap();
             let log = stores.log.group(odgm_storage::log::GroupId(GROUP.0)).unwrap();
             assert_eq!(log.state().last.map(|last| last.index), Some(1));

@@ -1,11 +1,12 @@
-//! Writing to terminals, and asking the person there. Terminals execute control characters, so those in data are
+//! Terminal output and prompts. Terminals interpret control characters, so control characters in data are
 //! escaped.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::{BufRead, IsTerminal, Write};
 
-/// The bytes to write to a stream: if it is a terminal, control characters are escaped (`\u001b`, as in JSON).
+/// Returns the bytes to write to a stream. If it is a terminal, control characters are escaped (`\u001b`, as
+/// in JSON).
 pub(crate) fn escaped_for<'a>(bytes: &'a [u8], stream: &impl IsTerminal) -> Cow<'a, [u8]> {
     if stream.is_terminal() { escape(bytes) } else { Cow::Borrowed(bytes) }
 }
@@ -17,7 +18,7 @@ fn escape(bytes: &[u8]) -> Cow<'_, [u8]> {
     let mut text = String::with_capacity(bytes.len() + 16);
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
-            // Writing to a string can't fail.
+            // Writing to a string cannot fail.
             let _ = match character {
                 '\r' => text.write_str("\\r"),
                 control if is_control(control) => write!(text, "\\u{:04x}", u32::from(control)),
@@ -31,17 +32,17 @@ fn escape(bytes: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text.into_bytes())
 }
 
-/// Control characters, and those that change the direction of text.
+/// Whether this is a control character or changes the text direction.
 fn is_control(character: char) -> bool {
     let is_plain_control = character.is_control() && !matches!(character, '\n' | '\t');
     is_plain_control || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Asks the person at the terminal to confirm. Without a terminal the answer is yes: a script has decided by its
-/// command.
+/// Prompts the user for confirmation. Without a terminal the answer is yes, because a script confirms by
+/// issuing the command.
 ///
 /// # Errors
-/// When the terminal is gone.
+/// Fails on a terminal I/O error.
 pub(crate) fn agreed(question: &str) -> std::io::Result<bool> {
     let (stdin, stdout, mut stderr) = (std::io::stdin(), std::io::stdout(), std::io::stderr());
     if !stdin.is_terminal() || !(stdout.is_terminal() || stderr.is_terminal()) {

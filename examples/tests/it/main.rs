@@ -1,4 +1,4 @@
-//! Each example does what it says.
+//! Checks that each example behaves as described.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ mod replication_kinds;
 #[path = "../../three_nodes.rs"]
 mod three_nodes;
 
-/// Nobody else gets them while a node is started again.
+/// Reserves ports so that no other process takes them while a node restarts.
 fn held_ports<const N: usize>() -> [HeldPort; N] {
     std::array::from_fn(|_| HeldPort::any())
 }

@@ -1,4 +1,4 @@
-//! Converts the configuration to the options of the parts that use it.
+//! Converts the configuration to the options of each component.
 
 use std::time::Duration;
 
@@ -16,16 +16,16 @@ use odgm_transport::options::{Mode, SessionOptions};
 
 use super::{DataSync, LogBackend, NodeConfig, RetainOptions, RetainStrategy, ZenohMode};
 
-/// When a replica gives up on a request: after the last deadline that a client can set.
+/// Time after which a replica abandons a request. Longer than any deadline that a client can set.
 const LAST_DEADLINE: Duration = MAX_TIMEOUT.saturating_add(Duration::from_secs(10));
 
-/// In an endpoint: the number of another node.
+/// Placeholder in an endpoint for the ordinal of another node.
 pub(super) const ORDINAL: &str = "{ordinal}";
-/// A cluster has no more nodes than this.
+/// Upper bound on the number of nodes in a cluster.
 const MAX_ORDINAL: u32 = 1000;
 
 impl NodeConfig {
-    /// The options of the clients' session.
+    /// Returns the options of the client session.
     pub fn client_session(&self) -> SessionOptions {
         let mode = match self.zenoh.mode {
             ZenohMode::Peer => Mode::Peer,
@@ -36,14 +36,14 @@ impl NodeConfig {
             mode,
             listen: self.zenoh.listen.clone(),
             connect: self.others(&self.zenoh.connect),
-            // The node with the lowest number connects to none, and the others to it.
+            // The node with the lowest ordinal opens no connections; the other nodes connect to it.
             is_dialed: self.zenoh.connect.iter().any(|endpoint| endpoint.contains(ORDINAL)),
             config: self.zenoh.config.clone(),
             ..SessionOptions::default()
         }
     }
 
-    /// The options of the session between the nodes.
+    /// Returns the options of the inter-node session.
     pub fn cluster_session(&self) -> SessionOptions {
         SessionOptions::cluster(self.cluster.listen.clone(), self.others(&self.cluster.peers))
     }
@@ -55,12 +55,13 @@ impl NodeConfig {
         self.cluster.expected_nodes == 1 && self.others(&self.cluster.peers).iter().all(own)
     }
 
-    /// The number at the end of the node's name, as the pods of a StatefulSet have one.
+    /// Returns the number at the end of the node name, as in the pod names of a StatefulSet.
     pub(super) fn ordinal(&self) -> Option<u32> {
         ordinal_of(&self.node.name)
     }
 
-    /// Where clients reach another node, if its number is higher than this node's, and `zenoh.connect` has [`ORDINAL`].
+    /// Returns the client endpoints of another node, if its ordinal is higher than this node's and
+    /// `zenoh.connect` contains [`ORDINAL`].
     pub(crate) fn later_nodes(&self, name: &str) -> Vec<String> {
         let later = ordinal_of(name).filter(|ordinal| self.ordinal().is_some_and(|own| own < *ordinal));
         let Some(later) = later else { return Vec::new() };
@@ -68,9 +69,9 @@ impl NodeConfig {
         patterns.map(|endpoint| endpoint.replace(ORDINAL, &later.to_string())).collect()
     }
 
-    /// The endpoints of other nodes. All nodes may have the same list: an entry is this node's own if its host is the
-    /// node's name, or a domain name that begins with it. One with [`ORDINAL`] stands for the nodes with lower numbers, so
-    /// that of each two nodes one connects to the other.
+    /// Returns the endpoints of the other nodes. All nodes may share one list: an entry refers to this node
+    /// if its host is the node name or a domain name that starts with it. An entry with [`ORDINAL`] expands
+    /// to the nodes with lower ordinals, so that one node of each pair connects to the other.
     fn others(&self, endpoints: &[String]) -> Vec<String> {
         let lower = 0..self.ordinal().unwrap_or(0);
         let endpoints = endpoints.iter().flat_map(|endpoint| match endpoint.contains(ORDINAL) {
@@ -85,7 +86,7 @@ impl NodeConfig {
         endpoints.filter(|endpoint| !own(endpoint)).collect()
     }
 
-    /// All layers of the node.
+    /// Returns the options of all storage layers.
     pub fn storage_options(&self) -> CompositeOptions {
         let (log, snapshot, data) = (&self.storage.log, &self.storage.snapshot, &self.storage.data);
         CompositeOptions {
@@ -93,7 +94,7 @@ impl NodeConfig {
                 backend: log.backend,
                 options: AppendLogOptions {
                     sync: log.sync,
-                    // The size must be a multiple of a block, and 1GB is not.
+                    // The size must be a multiple of the block size, which 1GB is not.
                     segment_bytes: log.segment_bytes.bytes() & !0xfff,
                     cache_bytes: log.cache_bytes.bytes(),
                     ..AppendLogOptions::default()
@@ -122,12 +123,12 @@ impl NodeConfig {
         }
     }
 
-    /// The limits of a client's request.
+    /// Returns the limits on client requests.
     pub fn shard_limits(&self) -> Limits {
         Limits { value_bytes: self.limits.value_bytes.bytes(), ..Limits::default() }
     }
 
-    /// The options of each Raft shard.
+    /// Returns the options of each Raft shard.
     pub fn raft_options(&self) -> RaftShardOptions {
         RaftShardOptions {
             heartbeat: self.raft.heartbeat.duration(),
@@ -141,8 +142,9 @@ impl NodeConfig {
         }
     }
 
-    /// When a shard takes a snapshot. `memory_log` holds a limited number of entries. The snapshot begins at a quarter
-    /// of them, and the rest is for entries that are written meanwhile and for followers that lag.
+    /// Returns the snapshot thresholds of a shard. `memory_log` holds a limited number of entries, so a
+    /// snapshot starts at a quarter of that limit. The remainder is for entries written during the snapshot
+    /// and for lagging followers.
     fn log_growth(&self) -> RaftShardOptions {
         let defaults = RaftShardOptions::default();
         if self.storage.log.backend != LogBackend::MemoryLog {
@@ -156,7 +158,7 @@ impl NodeConfig {
         }
     }
 
-    /// The options of shards without a log.
+    /// Returns the options of shards without a log.
     pub fn write_options(&self) -> WriteOptions {
         let durability = match self.storage.data.sync {
             DataSync::Always => Durability::Now,
@@ -171,7 +173,7 @@ impl NodeConfig {
         }
     }
 
-    /// The collections that exist once the node is ready.
+    /// Returns the collections that must exist once the node is ready.
     pub fn collection_specs(&self) -> Vec<CollectionSpec> {
         self.collections.clone()
     }

@@ -1,5 +1,6 @@
-//! Reads documents that people write, in YAML or JSON. Accepts what editors, shells and templates make of them: any
-//! encoding that [`text`] knows, numbers in quotes, choices in capitals. Errors name the line.
+//! Reads hand-written YAML or JSON documents. Tolerates the output of editors, shells and templates: any
+//! encoding that [`text`] supports, quoted numbers, and enum values in upper case. Errors include the line
+//! number.
 
 use figment::error::{Actual, Kind};
 use figment::value::{Num, Value};
@@ -14,17 +15,17 @@ use super::error::{at, dotted, explain, json};
 /// A parsed document.
 #[derive(Debug)]
 pub(crate) struct Document {
-    /// Where it came from, for people; `None` for a request.
+    /// Human-readable origin; `None` for a request.
     source: Option<String>,
     text: String,
     tree: Value,
 }
 
 impl Document {
-    /// Parses a document. An empty one is an empty map.
+    /// Parses a document. An empty document is an empty map.
     ///
     /// # Errors
-    /// What is wrong, and where.
+    /// Describes the problem and its location.
     pub(crate) fn parse(source: Option<String>, bytes: &[u8]) -> Result<Self, ConfigError> {
         let refuse = |problem: String| ConfigError {
             key: String::new(),
@@ -33,20 +34,20 @@ impl Document {
             problem,
         };
         let text = text::decode(bytes).map_err(|error| refuse(error.to_string()))?.into_owned();
-        // Parsed into YAML's own value first, because that refuses duplicate keys.
+        // Parse into a YAML value first, because that rejects duplicate keys.
         let yaml: serde_yaml::Value =
-            serde_yaml::from_str(&text).map_err(|error| refuse(format!("is no YAML: {error}")))?;
+            serde_yaml::from_str(&text).map_err(|error| refuse(format!("invalid YAML: {error}")))?;
         let tree = Value::serialize(&yaml).map_err(|error| refuse(error.to_string()))?;
         let tree =
             if matches!(tree, Value::Empty(..)) { Value::from(figment::value::Dict::new()) } else { tree };
         Ok(Document { source, text, tree })
     }
 
-    /// Reads a description that is given under a name, as a `T` and as JSON. `source` is where it came from, for
-    /// people.
+    /// Parses a specification submitted under `name`, as a `T` and as JSON. `source` is its human-readable
+    /// origin.
     ///
     /// # Errors
-    /// Names the key, its value and what is allowed.
+    /// Reports the key, its value and the allowed values.
     pub(crate) fn read_named<T: DeserializeOwned>(
         name: &str,
         source: Option<String>,
@@ -57,17 +58,17 @@ impl Document {
         document.read()
     }
 
-    /// Where it came from.
+    /// Returns the origin of the document.
     pub(crate) fn source(&self) -> Option<&str> {
         self.source.as_deref()
     }
 
-    /// The content, as it was written.
+    /// Returns the content as written.
     pub(crate) fn tree(&self) -> &Value {
         &self.tree
     }
 
-    /// Where it came from, with the line of a key.
+    /// Returns the origin of the document with the line number of a key.
     pub(crate) fn place(&self, path: &[String]) -> Option<String> {
         let line = (1..=path.len()).rev().find_map(|len| line_of(&self.text, &path[..len]));
         let line = line.map(|line| format!("line {line}"));
@@ -78,7 +79,7 @@ impl Document {
     /// Sets `name`, if the document has none.
     ///
     /// # Errors
-    /// When it has another name, or is no map.
+    /// Fails if the document has a different name or is not a map.
     pub(crate) fn name(&mut self, name: &str) -> Result<(), ConfigError> {
         let path = ["name".to_owned()];
         let Value::Dict(_, fields) = &mut self.tree else {
@@ -95,14 +96,14 @@ impl Document {
             return Ok(());
         }
         let (key, value) = (dotted(&path), Some(json(given)));
-        let problem = format!("the name that it is sent under is {name:?}");
+        let problem = format!("must match the name in the request, {name:?}");
         Err(ConfigError { key, value, source: self.place(&path), problem })
     }
 
-    /// Reads it as a `T`, and returns it as strict JSON too.
+    /// Deserializes the document as a `T`, and also returns it as strict JSON.
     ///
     /// # Errors
-    /// Names the key, its value and what is allowed.
+    /// Reports the key, its value and the allowed values.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<(T, serde_json::Value), ConfigError> {
         let mut tree = self.tree.clone();
         let read = read(&mut tree).map_err(|error| {
@@ -110,12 +111,12 @@ impl Document {
             let value = at(&self.tree, &path).map(json);
             ConfigError { key: dotted(&path), value, source: self.place(&path), problem }
         })?;
-        // This fails only for numbers beyond 64 bits, and no description has such.
+        // This fails only for numbers wider than 64 bits, which no specification contains.
         Ok((read, serde_json::to_value(&tree).unwrap_or_default()))
     }
 }
 
-/// Reads a tree, and corrects values in it: numbers and booleans in quotes, choices in capitals.
+/// Deserializes a tree, normalizing quoted numbers and booleans, and enum values in upper case.
 pub(super) fn read<T: DeserializeOwned>(tree: &mut Value) -> Result<T, Box<figment::Error>> {
     loop {
         let error = match tree.deserialize() {
@@ -128,7 +129,7 @@ pub(super) fn read<T: DeserializeOwned>(tree: &mut Value) -> Result<T, Box<figme
     }
 }
 
-/// The corrected value of a text that was refused; `None` when there is none.
+/// Returns the normalized value of a rejected string, or `None` if it cannot be normalized.
 fn corrected(refusal: &Kind, refused: &Value) -> Option<Value> {
     let Value::String(tag, text) = refused else { return None };
     let text = text.trim();
@@ -158,14 +159,14 @@ fn at_mut<'a>(tree: &'a mut Value, path: &[String]) -> Option<&'a mut Value> {
     })
 }
 
-/// The line of a key, or of an item of a list.
+/// Returns the line number of a key or list item.
 fn line_of(text: &str, path: &[String]) -> Option<usize> {
-    // YAML values have no positions, but errors do: this reads the text and refuses it at the key.
+    // YAML values carry no positions, but errors do, so parse the text and fail at the key.
     let refused = Finder(path).deserialize(serde_yaml::Deserializer::from_str(text)).err()?;
     refused.location().map(|location| location.line())
 }
 
-/// Refuses the value at a path, and accepts everything else.
+/// Rejects the value at a path and accepts everything else.
 struct Finder<'a>(&'a [String]);
 
 impl Finder<'_> {
@@ -236,7 +237,7 @@ impl<'de> Visitor<'de> for Finder<'_> {
     }
 }
 
-/// Whether a key is the next step of a path; the last one is refused.
+/// Tests whether a key is the next segment of a path, and rejects the last segment.
 struct Key<'a>(&'a [String]);
 
 impl<'de> DeserializeSeed<'de> for Key<'_> {

@@ -1,20 +1,20 @@
-//! What is wrong with a configuration, one line each: key, value, where it came from, what is allowed.
+//! Configuration errors, one per line, with the key, the value, its source and the allowed values.
 
 use std::fmt;
 
 use figment::error::{Actual, Kind};
 use figment::value::Value;
 
-/// One error.
+/// A configuration error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The key, `a.b[0].c`; empty when a whole source is wrong.
+    /// The key, such as `a.b[0].c`; empty if the error concerns an entire source.
     pub key: String,
-    /// The value as it was given, as JSON.
+    /// The supplied value, as JSON.
     pub value: Option<String>,
-    /// Where it came from: a file, a variable, a flag.
+    /// The source of the value: a file, an environment variable or a flag.
     pub source: Option<String>,
-    /// What is wrong and what is allowed.
+    /// A description of the problem and of the allowed values.
     pub problem: String,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// Everything that is wrong with a configuration; never empty.
+/// All errors in a configuration; never empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
@@ -61,32 +61,32 @@ impl From<ConfigError> for ConfigErrors {
     }
 }
 
-/// The key that serde refused, and the reason in words.
+/// Returns the key that serde rejected and a readable reason.
 pub(super) fn explain(error: &figment::Error) -> (Vec<String>, String) {
     let mut path = error.path.clone();
     let problem = match &error.kind {
         Kind::InvalidType(found, expected) => {
-            format!("{} is no {}", actual(found), wanted(expected))
+            format!("found {}, expected a {}", actual(found), wanted(expected))
         }
-        Kind::InvalidValue(_, expected) => format!("allowed is {}", wanted(expected)),
-        Kind::InvalidLength(found, expected) => format!("{found} items, allowed is {expected}"),
-        Kind::UnknownVariant(_, expected) => format!("allowed are {}", expected.join(", ")),
+        Kind::InvalidValue(_, expected) => format!("invalid value, expected {}", wanted(expected)),
+        Kind::InvalidLength(found, expected) => format!("found {found} items, expected {expected}"),
+        Kind::UnknownVariant(_, expected) => format!("must be one of {}", expected.join(", ")),
         Kind::UnknownField(field, expected) => {
             if path.last() != Some(field) {
                 path.push(field.clone());
             }
-            format!("unknown key, allowed are {}", expected.join(", "))
+            format!("unknown key, expected one of {}", expected.join(", "))
         }
         Kind::MissingField(field) => {
             path.push(field.to_string());
-            "must be given".to_owned()
+            "is required".to_owned()
         }
         other => other.to_string(),
     };
     (path, problem)
 }
 
-/// The value at a path.
+/// Returns the value at a path.
 pub(super) fn at<'a>(tree: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(tree, |value, step| match value {
         Value::Dict(_, dict) => dict.get(step),
@@ -95,12 +95,12 @@ pub(super) fn at<'a>(tree: &'a Value, path: &[String]) -> Option<&'a Value> {
     })
 }
 
-/// What serde expects, without names of Rust types.
+/// Describes what serde expects, without Rust type names.
 fn wanted(expected: &str) -> &str {
     match expected.trim_start_matches("a ") {
         "sequence" => "list",
-        "u16" | "u32" | "u64" | "usize" => "whole number from 0",
-        "i32" | "i64" => "whole number",
+        "u16" | "u32" | "u64" | "usize" => "non-negative integer",
+        "i32" | "i64" => "signed integer",
         kind if kind.starts_with("struct ") => "map of keys",
         kind if kind.starts_with("enum ") => "text",
         kind => kind,
@@ -119,12 +119,12 @@ fn actual(found: &Actual) -> String {
     }
 }
 
-/// A value as JSON, for messages.
+/// Formats a value as JSON for messages.
 pub(super) fn json(value: &Value) -> String {
     serde_json::to_string(value).unwrap_or_else(|_| "?".to_owned())
 }
 
-/// `a.b[0].c`.
+/// Formats a path as `a.b[0].c`.
 pub(super) fn dotted(path: &[String]) -> String {
     let mut key = String::new();
     for step in path {
@@ -140,7 +140,7 @@ pub(super) fn dotted(path: &[String]) -> String {
     key
 }
 
-/// A value that is not allowed.
+/// An invalid value.
 pub(super) struct Fault {
     pub(super) path: Vec<String>,
     pub(super) problem: String,

@@ -1,4 +1,4 @@
-//! Reads the files that a configuration names, as a start would, and reports all that cannot be used.
+//! Reads the files referenced by a configuration, as at startup, and reports every unusable file.
 
 use std::path::Path;
 use std::time::SystemTime;
@@ -9,15 +9,15 @@ use odgm_transport::secrets::Secrets;
 use super::NodeConfig;
 use super::secret::read_password;
 
-/// The time by which certificates are valid.
+/// Returns the time against which certificate validity is checked.
 #[expect(clippy::disallowed_methods, reason = "clients compare with the real clock")]
 pub(crate) fn certificate_time() -> SystemTime {
     SystemTime::now()
 }
 
 impl NodeConfig {
-    /// The errors in the files with passwords, certificates and the cluster secret. Files in a directory for which
-    /// `is_skipped` holds are not read.
+    /// Returns the errors in the password, certificate and cluster secret files. Skips files in directories
+    /// for which `is_skipped` returns true.
     pub(crate) fn check_files(&self, is_skipped: impl Fn(&Path) -> bool) -> Vec<String> {
         let is_read = |file: &str| !file.is_empty() && !Path::new(file).parent().is_some_and(&is_skipped);
         let mut errors = Vec::new();
@@ -37,7 +37,7 @@ impl NodeConfig {
         errors
     }
 
-    /// The secrets of the cluster, the own one first.
+    /// Reads the cluster secrets. This node's own secret comes first.
     pub(crate) fn read_secrets(&self) -> anyhow::Result<Secrets> {
         let path = &self.cluster.secret_file;
         if path.is_empty() {

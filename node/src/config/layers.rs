@@ -1,7 +1,7 @@
 //! The layers of a configuration: defaults, YAML file, environment, `--set`. A later layer overrides the earlier ones.
 //!
-//! Variables and flags are text. The default value decides whether that is read as a number, a list or a name, so
-//! `ODGM_NODE__NAME=7` is a name.
+//! Variables and flags are strings. The type of the default value determines whether a string is parsed as a
+//! number, a list or a name, so `ODGM_NODE__NAME=7` is a name.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use super::provenance::Provenance;
 use super::secret::shown_setting;
 use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig, ReloadedAccess};
 
-/// A configuration that was read and checked.
+/// A loaded and validated configuration.
 #[derive(Debug, Clone)]
 pub struct Loaded {
     /// The configuration.
@@ -23,21 +23,21 @@ pub struct Loaded {
     pub warnings: Vec<String>,
 }
 
-/// A `--set` that can't be parsed.
+/// A `--set` argument that cannot be parsed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{:?} is not of the form a.b=value", shown_start(given))]
 pub struct SetError {
-    /// What was given.
+    /// The argument as supplied.
     pub given: String,
 }
 
-/// The key at the start of a setting. What follows may be a password.
+/// Returns the key at the start of a setting. The remainder may be a password.
 fn shown_start(given: &str) -> String {
     let end = given.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-'));
     end.map_or_else(|| given.to_owned(), |end| format!("{}…", &given[..end]))
 }
 
-/// One `a.b=value` of the command line.
+/// An `a.b=value` command-line setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Setting {
     path: Vec<String>,
@@ -59,10 +59,10 @@ impl std::str::FromStr for Setting {
 }
 
 impl NodeConfig {
-    /// Merges the layers and checks the result.
+    /// Merges the layers and validates the result.
     ///
     /// # Errors
-    /// Everything that is wrong. If a layer can't be read, only that.
+    /// Returns all errors. If a layer cannot be read, returns only that error.
     pub fn load(
         file: Option<&Path>,
         environment: impl IntoIterator<Item = (String, String)>,
@@ -71,10 +71,10 @@ impl NodeConfig {
         NodeConfig::load_within(None, file, environment, settings)
     }
 
-    /// As [`NodeConfig::load`], with budgets that fit into the available memory.
+    /// Like [`NodeConfig::load`], but fits the memory budgets into the available memory.
     ///
     /// # Errors
-    /// As [`NodeConfig::load`], and when the given budgets do not fit.
+    /// Fails like [`NodeConfig::load`], and also if the configured budgets do not fit.
     pub fn load_within(
         memory: Option<&MemoryLimit>,
         file: Option<&Path>,
@@ -107,7 +107,7 @@ impl NodeConfig {
         Ok(Loaded { config, warnings })
     }
 
-    /// Reads the section `access` for a running node, as far as the configuration allows.
+    /// Reloads the `access` section for a running node, to the extent that the configuration is usable.
     pub(crate) fn reload_access(
         file: Option<&Path>,
         environment: &[(String, String)],
@@ -124,7 +124,7 @@ impl NodeConfig {
     }
 }
 
-/// The layers, merged but not checked.
+/// The layers, merged but not validated.
 struct Merged {
     figment: Figment,
     file: Option<Document>,
@@ -153,12 +153,14 @@ impl Merged {
                 name[PREFIX.len()..].split("__").map(|level| level.to_ascii_lowercase()).collect();
             let source = format!("environment variable {name}");
             let layer = Layer::single(source, &path, &value, &shape);
-            // Kubernetes sets variables like these for services, and people use the prefix for their own.
+            // Kubernetes sets such variables for services, and users may use the prefix for their own
+            // variables.
             if path.len() == 1 && !layer.fits(&shape) {
                 if CLIENTS.contains(&name.as_str()) {
                     continue;
                 }
-                warnings.push(format!("environment variable {name} names no key and is ignored"));
+                warnings
+                    .push(format!("environment variable {name} matches no configuration key and is ignored"));
                 continue;
             }
             figment = figment.merge(layer);
@@ -172,7 +174,7 @@ impl Merged {
 }
 
 const PREFIX: &str = "ODGM_";
-/// What the commands that talk to a node read: no mistake beside a node.
+/// Variables read by the client commands. They are legitimate in a node's environment.
 const CLIENTS: [&str; 6] =
     ["ODGM_CONNECT", "ODGM_USER", "ODGM_PASSWORD_FILE", "ODGM_CACERT", "ODGM_CERT", "ODGM_KEY"];
 
@@ -182,12 +184,12 @@ fn unreadable(source: String, problem: String) -> ConfigError {
 
 fn read_file(path: &Path) -> Result<Document, ConfigErrors> {
     let source = path.display().to_string();
-    let bytes =
-        std::fs::read(path).map_err(|error| unreadable(source.clone(), format!("cannot read: {error}")))?;
+    let bytes = std::fs::read(path)
+        .map_err(|error| unreadable(source.clone(), format!("failed to read file: {error}")))?;
     Ok(Document::parse(Some(source), &bytes)?)
 }
 
-/// A tree with the name of where it came from.
+/// A tree and the name of its source.
 struct Layer {
     source: String,
     tree: Dict,
@@ -198,11 +200,12 @@ impl Layer {
         let source = file.source().unwrap_or_default().to_owned();
         match without_nulls(file.tree().clone(), &mut Vec::new()) {
             Some(Value::Dict(_, tree)) => Ok(Layer { source, tree }),
-            _ => Err(unreadable(source, "is no map of keys".to_owned()).into()),
+            _ => Err(unreadable(source, "must be a map of keys".to_owned()).into()),
         }
     }
 
-    /// Whether the variable can be meant for this program: its first key exists, and its value has the right shape.
+    /// Whether the variable may be intended for this program: its first key exists and its value has the
+    /// right shape.
     fn fits(&self, shape: &Value) -> bool {
         self.tree.iter().all(|(key, value)| match shape_at(shape, std::slice::from_ref(key)) {
             Some(Value::Dict(..)) => matches!(value, Value::Dict(..)),
@@ -210,12 +213,12 @@ impl Layer {
         })
     }
 
-    /// One value at a path.
+    /// Creates a layer with a single value at a path.
     fn single(source: String, path: &[String], text: &str, shape: &Value) -> Self {
         let leaf = value_like(shape_at(shape, path), text);
         let tree =
             path.iter().rev().fold(leaf, |value, step| Value::from(Dict::from([(step.clone(), value)])));
-        // Splitting a text always yields at least one step.
+        // Splitting a string always yields at least one segment.
         let tree = match tree {
             Value::Dict(_, tree) => tree,
             _ => Dict::new(),
@@ -234,7 +237,7 @@ impl Provider for Layer {
     }
 }
 
-/// Another provider, with a readable name.
+/// Wraps a provider to give it a readable name.
 struct Named<P> {
     name: &'static str,
     provider: P,
@@ -263,7 +266,7 @@ fn shape_at<'a>(shape: &'a Value, path: &[String]) -> Option<&'a Value> {
     })
 }
 
-/// Text as a value of the same kind as the default.
+/// Parses a string as a value of the same type as the default.
 fn value_like(default: Option<&Value>, text: &str) -> Value {
     let yaml = || match serde_yaml::from_str::<serde_yaml::Value>(text) {
         Ok(yaml) => Value::serialize(&yaml).unwrap_or_else(|_| Value::from(text)),
@@ -282,8 +285,8 @@ fn value_like(default: Option<&Value>, text: &str) -> Value {
     }
 }
 
-/// A key without a value counts as not given, except in zenoh's own configuration. In `access` it is refused: what was
-/// meant to close a port must not leave it open.
+/// A key without a value is treated as unset, except in zenoh's own configuration. In `access` it is
+/// rejected, because a setting intended to restrict a port must not leave it open.
 fn without_nulls(value: Value, path: &mut Vec<String>) -> Option<Value> {
     match value {
         Value::Empty(..) if path.first().is_none_or(|section| section != "access") => None,

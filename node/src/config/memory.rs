@@ -1,7 +1,7 @@
 //! Fits the memory budgets into the memory that the process may use: a container's limit, or the memory of the machine.
 //!
-//! The kernel kills a process that uses more than its control group allows. So budgets that nobody has set are reduced,
-//! and a node does not start when those that are set do not fit.
+//! The kernel kills a process that exceeds the limit of its control group. Default budgets are therefore
+//! reduced, and a node refuses to start if explicitly configured budgets do not fit.
 
 use std::fmt;
 use std::path::Path;
@@ -10,21 +10,22 @@ use odgm_storage::composite::REPLICA_WRITE_BUFFER_BYTES;
 
 use super::{DataBackend, NodeConfig, Size};
 
-/// What a node uses besides its budgets: code, threads, sessions, indexes of tables, and data that is being compacted.
+/// Memory that a node uses outside its budgets: code, threads, sessions, table indexes, and data being
+/// compacted.
 const REST: Size = Size::mib(128);
-/// The limits between which the maximum size of a client's message is chosen.
+/// Lower and upper bounds on the maximum size of a client message.
 const MESSAGE: (Size, Size) = (Size::mib(16), Size::mib(64));
-/// The memory per replica that limits their number. An idle one uses a third of it.
+/// Memory per replica, used to limit the number of replicas. An idle replica uses a third of this.
 const REPLICA_BYTES: u64 = 2 << 20;
-/// This many replicas are always allowed.
+/// Lower bound on the derived replica limit.
 const LEAST_REPLICAS: u32 = 256;
 
-/// The memory that this process may take.
+/// The memory available to this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemoryLimit {
     /// The size.
     pub bytes: Size,
-    /// Where the limit comes from.
+    /// The source of the limit.
     pub source: String,
 }
 
@@ -35,8 +36,9 @@ impl fmt::Display for MemoryLimit {
 }
 
 impl MemoryLimit {
-    /// The limit of this process: the smallest of the machine's memory and the limits of its control group and the
-    /// groups above it (cgroup v1 and v2). `None` where the kernel does not report it.
+    /// Returns the limit of this process: the minimum of the machine's memory and the limits of its control
+    /// group and all ancestor groups (cgroup v1 and v2). Returns `None` if the kernel does not report a
+    /// limit.
     pub fn of_this_process() -> Option<Self> {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let machine = of_machine(&read("/proc/meminfo"));
@@ -84,13 +86,14 @@ pub(super) struct Unfit {
 }
 
 impl NodeConfig {
-    /// Reduces the budgets that were not given, until all fit. `gave` tells which keys were given.
+    /// Reduces the default budgets so that all budgets fit. `gave` reports which keys were set explicitly.
     ///
     /// # Errors
-    /// When the given ones leave too little memory, with the figures.
+    /// Fails if the explicit budgets leave too little memory. The error includes the sizes.
     pub(super) fn fit(&mut self, limit: &MemoryLimit, gave: impl Fn(&str) -> bool) -> Result<(), Unfit> {
         let part = |of: u64| Size((limit.bytes.bytes() / of) >> 20 << 20);
-        // Each replica needs a part of the write buffer to start, and those that exist must start.
+        // Each replica needs a share of the write buffer to start, and existing replicas must be able to
+        // start.
         let replicas = std::fs::read_dir(self.node.data_dir.join("shards")).map_or(0, Iterator::count);
         let least_buffer = (replicas as u64 + 1) * REPLICA_WRITE_BUFFER_BYTES;
         let least_buffer = Size::mib(8.max(least_buffer.div_ceil(1 << 20)));
@@ -119,7 +122,7 @@ impl NodeConfig {
         self.refuse_unfit(limit, gave)
     }
 
-    /// Limits the size of messages, unless zenoh's own key was given.
+    /// Limits the message size, unless the corresponding zenoh key is set.
     fn bound_messages(&mut self, most: Size) {
         let mut at = &mut self.zenoh.config;
         for step in ["transport", "link", "rx"] {
@@ -152,7 +155,8 @@ impl NodeConfig {
         let key = largest.map_or("limits", |(key, _)| key);
         let parts: Vec<String> = budgets.iter().map(|(key, budget)| format!("{key} {budget}")).collect();
         let problem = format!(
-            "the budgets do not fit into this process's memory, {limit}: {} and {REST} for the rest are {sum}",
+            "the budgets do not fit into the memory available to this process, {limit}: {} and {REST} of \
+             overhead add up to {sum}",
             parts.join(", ")
         );
         Err(Unfit { key, problem })
@@ -192,7 +196,7 @@ mod tests {
         assert_eq!(of("0::/pods/one\n"), Some(Size::mib(1024)));
         write("pods/one", "memory.max", "536870912\n");
         assert_eq!(of("0::/pods/one\n"), Some(Size::mib(512)));
-        // A container of the first version sees its own group as the root, under the host's path.
+        // With cgroup v1, a container sees its own group as the root, but under the host's path.
         write("memory", "memory.limit_in_bytes", "268435456\n");
         assert_eq!(of("4:cpu:/x\n7:hugetlb,memory:/docker/abc\n0::/\n"), Some(Size::mib(256)));
         assert_eq!(

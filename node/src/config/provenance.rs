@@ -1,4 +1,4 @@
-//! Finds out where a value of the configuration came from, for error messages.
+//! Determines the source of a configuration value, for error messages.
 
 use figment::Figment;
 use figment::value::Value;
@@ -8,7 +8,7 @@ use super::document::Document;
 use super::error::{at, dotted, explain, json};
 use super::secret::{hidden, shown_key};
 
-/// The merged layers, and the file.
+/// The merged layers and the configuration file.
 pub(super) struct Provenance<'a> {
     figment: &'a Figment,
     merged: Option<Value>,
@@ -20,10 +20,10 @@ impl<'a> Provenance<'a> {
         Provenance { figment, merged: figment.find_value("").ok(), file }
     }
 
-    /// An error about a key that was read.
+    /// Builds an error for a key that was deserialized successfully.
     pub(super) fn error(&self, path: &[String], problem: String) -> ConfigError {
         let found = self.find(path);
-        // A default value inside a list has no source of its own: the source of the list is named.
+        // A default value inside a list has no source of its own, so report the source of the list.
         let source = (0..=path.len())
             .rev()
             .filter_map(|len| self.find(&path[..len]))
@@ -36,7 +36,7 @@ impl<'a> Provenance<'a> {
         ConfigError { key: dotted(&key), value: shown, source, problem }
     }
 
-    /// An error of serde.
+    /// Converts a serde error.
     pub(super) fn refused(&self, error: &figment::Error) -> ConfigError {
         let (path, problem) = explain(error);
         self.error(&path, problem)

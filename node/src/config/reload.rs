@@ -1,5 +1,6 @@
-//! The section `access` as a running node reloads it: also from a configuration with errors, so that a mistake in one place
-//! does not delay a revocation in another. A user, certificate or grant with an error is left out.
+//! Reloads the `access` section on a running node. This also works for a configuration with errors, so that a
+//! mistake in one place does not delay a revocation in another. Invalid users, certificates and grants are
+//! omitted.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use serde::de::DeserializeOwned;
 
 use super::{AccessOptions, NodeConfig, document};
 
-/// The usable part of the section `access`, and the errors of the configuration.
+/// The usable part of the `access` section, and the configuration errors.
 #[derive(Debug, Clone)]
 pub(crate) struct ReloadedAccess {
     section: Section,
@@ -17,9 +18,9 @@ pub(crate) struct ReloadedAccess {
 
 #[derive(Debug, Clone)]
 enum Section {
-    /// Of a valid configuration.
+    /// The section of a valid configuration.
     Valid(Option<AccessOptions>),
-    /// Of a configuration with errors, as it was written.
+    /// The section of an invalid configuration, as written.
     Unchecked(Dict),
     Unreadable,
 }
@@ -29,7 +30,7 @@ impl ReloadedAccess {
         ReloadedAccess { section: Section::Valid(config.access), errors: Vec::new() }
     }
 
-    /// `section` is what the configuration has under `access`, if that much can be read.
+    /// `section` is the value of `access`, if it could be read.
     pub(crate) fn invalid(section: Option<Value>, errors: Vec<String>) -> Self {
         let section = section.and_then(Value::into_dict).map_or(Section::Unreadable, Section::Unchecked);
         ReloadedAccess { section, errors }
@@ -39,7 +40,7 @@ impl ReloadedAccess {
         &self.errors
     }
 
-    /// Whether the configuration has the section; `None` when that is not known.
+    /// Whether the configuration has the section; `None` if unknown.
     pub(crate) fn is_enabled(&self) -> Option<bool> {
         match &self.section {
             Section::Valid(options) => Some(options.is_some()),
@@ -48,7 +49,7 @@ impl ReloadedAccess {
         }
     }
 
-    /// What takes effect in place of `installed`.
+    /// Returns the options that replace `installed`.
     pub(crate) fn over(&self, installed: &AccessOptions) -> AccessOptions {
         match &self.section {
             Section::Valid(Some(options)) => options.clone(),
@@ -59,7 +60,7 @@ impl ReloadedAccess {
 }
 
 fn salvage(section: &Dict, installed: &AccessOptions) -> AccessOptions {
-    // With an unknown key, an absent one is taken to be misspelled, and stays as it is.
+    // If there is an unknown key, assume that a missing key is misspelled and keep its current value.
     let has_unknown_key =
         section.keys().any(|key| !["users", "certificates", "roles"].contains(&key.as_str()));
     let mut options = if has_unknown_key { installed.clone() } else { AccessOptions::default() };
@@ -96,7 +97,7 @@ mod tests {
         users: {alice: {password: password a, roles: [admin]}, bob: {password: password b, roles: [arms]}}
         roles: {arms: [{collections: [a], allow: [read]}, {collections: [b], allow: [write]}]}";
 
-    /// The users with their roles, and the number of grants of `arms`, after a reload with errors.
+    /// Returns the users with their roles, and the number of grants of `arms`, after a reload with errors.
     fn after(section: &str) -> (String, usize) {
         let tree = Value::serialize(serde_yaml::from_str::<serde_yaml::Value>(section).unwrap()).unwrap();
         let options =

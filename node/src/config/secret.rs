@@ -1,4 +1,4 @@
-//! Values that nobody may see: passwords and private keys, which are left out wherever the configuration is shown.
+//! Secret values: passwords and private keys, which are redacted wherever the configuration is displayed.
 
 use std::fmt;
 
@@ -7,18 +7,18 @@ use odgm_transport::redact::{is_key_material, names_secret, without_private_keys
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
-/// What stands for a password where the configuration is shown.
+/// Placeholder for a password in displayed configuration.
 const HIDDEN: &str = "***";
-/// Whoever sees a login on the network can try passwords at leisure.
+/// An attacker who captures a login on the network can guess passwords offline.
 const SHORTEST_PASSWORD: usize = 8;
 
-/// A password, which is shown to nobody.
+/// A password, which is never displayed.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Password(String);
 
 impl Password {
-    /// The password itself.
+    /// Returns the plain-text password.
     pub(crate) fn reveal(&self) -> &str {
         &self.0
     }
@@ -46,7 +46,7 @@ impl Serialize for Password {
     }
 }
 
-/// zenoh's own keys without the secrets in them.
+/// Serializes zenoh's own configuration with secrets redacted.
 pub(super) fn without_secrets<S: Serializer>(
     config: &Map<String, Value>,
     serializer: S,
@@ -71,7 +71,7 @@ fn is_secret(key: &str) -> bool {
     key == "password" || key.ends_with("private_key_base64")
 }
 
-/// Whether a secret may stand at this path, also by mistake: in the wrong place, or under a misspelled key.
+/// Whether this path may hold a secret, including one that is misplaced or under a misspelled key.
 fn may_be_secret(path: &[String]) -> bool {
     let names_file = |key: &String| key.ends_with("_file") || key.ends_with("private_key");
     match path {
@@ -84,7 +84,8 @@ fn may_be_secret(path: &[String]) -> bool {
     }
 }
 
-/// A key as an error may show it. In `{password: two, words}` and `{password:secret}` part of a password becomes a key.
+/// Returns a key, redacted for error messages. In `{password: two, words}` and `{password:secret}`, part of a
+/// password becomes a key.
 pub(super) fn shown_key(parent: &[String], key: &str) -> String {
     const KNOWN: [&str; 4] = ["password", "roles", "user", "dictionary_file"];
     let is_login = matches!(parent, [.., users, _] if users == "users")
@@ -97,7 +98,7 @@ pub(super) fn shown_key(parent: &[String], key: &str) -> String {
     if is_login && !is_known || has_value { HIDDEN.to_owned() } else { key.to_owned() }
 }
 
-/// The value at a path of the configuration, as an error may show it.
+/// Returns the value at a configuration path, redacted for error messages.
 pub(super) fn hidden(path: &[String], value: &Tree) -> Tree {
     match value {
         Tree::Dict(tag, dict) if !path.last().is_some_and(|key| is_secret(key)) => {
@@ -114,7 +115,7 @@ pub(super) fn hidden(path: &[String], value: &Tree) -> Tree {
     }
 }
 
-/// Text that may be a map which did not parse, or a key in the place of its file.
+/// Redacts text that may be a map that failed to parse, or a private key supplied instead of its file name.
 pub(super) fn shown_text(text: &str) -> String {
     let without_keys = without_private_keys(text);
     if without_keys != text {
@@ -124,13 +125,13 @@ pub(super) fn shown_text(text: &str) -> String {
     if has_secret { HIDDEN.to_owned() } else { without_keys }
 }
 
-/// The value of a `--set` as an error may show it.
+/// Returns the value of a `--set`, redacted for error messages.
 pub(super) fn shown_setting(path: &[String], value: &str) -> String {
     let is_shown = path[0] != "access" && !may_be_secret(path) && shown_text(value) == value;
     if is_shown { value.to_owned() } else { "…".to_owned() }
 }
 
-/// The password in the file of a user. The file may end with a line break.
+/// Reads a user's password file. The file may end with a line break.
 pub(crate) fn read_password(user: &str, file: &str) -> Result<Password, String> {
     let failed = |problem: String| format!("access.users.{user}.password_file {file}: {problem}");
     let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
@@ -138,17 +139,16 @@ pub(crate) fn read_password(user: &str, file: &str) -> Result<Password, String> 
     wrong_password(password).map_or_else(|| Ok(password.to_owned().into()), |problem| Err(failed(problem)))
 }
 
-/// What is wrong with a password: zenoh reads them from lines, without the space around them.
+/// Returns the reason why a password is invalid, if any. zenoh reads passwords line by line and trims
+/// surrounding whitespace.
 pub(super) fn wrong_password(password: &str) -> Option<String> {
     let problem = match password {
-        HIDDEN => {
-            "is what stands for a password where the configuration is shown; allowed is the password itself"
-        }
+        HIDDEN => "is the placeholder for a redacted password; specify the actual password",
         short if short.len() < SHORTEST_PASSWORD => {
-            return Some(format!("allowed are passwords of at least {SHORTEST_PASSWORD} bytes"));
+            return Some(format!("password must be at least {SHORTEST_PASSWORD} bytes long"));
         }
         text if text.trim() != text || text.chars().any(char::is_control) => {
-            "allowed are passwords without control characters, and without space at their ends"
+            "password must not contain control characters or leading or trailing whitespace"
         }
         _ => return None,
     };

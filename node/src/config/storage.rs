@@ -1,4 +1,4 @@
-//! The section `storage` of the configuration.
+//! The `storage` section of the configuration.
 
 use odgm_shard::quantity::{Period, Size};
 use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
@@ -16,7 +16,7 @@ pub struct StorageOptions {
     pub snapshot: SnapshotOptions,
     /// Objects.
     pub data: DataOptions,
-    /// How often the layers are asked how they are. Default 10 s.
+    /// Interval between health checks of the layers. Default 10 s.
     pub health_interval: Period,
 }
 
@@ -35,16 +35,16 @@ impl Default for StorageOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogOptions {
-    /// Which log. Default `append_log`. With `memory_log` the node begins as a new one at each start.
+    /// Log backend. Default `append_log`. With `memory_log`, the node starts as a new node every time.
     pub backend: LogBackend,
     /// When an append is durable. Default `batch`.
     pub sync: SyncPolicy,
     /// Size of a segment file, 1 MiB to 1 GiB. Default 64 MiB.
     pub segment_bytes: Size,
-    /// Entries that `memory_log` keeps of each shard at most, at least 1000. Default 100000.
+    /// Maximum number of entries that `memory_log` keeps per shard, at least 1000. Default 100000.
     pub max_entries: u64,
-    /// What is held in memory of the newest entries of all shards, for replicas that follow; at least 1 MiB. Default
-    /// 64 MiB.
+    /// Size of the cache of recent entries for followers, shared by all shards; at least 1 MiB. Default 64
+    /// MiB.
     pub cache_bytes: Size,
 }
 
@@ -64,13 +64,13 @@ impl Default for LogOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnapshotOptions {
-    /// Where they are kept. Default `compressed_file`.
+    /// Snapshot backend. Default `compressed_file`.
     pub backend: SnapshotBackend,
-    /// How frames are compressed. Default `zstd`.
+    /// Compression algorithm for frames. Default `zstd`.
     pub compression: Compression,
-    /// The compression's level, 1 to 19 for zstd, 1 to 9 for gzip. Default 1.
+    /// Compression level, 1 to 19 for zstd, 1 to 9 for gzip. Default 1.
     pub level: i32,
-    /// Which are kept.
+    /// Retention policy.
     pub retain: RetainOptions,
 }
 
@@ -85,17 +85,17 @@ impl Default for SnapshotOptions {
     }
 }
 
-/// Which snapshots are kept.
+/// Snapshot retention policy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetainOptions {
-    /// What bounds them. Default `latest`.
+    /// Retention strategy. Default `latest`.
     pub strategy: RetainStrategy,
-    /// How many, at least 1. Default 3.
+    /// Number of snapshots to keep, at least 1. Default 3.
     pub count: u32,
-    /// How old. Default 7 days.
+    /// Maximum age. Default 7 days.
     pub age: Period,
-    /// How many bytes together. Default 10 GiB.
+    /// Maximum total size. Default 10 GiB.
     pub bytes: Size,
 }
 
@@ -110,17 +110,17 @@ impl Default for RetainOptions {
     }
 }
 
-/// What bounds the snapshots that are kept.
+/// The criterion for retaining snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RetainStrategy {
-    /// The newest `count`.
+    /// Keeps the newest `count` snapshots.
     Latest,
-    /// Those younger than `age`.
+    /// Keeps the snapshots younger than `age`.
     Age,
-    /// Those within both.
+    /// Keeps the snapshots that satisfy both `count` and `age`.
     Both,
-    /// The newest within `bytes`.
+    /// Keeps the newest snapshots that fit in `bytes`.
     Size,
 }
 
@@ -128,16 +128,16 @@ pub enum RetainStrategy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataOptions {
-    /// Which store. Default `fjall`.
+    /// Data store backend. Default `fjall`.
     pub backend: DataBackend,
     /// When a write is durable, for collections without a log. Default `always`.
     pub sync: DataSync,
     /// Block cache shared by all shards of the node, at least 1 MiB. Default 64 MiB.
     pub cache_bytes: Size,
-    /// What all shards of the node may hold in memtables, at least 8 MiB, and 64 KiB for each replica that it
-    /// runs: one that finds no room does not start. Default 256 MiB.
+    /// Total memtable size for all shards of the node: at least 8 MiB, and at least 64 KiB per running
+    /// replica. A replica does not start if the buffer has no capacity left. Default 256 MiB.
     pub write_buffer_bytes: Size,
-    /// What one shard may hold in `memory`, at least 1 MiB. Default 512 MiB.
+    /// Maximum size of one shard with the `memory` backend, at least 1 MiB. Default 512 MiB.
     pub max_bytes: Size,
 }
 
@@ -153,7 +153,7 @@ impl Default for DataOptions {
     }
 }
 
-/// When a write of a collection without a log is durable.
+/// When a write to a collection without a log is durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataSync {

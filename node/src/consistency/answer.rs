@@ -1,4 +1,4 @@
-//! Answers the requests of a consistency check or a rebuild, and sends them.
+//! Sends and handles the requests of a consistency check or a rebuild.
 
 use std::sync::Arc;
 
@@ -16,7 +16,8 @@ use crate::messages::{self, NodeReply, NodeRequest};
 /// Sends a request to a node, which may be this one.
 ///
 /// # Errors
-/// In words, when there is no reply. A node that cannot take part replies [`CheckReply::Refused`].
+/// Returns a description of the failure if there is no reply. A node that cannot participate replies
+/// [`CheckReply::Refused`].
 pub(super) async fn ask(
     context: &Arc<NodeContext>,
     node: NodeId,
@@ -32,15 +33,15 @@ pub(super) async fn ask(
     match messages::ask(&context.links, PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
         Ok(NodeReply::Consistency(reply)) => Ok(reply),
         Ok(other) => Ok(CheckReply::Refused(format!("unexpected reply {other:?}"))),
-        // The wording of the released versions.
+        // This matches the message of the released versions.
         Err(error) if error.contains("this build does not understand") => {
             Ok(CheckReply::Refused("the node runs a version without consistency checks".to_owned()))
         }
-        Err(error) => Err(format!("the node does not answer: {error}")),
+        Err(error) => Err(format!("the node did not respond: {error}")),
     }
 }
 
-/// Answers a request about a group.
+/// Handles a request for a group.
 pub(crate) async fn answer(context: &Arc<NodeContext>, group: GroupId, request: CheckRequest) -> CheckReply {
     try_answer(context, group, request).await.unwrap_or_else(CheckReply::Refused)
 }
@@ -100,7 +101,7 @@ async fn quarantine_if_named(context: &NodeContext, local: LocalReplica, report:
         "this replica differs from the majority: it stops serving and will be rebuilt"
     );
     if let Err(error) = digest::blocking(move || raft.quarantine()).await {
-        tracing::warn!(shard, %error, "failed to store the quarantine: it ends if the node restarts");
+        tracing::warn!(shard, %error, "failed to persist the quarantine; it will be lost if the node restarts");
     }
     context.consistency.quarantined.notify_one();
 }

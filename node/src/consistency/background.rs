@@ -1,4 +1,4 @@
-//! Checks the Raft shards that this node serves once in each `cluster.check_interval`, one shard at a time.
+//! Checks the Raft shards that this node serves once per `cluster.check_interval`, one shard at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::replica::rafts;
 use super::report::ShardResult;
 use crate::context::NodeContext;
 
-/// A shard is checked this long after the start of the node, and after a replica was found to differ. So a node that
-/// restarts more often than the interval still checks, and a rebuild is verified.
+/// Delay before a shard is checked after node startup, or after a replica was found to differ. This ensures
+/// that a node that restarts more often than the interval still runs checks, and that a rebuild is verified.
 const EARLY_CHECK: Duration = Duration::from_secs(600);
-/// How often the node looks for shards that are due.
+/// Interval at which the node polls for shards that are due.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause between two shards.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     context.stop.run_until_cancelled(checking).await;
 }
 
-/// Every replica gets each report, so a new leader continues the schedule of the old one.
+/// Every replica receives each report, so a new leader continues the schedule of its predecessor.
 fn is_due(context: &NodeContext, group: GroupId, interval: Duration) -> bool {
     let coordinates = context.raft(group).is_some_and(|raft| {
         let status = raft.status();

@@ -1,10 +1,10 @@
 //! Coordinates the check of one shard, on the node that serves it.
 //!
-//! 1. Every replica pins its view and returns the log position of it.
+//! 1. Every replica pins its view and returns the view's log position.
 //! 2. If the positions differ, as under load, the leader commits a marker, and each replica pins its view there. If they
 //!    are equal, nothing is written, and a hibernating group does not wake.
 //! 3. Every replica computes the digest of that view, while writes continue.
-//! 4. Every replica gets the report.
+//! 4. Every replica receives the report.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::replica::LocalReplica;
 use super::report::{Observation, Observed, ReplicaResult, Report, ShardResult};
 use crate::context::NodeContext;
 
-/// How often a request is sent to a node that does not answer.
+/// Number of attempts to reach an unresponsive node.
 const ATTEMPTS: usize = 4;
 /// The pause before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,8 +36,8 @@ struct Check<'a> {
     id: Uuid,
 }
 
-/// Checks a shard, and tells its replicas the result. `None` when no replica of it runs here, or the replica is closed
-/// meanwhile.
+/// Checks a shard and reports the result to its replicas. Returns `None` if no replica of the shard runs on
+/// this node, or if the replica is closed during the check.
 pub(crate) async fn compare(
     context: &Arc<NodeContext>,
     group: GroupId,
@@ -52,7 +52,7 @@ pub(crate) async fn compare(
     log(&report);
     counter!("odgm_consistency_checks_total", "result" => report.result.name()).increment(1);
     let finished = CheckRequest::Finished { check: check.id, rid, report: report.clone() };
-    // This node first: a leader that differs must not be the source of another replica's rebuild.
+    // Notify this node first: a leader that differs must not be the source of another replica's rebuild.
     check.ask(context.node, &finished).await;
     let others = nodes.into_iter().filter(|node| *node != context.node);
     join_all(others.map(|node| check.ask(node, &finished))).await;
@@ -90,8 +90,8 @@ impl Check<'_> {
         }
     }
 
-    /// Compares the roots of an `mst` or `eventual` shard, a few times if they differ. A shard without replication has
-    /// nothing to be compared with.
+    /// Compares the roots of an `mst` or `eventual` shard, retrying a few times if they differ. An
+    /// unreplicated shard has nothing to compare.
     async fn divergent(&self) -> Option<(Report, Vec<NodeId>)> {
         let running = self.context.shards.get(self.group)?;
         let shard = format!("{}/{}", running.collection, running.partition);
@@ -137,7 +137,7 @@ impl Check<'_> {
     }
 }
 
-/// The position at which all replicas have pinned a view, or will pin one.
+/// Returns the position at which all replicas have pinned or will pin a view.
 async fn common_position(local: &LocalReplica, pinned: &[CheckReply]) -> Result<Position, String> {
     let mut positions = pinned.iter().filter_map(|reply| match reply {
         CheckReply::Position(position) => Some(*position),

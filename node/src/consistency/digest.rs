@@ -1,5 +1,5 @@
-//! The part of one Raft replica in a check: pins its view, and computes the digest at the position that the coordinator
-//! chooses. The views are released when the coordinator finishes or stops asking.
+//! A Raft replica's side of a check: pins its view and computes the digest at the position chosen by the
+//! coordinator. The views are released when the coordinator finishes or stops polling.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,18 +17,18 @@ use super::replica::LocalReplica;
 use super::state::Session;
 use crate::context::NodeContext;
 
-/// Checks that a node takes part in at the same time.
+/// Maximum number of concurrent checks on a node.
 const MAX_SESSIONS: usize = 256;
-/// A session ends when its coordinator has not asked for this long.
+/// A session expires if its coordinator has not polled for this long.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a replica may take to apply the marker.
+/// Timeout for a replica to apply the marker.
 const MARKER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a request waits for the digest before it is answered as pending.
+/// How long a request waits for the digest before the reply is `Pending`.
 const REPLY_WAIT: Duration = Duration::from_millis(500);
-/// In the background each step is followed by a pause that is this many times as long.
+/// Ratio of pause time to work time for each step of a background digest.
 const PAUSE_FACTOR: u32 = 9;
 
-/// Begins a session. A repeat returns the same position.
+/// Starts a session. A repeated request returns the same position.
 pub(super) async fn pin(
     context: &Arc<NodeContext>,
     local: LocalReplica,
@@ -36,10 +36,10 @@ pub(super) async fn pin(
     (replica, version): (ReplicaId, u32),
 ) -> Result<CheckReply, String> {
     if version != DIGEST_VERSION {
-        return Err("the node runs a version with another kind of digest".to_owned());
+        return Err("the node runs a version with a different digest format".to_owned());
     }
     if local.raft.replica() != replica {
-        return Err("the node runs another replica of the shard".to_owned());
+        return Err("the node runs a different replica of the shard".to_owned());
     }
     if local.raft.is_quarantined() {
         return Ok(CheckReply::Quarantined);
@@ -65,7 +65,7 @@ pub(super) async fn pin(
     Ok(CheckReply::Position(position))
 }
 
-/// Starts the digest if it has not begun, and waits for it briefly.
+/// Starts the digest computation if necessary, and waits briefly for the result.
 pub(super) async fn poll(
     context: &NodeContext,
     check: Uuid,
@@ -82,7 +82,7 @@ pub(super) async fn poll(
     Ok(reply.borrow().clone())
 }
 
-/// Computes the digest when it is asked for, and returns when the session ends.
+/// Computes the digest on request, and returns when the session ends.
 async fn run(
     local: &LocalReplica,
     pin: Arc<Pin>,
@@ -146,7 +146,7 @@ async fn digest(local: &LocalReplica, pin: Arc<Pin>, position: Position, pace: P
     })
 }
 
-/// A task that fails says nothing about the data, so its error is not [`Error::Internal`].
+/// A failed task does not imply damaged data, so its error is not [`Error::Internal`].
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> odgm_shard::Result<T> + Send + 'static,
 ) -> odgm_shard::Result<T> {

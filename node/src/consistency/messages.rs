@@ -1,4 +1,4 @@
-//! The messages of a consistency check and of a rebuild. Earlier versions refuse them as unknown.
+//! The messages of a consistency check and of a rebuild. Earlier versions reject them as unknown.
 
 use odgm_shard::object::ReplicaId;
 use odgm_shard::state::Position;
@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use super::report::Report;
 
-/// How much processor time a digest may use.
+/// How much CPU time a digest may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Pace {
@@ -21,19 +21,19 @@ pub(crate) enum Pace {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum CheckRequest {
-    /// Pin your view, and the views at the markers that follow.
+    /// Pins the current view, and the views at subsequent markers.
     Pin { check: Uuid, replica: ReplicaId, version: u32 },
-    /// Compute the digest at this position. Repeated until it is there.
+    /// Computes the digest at this position. Repeated until the digest is ready.
     Digest { check: Uuid, position: Position, pace: Pace },
-    /// Return the root of your Merkle search tree.
+    /// Returns the root of the replica's Merkle search tree.
     Root,
-    /// The check is finished. `rid` is the request id of the operator who asked for it.
+    /// The check is finished. `rid` is the id of the operator's request, if any.
     Finished { check: Uuid, rid: Option<String>, report: Report },
-    /// To the leader: can the group commit without this replica?
+    /// Asks the leader whether the group can commit without this replica.
     CanRebuild { replica: ReplicaId },
-    /// To the leader: this replica refuses appends now, so write a marker that it lacks.
+    /// Asks the leader to write a marker that this replica will lack, because it now rejects appends.
     WriteMarker { replica: ReplicaId },
-    /// To the leader: purge the log up to this marker, so that the replica is sent a snapshot.
+    /// Asks the leader to purge the log up to this marker, so that the replica receives a snapshot.
     SendSnapshot { replica: ReplicaId, marker: u64 },
 }
 
@@ -51,8 +51,8 @@ pub(crate) enum CheckReply {
     Digest { digest: String, revision: u64 },
     /// The data cannot be read.
     Damaged(String),
-    /// The request is carried out.
+    /// The request was executed.
     Done,
-    /// The request is not carried out.
+    /// The request was not executed.
     Refused(String),
 }

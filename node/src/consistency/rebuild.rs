@@ -1,8 +1,8 @@
-//! Has the quarantined replicas of this node rebuilt from a snapshot of their leaders.
+//! Rebuilds this node's quarantined replicas from snapshots sent by their leaders.
 //!
-//! A replica keeps its id, its vote and its place in the group, so the same steps serve a leader and the system shard.
-//! It refuses appends only while the others are a majority without it. Its data are replaced in one step, when the
-//! snapshot is complete.
+//! A replica keeps its id, its vote and its group membership, so the same steps work for a leader and for the
+//! system shard. The replica rejects appends only while the other replicas form a majority without it. Its
+//! data is replaced atomically when the snapshot is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use super::messages::{CheckReply, CheckRequest};
 use super::replica::{LocalReplica, rafts};
 use crate::context::NodeContext;
 
-/// How often replicas are inspected: one may start on data that are quarantined.
+/// Interval between replica scans. A replica may start with data that is already quarantined.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed attempt, and between requests to the leader.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,12 +64,12 @@ async fn rebuild(context: Arc<NodeContext>, group: GroupId) {
             }
         }
         counter!("odgm_replica_rebuilds_total").increment(1);
-        tracing::info!(shard, "rebuilt the replica from a snapshot: it serves again");
+        tracing::info!(shard, "rebuilt the replica from a snapshot; it is serving again");
     };
     local.stop.run_until_cancelled(rebuilding).await;
 }
 
-/// Gives leadership away, or has the leader send a snapshot.
+/// Transfers leadership, or requests a snapshot from the leader.
 async fn attempt(context: &Arc<NodeContext>, local: &LocalReplica) -> Result<(), String> {
     let raft = &local.raft;
     if raft.is_leader() {
@@ -85,7 +85,7 @@ async fn attempt(context: &Arc<NodeContext>, local: &LocalReplica) -> Result<(),
         CheckReply::Position(marker) => marker,
         other => return Err(format!("unexpected reply {other:?}")),
     };
-    // Another leader needs a marker of its own. A leader that is slow to answer is busy with the snapshot.
+    // A new leader needs its own marker. A leader that is slow to reply is busy with the snapshot.
     while raft.is_quarantined() && raft.status().borrow().term <= marker.term {
         let send = CheckRequest::SendSnapshot { replica, marker: marker.index };
         if let Ok(CheckReply::Refused(reason)) = ask(context, leader, group, send).await {

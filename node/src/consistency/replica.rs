@@ -1,4 +1,4 @@
-//! The Raft replicas of this node, with the system shard among them.
+//! The Raft replicas of this node, including the system shard.
 
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ impl LocalReplica {
     }
 }
 
-/// All Raft replicas of this node.
+/// Returns all Raft replicas of this node.
 pub(super) fn rafts(context: &NodeContext) -> Vec<Arc<RaftShard<CoreRuntime>>> {
     let data = context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone());
     context.raft(SYSTEM_GROUP).into_iter().chain(data).collect()

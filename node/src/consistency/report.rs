@@ -1,7 +1,7 @@
 //! The result of a consistency check of one shard, and the rule that decides it.
 //!
-//! A replica is found to differ only when more than half of all voters have one and the same digest. Voters that could
-//! not be compared count against that majority.
+//! A replica is declared to differ only when more than half of all voters have the same digest. Voters that
+//! could not be compared count against that majority.
 
 use odgm_shard::object::ReplicaId;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) enum ShardResult {
     /// All replicas are equal.
     Consistent,
-    /// A replica differs from the majority, and is rebuilt.
+    /// A replica differs from the majority and will be rebuilt.
     Differs,
     /// Replicas differ, and no majority agrees. Nothing is changed.
     NoMajority,
@@ -23,12 +23,12 @@ pub(crate) enum ShardResult {
 }
 
 impl ShardResult {
-    /// Whether replicas that must be equal are not.
+    /// Whether replicas that must be equal differ.
     pub(crate) fn is_inconsistent(self) -> bool {
         matches!(self, ShardResult::Differs | ShardResult::NoMajority)
     }
 
-    /// The name in JSON and in metrics.
+    /// Returns the name used in JSON and in metrics.
     pub(crate) fn name(self) -> &'static str {
         match self {
             ShardResult::Consistent => "consistent",
@@ -48,28 +48,28 @@ pub(crate) enum ReplicaResult {
     Equal,
     /// Differs from the majority.
     Differs,
-    /// An earlier check found that it differs, and it is not rebuilt yet.
+    /// An earlier check found a difference, and the replica has not been rebuilt yet.
     Quarantined,
-    /// Replicas differ, and it is not known which of them is right.
+    /// Replicas differ, and it is unknown which one is correct.
     Undecided,
     /// Not compared; the report has the reason.
     NotCompared,
 }
 
-/// What a replica answered.
+/// A replica's reply to a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Observation {
-    /// Its digest, and the revision that it covers.
+    /// The replica's digest and the revision that it covers.
     Digest(String, u64),
-    /// Its data cannot be read, for this reason.
+    /// The replica's data cannot be read, for the given reason.
     Damaged(String),
-    /// It is quarantined.
+    /// The replica is quarantined.
     Quarantined,
-    /// Nothing, for this reason.
+    /// No result, for the given reason.
     Missing(String),
 }
 
-/// A replica of the shard that is checked, with its answer.
+/// A replica of the checked shard, with its reply.
 #[derive(Debug, Clone)]
 pub(crate) struct Observed {
     pub(crate) node: String,
@@ -109,16 +109,16 @@ pub(crate) struct Report {
     /// `collection/partition`.
     pub(crate) shard: String,
     pub(crate) result: ShardResult,
-    /// The revision at which the replicas were compared. Divergent replicas have no common one.
+    /// The revision at which the replicas were compared. Divergent replicas have no common revision.
     pub(crate) revision: Option<u64>,
     pub(crate) replicas: Vec<ReplicaReport>,
-    /// Why no replica was asked.
+    /// The reason why no replica was queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) reason: Option<String>,
 }
 
 impl Report {
-    /// The report of Raft replicas, whose digests were computed at one log position.
+    /// Builds the report for Raft replicas, whose digests were computed at the same log position.
     pub(crate) fn of_raft(shard: String, observed: &[Observed]) -> Report {
         let voters = || observed.iter().filter(|replica| replica.is_voter);
         let has_majority = |digest: &&str| {
@@ -147,7 +147,8 @@ impl Report {
         Report { shard, result, revision, replicas, reason: None }
     }
 
-    /// The report of replicas that accept writes independently. A difference between them is no fault.
+    /// Builds the report for replicas that accept writes independently. A difference between them is not a
+    /// fault.
     pub(crate) fn of_divergent(shard: String, observed: &[Observed]) -> Report {
         let all_equal = all_equal(observed);
         let compared = if all_equal { ReplicaResult::Equal } else { ReplicaResult::Undecided };
@@ -160,7 +161,7 @@ impl Report {
         Report { shard, result, revision: None, replicas, reason: None }
     }
 
-    /// The report of a shard that could not be checked at all.
+    /// Builds the report for a shard that could not be checked at all.
     pub(crate) fn failed(shard: String, reason: String) -> Report {
         let result = ShardResult::Incomplete;
         Report { shard, result, revision: None, replicas: Vec::new(), reason: Some(reason) }
@@ -171,7 +172,7 @@ impl Report {
         self.replicas.iter().any(|named| named.replica == replica && named.result == ReplicaResult::Differs)
     }
 
-    /// The nodes of the replicas with one of these results, separated by commas.
+    /// Returns the comma-separated node names of the replicas with one of these results.
     pub(crate) fn nodes(&self, results: &[ReplicaResult]) -> String {
         let replicas = self.replicas.iter().filter(|replica| results.contains(&replica.result));
         replicas.map(|replica| replica.node.as_str()).collect::<Vec<_>>().join(", ")
@@ -183,7 +184,7 @@ fn all_equal(observed: &[Observed]) -> bool {
     digests.next().is_none_or(|first| digests.all(|digest| digest == first))
 }
 
-/// `compared` decides on a replica by its digest; a damaged one has none.
+/// `compared` classifies a replica by its digest; a damaged replica has none.
 fn replica_reports(
     observed: &[Observed],
     compared: impl Fn(Option<&str>) -> ReplicaResult,

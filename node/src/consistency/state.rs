@@ -1,4 +1,4 @@
-//! What a node keeps of consistency checks: those in progress, and the last reports of its shards.
+//! A node's consistency check state: the checks in progress and the last report for each shard.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -14,26 +14,26 @@ use uuid::Uuid;
 use super::messages::{CheckReply, Pace};
 use super::report::Report;
 
-/// The part of a replica in one check. Dropping it ends the task that holds the views.
+/// A replica's state in one check. Dropping it stops the task that holds the views.
 #[derive(Debug)]
 pub(super) struct Session {
     /// The position of the view that was pinned first.
     pub(super) position: Position,
-    /// What the coordinator asks for. Sending it again keeps the session alive.
+    /// The coordinator's request. Sending it again keeps the session alive.
     pub(super) wanted: watch::Sender<Option<(Position, Pace)>>,
     pub(super) reply: watch::Receiver<CheckReply>,
 }
 
-/// A report as a node has received it.
+/// A report received by this node.
 #[derive(Debug, Clone)]
 pub(super) struct Received {
-    /// Time since the start of the node.
+    /// Node uptime when the report was received.
     pub(super) at: Duration,
     pub(super) rid: Option<String>,
     pub(super) report: Report,
 }
 
-/// The checks that operators asked for, by group and request id.
+/// The checks requested by operators, by group and request id.
 type Requested = BTreeMap<(GroupId, String), watch::Receiver<Option<Report>>>;
 
 /// The consistency checks of one node.
@@ -44,7 +44,7 @@ pub(crate) struct Consistency {
     last: Mutex<BTreeMap<GroupId, Received>>,
     /// Kept after a later check succeeds, so that an operator can still see what was rebuilt.
     last_inconsistent: Mutex<BTreeMap<GroupId, Received>>,
-    /// A replica of this node was quarantined.
+    /// Notified when a replica of this node is quarantined.
     pub(super) quarantined: Notify,
 }
 
@@ -57,7 +57,7 @@ impl Consistency {
         self.requested.lock().unpoisoned()
     }
 
-    /// The last report of each group.
+    /// Returns the last report of each group.
     pub(super) fn last(&self) -> MutexGuard<'_, BTreeMap<GroupId, Received>> {
         self.last.lock().unpoisoned()
     }
@@ -69,20 +69,20 @@ impl Consistency {
         self.last().insert(group, received);
     }
 
-    /// The number of shards whose last check found a difference.
+    /// Returns the number of shards whose last check found a difference.
     pub(super) fn inconsistent(&self) -> usize {
         self.last().values().filter(|last| last.report.result.is_inconsistent()).count()
     }
 
-    /// Forgets the reports of groups that have no replica here any more.
+    /// Discards the reports of groups that no longer have a replica on this node.
     pub(super) fn retain(&self, is_here: impl Fn(GroupId) -> bool) {
         for reports in [&self.last, &self.last_inconsistent] {
             reports.lock().unpoisoned().retain(|group, _| is_here(*group));
         }
     }
 
-    /// The report of the check with this request id, whichever node coordinated it. A leader that finds itself to
-    /// differ stops serving, and the next leader answers the operator.
+    /// Returns the report of the check with this request id, regardless of which node coordinated it. A
+    /// leader that is found to differ stops serving, and the next leader replies to the operator.
     pub(crate) fn report_of(&self, group: GroupId, rid: &str) -> Option<Report> {
         [&self.last, &self.last_inconsistent].into_iter().find_map(|reports| {
             let reports = reports.lock().unpoisoned();
@@ -91,7 +91,8 @@ impl Consistency {
         })
     }
 
-    /// For `/status`: how many shards had which result in their last check, and the last inconsistency of each shard.
+    /// Returns, for `/status`, the number of shards per result of their last check, and the last
+    /// inconsistency of each shard.
     pub(crate) fn status(&self, now: Duration) -> Value {
         let mut results = BTreeMap::<&str, usize>::new();
         for received in self.last().values() {

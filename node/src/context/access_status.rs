@@ -12,14 +12,14 @@ pub(crate) struct AccessStatus(Mutex<AccessReport>);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AccessReport {
-    /// What the last reload could not apply, and why clients reject the certificate.
+    /// Settings that the last reload could not apply, and reasons why clients reject the certificate.
     pub(crate) problems: Vec<String>,
     pub(crate) certificate_expires: Option<SystemTime>,
     pub(crate) failures: FailureCounts,
 }
 
 impl AccessStatus {
-    /// Replaces the report, sets the metrics, and logs the problems that are new.
+    /// Replaces the report, updates the metrics, and logs new problems.
     pub(crate) fn publish(&self, report: AccessReport) {
         metrics::gauge!("odgm_access_problems").set(report.problems.len() as f64);
         metrics::counter!("odgm_failed_logins_total").absolute(report.failures.logins);

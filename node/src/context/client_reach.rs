@@ -1,6 +1,7 @@
-//! Whether the clients' session of this node reaches the other nodes. Nodes find each other over the cluster's session,
-//! and each also announces itself on the clients' session. Peers do not relay messages there: if this node does not see
-//! another one, its clients get no answers for the shards that the other one serves.
+//! Tracks whether this node's client session reaches the other nodes. Nodes discover each other over the
+//! cluster session, and each also announces itself on the client session. Peers do not relay messages there,
+//! so if this node cannot see another node, its clients get no replies for the shards that the other node
+//! serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,18 +14,18 @@ use odgm_transport::link::PeerId;
 use odgm_transport::session::{Declaration, LivenessHandler};
 use odgm_transport::{KeyExpr, Session};
 
-/// How long after the start other nodes may take to report whether they are ready. One that waits for a cluster never
-/// reports.
+/// How long to wait after startup for other nodes to report their readiness. A node that is waiting for a
+/// cluster never reports.
 const FIRST_REPORTS: Duration = Duration::from_secs(5);
 
-/// What this node sees of the others on the clients' session.
+/// The visibility of the other nodes on the client session.
 #[derive(Debug)]
 pub(crate) struct ClientReach {
-    /// The names of the nodes that are announced on the clients' session.
+    /// The names of the nodes announced on the client session.
     seen: Arc<Mutex<BTreeSet<String>>>,
     /// The members that have reported, and whether they were ready.
     members: Mutex<BTreeMap<NodeId, bool>>,
-    /// This node was ready once.
+    /// Whether this node has ever been ready.
     was_ready: AtomicBool,
     _watch: Box<dyn Declaration>,
 }
@@ -48,7 +49,7 @@ impl ClientReach {
         Ok(ClientReach { seen, members: Mutex::default(), was_ready: AtomicBool::new(false), _watch: watch })
     }
 
-    /// Notes a member's report.
+    /// Records a member's report.
     pub(crate) fn heard(&self, node: NodeId, ready: bool) {
         self.members.lock().unpoisoned().insert(node, ready);
     }
@@ -58,17 +59,17 @@ impl ClientReach {
         self.members.lock().unpoisoned().get(&node) == Some(&true)
     }
 
-    /// Notes that this node is ready. From now on it stays so, whatever happens to the others.
+    /// Records that this node is ready. From then on, the state of other nodes does not affect its readiness.
     pub(crate) fn note_ready(&self) {
         self.was_ready.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this node was ready once since its start.
+    /// Whether this node has been ready at any time since startup.
     pub(crate) fn was_ready(&self) -> bool {
         self.was_ready.load(Ordering::Relaxed)
     }
 
-    /// The names of the nodes that are present and ready, but not visible on the clients' session.
+    /// Returns the names of the nodes that are present and ready, but not visible on the client session.
     pub(crate) fn unreachable(&self, present: &BTreeMap<PeerId, String>) -> Vec<String> {
         let ready = present.iter().filter(|(peer, _)| self.is_ready(NodeId(peer.0)));
         let mut names: Vec<String> = ready.map(|(_, name)| name.clone()).collect();
@@ -77,7 +78,7 @@ impl ClientReach {
         names
     }
 
-    /// Why clients of this node can't be served, if it was never ready yet.
+    /// Returns the reason why this node cannot serve clients, if it has never been ready.
     pub(crate) fn failure(&self, present: &BTreeMap<PeerId, String>, uptime: Duration) -> Option<String> {
         if self.was_ready() {
             return None;
@@ -88,8 +89,8 @@ impl ClientReach {
     }
 }
 
-/// This node must see all nodes that are ready: those are reachable. Of those that are starting, half is enough. Else,
-/// after all nodes were stopped, one that nobody can reach would keep the others from becoming ready.
+/// This node must see every ready node, because those are reachable, but only half of the starting nodes.
+/// Otherwise, after a full cluster shutdown, one unreachable node would keep the others from becoming ready.
 fn find_failure(
     present: &BTreeMap<PeerId, String>,
     members: &BTreeMap<NodeId, bool>,
@@ -98,7 +99,7 @@ fn find_failure(
 ) -> Option<String> {
     let is_ready = |peer: &PeerId| members.get(&NodeId(peer.0)).copied();
     if is_starting && let Some((_, silent)) = present.iter().find(|(peer, _)| is_ready(peer).is_none()) {
-        return Some(format!("{silent} has not said yet whether it is ready"));
+        return Some(format!("{silent} has not reported its readiness yet"));
     }
     let running: Vec<_> = present.iter().filter_map(|(peer, name)| Some((name, is_ready(peer)?))).collect();
     let missing: Vec<_> = running.iter().filter(|(name, _)| !seen.contains(*name)).collect();
@@ -108,8 +109,8 @@ fn find_failure(
     }
     let names: Vec<&str> = missing.iter().map(|(name, _)| name.as_str()).collect();
     Some(format!(
-        "the clients' session does not reach {}: look at zenoh.connect and zenoh.listen of both, and at what \
-         zenoh.config asks of who connects",
+        "the client session cannot reach {}: check zenoh.connect and zenoh.listen on both nodes, and the \
+         requirements for incoming connections in zenoh.config",
         names.join(", ")
     ))
 }
@@ -120,7 +121,7 @@ mod tests {
 
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
-    /// The nodes a, b and c are present; `ready` says of those that run whether they are ready.
+    /// Nodes a, b and c are present; `ready` holds the readiness of those that are running.
     fn failure(ready: &[bool], seen: &[&str], starts: bool) -> Option<String> {
         let present = (1..).map(PeerId).zip(NAMES.map(str::to_owned)).collect();
         let members = (1..).map(NodeId).zip(ready.iter().copied()).collect();
@@ -142,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_say_what_it_is_is_waited_for_at_the_start_alone() {
-        assert!(failure(&[true, true], &["a", "b"], true).unwrap().contains("c has not said"));
+        assert!(failure(&[true, true], &["a", "b"], true).unwrap().contains("c has not reported"));
         assert_eq!(failure(&[true, true], &["a", "b"], false), None);
     }
 }

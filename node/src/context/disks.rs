@@ -1,4 +1,4 @@
-//! What this node knows of disks: whether its own answers, and on which nodes they are nearly full.
+//! Disk state known to this node: whether its own disk responds, and which nodes have nearly full disks.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -11,12 +11,12 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::messages::Behind;
 
-/// A disk hangs when a small write with its sync takes longer than this.
+/// A disk is considered hung when a small write and its sync take longer than this.
 pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
-/// A report is valid for this long. A node that is gone holds nobody back.
+/// Validity period of a report, so that a node that is gone does not block the others.
 const REPORT_VALID: Duration = Duration::from_secs(7);
 
-/// The small write that is under way, to see whether the disk answers.
+/// The in-flight probe write that tests whether the disk responds.
 #[derive(Debug, Default)]
 pub(crate) struct DiskProbe {
     since: Mutex<Option<Duration>>,
@@ -27,20 +27,21 @@ impl DiskProbe {
         *self.since.lock().unpoisoned() = since;
     }
 
-    /// For how long the disk has not answered, when that is too long; `now` by the node's clock.
+    /// Returns how long the disk has been unresponsive, if that exceeds the timeout. `now` is the node's
+    /// uptime.
     pub(crate) fn hangs(&self, now: Duration) -> Option<Duration> {
         let since = *self.since.lock().unpoisoned();
         since.map(|since| now.saturating_sub(since)).filter(|waited| *waited >= HANG_TIMEOUT)
     }
 }
 
-/// The nodes whose disks are nearly full, or too full for a replica, as they report it.
+/// The nodes that report a nearly full disk, or a disk too full for a replica.
 #[derive(Debug, Default)]
 pub(crate) struct LowDisks {
     reports: Mutex<BTreeMap<NodeId, Report>>,
-    /// The most that the disk policy has asked for since the last round of reclaiming.
+    /// The highest reclaim level requested by the disk policy since the last reclaim round.
     reclaim: Mutex<Reclaim>,
-    /// A replica elsewhere has room for a snapshot only without the history.
+    /// Set when a remote replica has enough space for a snapshot only without the history.
     pub(crate) trim_wanted: AtomicBool,
 }
 
@@ -58,12 +59,12 @@ impl Report {
 }
 
 impl LowDisks {
-    /// Notes a node's report.
+    /// Records a node's report.
     pub(crate) fn heard(&self, node: NodeId, low: bool, behind: Option<Behind>, now: Duration) {
         self.reports.lock().unpoisoned().insert(node, Report { low, behind, heard: now });
     }
 
-    /// The last report of a node, while it is valid.
+    /// Returns the last report of a node, if it is still valid.
     pub(crate) fn report(&self, node: NodeId, now: Duration) -> DiskReport {
         let reports = self.reports.lock().unpoisoned();
         let valid = reports.get(&node).filter(|report| report.is_valid(now));
@@ -73,18 +74,18 @@ impl LowDisks {
         })
     }
 
-    /// Asks for space on this node's disk.
+    /// Requests that space be reclaimed on this node's disk.
     pub(crate) fn want_reclaim(&self, reclaim: Reclaim) {
         let mut wanted = self.reclaim.lock().unpoisoned();
         *wanted = reclaim.max(*wanted);
     }
 
-    /// What was asked for since the last call.
+    /// Returns the reclaim level requested since the last call.
     pub(crate) fn take_reclaim(&self) -> Reclaim {
         std::mem::take(&mut *self.reclaim.lock().unpoisoned())
     }
 
-    /// The nodes with replicas that are behind for lack of room.
+    /// Returns the nodes with replicas that lag for lack of disk space.
     pub(crate) fn behind(&self, now: Duration) -> Vec<(NodeId, Behind)> {
         let reports = self.reports.lock().unpoisoned();
         let valid = reports.iter().filter(|(_, report)| report.is_valid(now));

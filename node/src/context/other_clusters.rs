@@ -1,4 +1,4 @@
-//! The other clusters with the same root that this node has seen on the clients' network.
+//! Other clusters with the same root that this node has seen on the client network.
 
 pub(crate) mod lineage;
 
@@ -15,36 +15,36 @@ use uuid::Uuid;
 use self::lineage::Lineage;
 use crate::messages::OtherCluster;
 
-/// What is known of other clusters, and how old the own one is.
+/// Known other clusters, and the age of this cluster.
 #[derive(Debug, Default)]
 pub(crate) struct OtherClusters {
-    /// All announcements that exist now: cluster, name of the node, and in some of them the epoch of its process.
+    /// All current announcements: cluster, node name and, in some cases, process epoch.
     pub(crate) present: Mutex<BTreeSet<(Uuid, String, Option<u64>)>>,
-    /// The other clusters that were seen since the start: their nodes, and when they were last seen.
+    /// The other clusters seen since startup, with their nodes and the time when they were last seen.
     met: Mutex<BTreeMap<Uuid, (BTreeSet<String>, Duration)>>,
-    /// For how long the own cluster had answered clients when this node started.
+    /// How long this cluster had been serving clients when this node started.
     pub(crate) inherited_ms: AtomicU64,
     /// The lineage of the data directory when this node started.
     pub(crate) lineage: OnceLock<Lineage>,
-    /// The epochs of the processes of a copy that have to give way to this node.
+    /// The epochs of the processes of a copy that must yield to this node.
     pub(crate) displaced: Mutex<BTreeSet<u64>>,
     pub(crate) changed: Notify,
     dialer: OnceLock<Option<Arc<dyn Session>>>,
 }
 
 impl OtherClusters {
-    /// With access control a node serves the clients of the nodes that it dials through a second session. Those nodes need
-    /// not dial back, so they are looked for on that session too.
+    /// With access control, a node uses a second session to serve the clients of the nodes that it dials.
+    /// Those nodes need not dial back, so that session is also watched for them.
     pub(crate) fn set_dialer(&self, dialer: Option<Arc<dyn Session>>) {
         self.dialer.get_or_init(|| dialer);
     }
 
-    /// The second session, if there is one.
+    /// Returns the second session, if any.
     pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
         self.dialer.get().cloned().flatten()
     }
 
-    /// The other clusters that were seen since the start.
+    /// Returns the other clusters seen since startup.
     pub(crate) fn met(&self, now: Duration) -> Vec<OtherCluster> {
         let met = self.met.lock().unpoisoned();
         met.iter()
@@ -56,16 +56,16 @@ impl OtherClusters {
             .collect()
     }
 
-    /// For how many milliseconds the own cluster has answered clients.
+    /// Returns how long this cluster has been serving clients, in milliseconds.
     pub(crate) fn age(&self, now: Duration) -> u64 {
         self.inherited_ms.load(Ordering::Relaxed) + millis(now)
     }
 
-    /// Notes a node of another cluster, or of a copy of this one.
+    /// Records a node of another cluster, or of a copy of this cluster.
     pub(crate) fn note(&self, cluster: Uuid, node: &str, now: Duration) {
         let mut met = self.met.lock().unpoisoned();
         let (nodes, at) = met.entry(cluster).or_insert_with(|| {
-            tracing::warn!(%cluster, node, "another cluster has the same root on the network of the clients");
+            tracing::warn!(%cluster, node, "another cluster uses the same root on the client network");
             (BTreeSet::new(), now)
         });
         nodes.insert(node.to_owned());

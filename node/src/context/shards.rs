@@ -1,4 +1,4 @@
-//! The replicas of data shards that run on this node, and those that wait to be started or deleted.
+//! The data shard replicas that run on this node or are waiting to be started or deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -28,9 +28,9 @@ pub(crate) struct RunningReplica {
     pub(crate) record: ReplicaRecord,
     pub(crate) replica: Opened<CoreRuntime>,
     pub(crate) data: Arc<dyn ApplicationDataStorage>,
-    /// The request id of the last compaction; held while one runs.
+    /// The request id of the last compaction; locked while a compaction runs.
     pub(crate) compacted: tokio::sync::Mutex<Option<String>>,
-    /// The request id of the last snapshot that was asked for; held while one is written.
+    /// The request id of the last requested snapshot; locked while a snapshot is being written.
     pub(crate) snapshotted: tokio::sync::Mutex<Option<String>>,
     pub(crate) object: Arc<ObjectShard<CoreRuntime>>,
     pub(crate) settings: watch::Sender<Settings>,
@@ -46,19 +46,19 @@ impl std::fmt::Debug for RunningReplica {
 }
 
 impl RunningReplica {
-    /// The node that serves the partition; this one only when it already answers clients.
+    /// Returns the node that serves the partition. Returns this node only once it responds to clients.
     pub(crate) fn serving(&self) -> Option<NodeId> {
         let status = self.replica.state.status();
         let status = status.borrow();
         status.serving.filter(|_| status.role != Role::Serving || self.object.answers())
     }
 
-    /// As [`ObjectShard::refuse_adds`].
+    /// See [`ObjectShard::refuse_adds`].
     pub(crate) fn refuse_adds(&self, reason: Option<&str>) {
         self.object.refuse_adds(reason);
     }
 
-    /// Changes the settings, and notifies the shard if they differ.
+    /// Updates the settings, and notifies the shard if they changed.
     pub(crate) fn apply_settings(&self, wanted: Settings) {
         self.settings.send_if_modified(|settings| {
             let differ = *settings != wanted;
@@ -67,7 +67,7 @@ impl RunningReplica {
         });
     }
 
-    /// Stops its tasks, then what answers clients, then the replication.
+    /// Stops the replica's tasks, then its client handlers, then replication.
     pub(crate) async fn close(&self) {
         self.stop.cancel();
         let tasks = std::mem::take(&mut *self.tasks.lock().unpoisoned());
@@ -83,16 +83,17 @@ impl RunningReplica {
 #[derive(Debug, Default)]
 pub(crate) struct Shards {
     running: Mutex<BTreeMap<GroupId, Arc<RunningReplica>>>,
-    /// Replicas that are wanted here and can't run, with the reason.
+    /// Replicas that are assigned to this node but cannot run, with the reason.
     failing: Mutex<BTreeMap<GroupId, String>>,
-    /// Replicas on disk that are not wanted here any more. They are deleted when nobody has their files open.
+    /// Replicas on disk that are no longer assigned to this node. They are deleted once their files are
+    /// closed.
     to_delete: Mutex<BTreeSet<(GroupId, ReplicaId)>>,
-    /// Replicas on disk that are not wanted here, but were not released yet by their groups when this node started.
-    /// They run until they are.
+    /// Replicas on disk that are not assigned to this node, but that their groups had not released when this
+    /// node started. They run until they are released.
     not_released: Mutex<BTreeMap<GroupId, ReplicaId>>,
-    /// The disk is nearly full: keep little history.
+    /// Whether history is trimmed because the disk is nearly full.
     trims_history: AtomicBool,
-    /// The last revision of the records that this node has carried out completely.
+    /// The last revision of the records that this node has fully reconciled.
     pub(crate) reconciled: AtomicU64,
 }
 
@@ -105,54 +106,54 @@ impl Shards {
         self.not_released.lock().unpoisoned()
     }
 
-    /// The last revision of the records for which nothing is left to start or to stop.
+    /// Returns the last revision of the records for which no replica remains to be started or stopped.
     pub(crate) fn reconciled(&self) -> u64 {
         self.reconciled.load(Ordering::Relaxed)
     }
 
-    /// All running replicas.
+    /// Returns all running replicas.
     pub(crate) fn all(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
         let running = self.running.lock().unpoisoned();
         running.iter().map(|(group, shard)| (*group, shard.clone())).collect()
     }
 
-    /// How many replicas run.
+    /// Returns the number of running replicas.
     pub(crate) fn count(&self) -> usize {
         self.running.lock().unpoisoned().len()
     }
 
-    /// One running replica.
+    /// Returns the running replica of a group.
     pub(crate) fn get(&self, group: GroupId) -> Option<Arc<RunningReplica>> {
         self.running.lock().unpoisoned().get(&group).cloned()
     }
 
-    /// Notes a replica that runs now.
+    /// Registers a running replica.
     pub(crate) fn insert(&self, running: Arc<RunningReplica>) {
         self.forget_failures(|group| *group == running.group);
         self.running.lock().unpoisoned().insert(running.group, running);
     }
 
-    /// Notes that a replica was closed.
+    /// Unregisters a closed replica.
     pub(crate) fn remove(&self, group: GroupId) {
         self.running.lock().unpoisoned().remove(&group);
     }
 
-    /// Notes why a replica that is wanted here can't run.
+    /// Records why a replica assigned to this node cannot run.
     pub(crate) fn note_failure(&self, group: GroupId, reason: String) {
         self.failing.lock().unpoisoned().insert(group, reason);
     }
 
-    /// Forgets why replicas of these groups could not run.
+    /// Clears the recorded failures of the matching groups.
     pub(crate) fn forget_failures(&self, of: impl Fn(&GroupId) -> bool) {
         self.failing.lock().unpoisoned().retain(|group, _| !of(group));
     }
 
-    /// The replicas that are wanted here and can't run, with the reason.
+    /// Returns the replicas that are assigned to this node but cannot run, with the reason.
     pub(crate) fn failing(&self) -> BTreeMap<GroupId, String> {
         self.failing.lock().unpoisoned().clone()
     }
 
-    /// Makes all shards keep little history, or again as much as their collections say.
+    /// Trims the history of all shards, or restores the retention configured for their collections.
     pub(crate) fn trim_history(&self, map: &ClusterMap, trims: bool) {
         self.trims_history.store(trims, Ordering::Relaxed);
         for (_, running) in self.all() {
@@ -162,7 +163,7 @@ impl Shards {
         }
     }
 
-    /// The settings of a collection, with less history while the disk is nearly full.
+    /// Returns the settings of a collection, with reduced history while the disk is nearly full.
     pub(crate) fn settings(&self, spec: &CollectionSpec) -> Settings {
         let mut settings = spec.settings();
         if self.trims_history.load(Ordering::Relaxed) {
@@ -173,7 +174,7 @@ impl Shards {
         settings
     }
 
-    /// Closes all of them.
+    /// Closes all replicas.
     pub(crate) async fn close(&self) {
         let running = std::mem::take(&mut *self.running.lock().unpoisoned());
         let mut closing: JoinSet<()> =

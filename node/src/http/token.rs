@@ -1,4 +1,4 @@
-//! The token that callers on other machines show, to read more than whether the node lives and is ready.
+//! The token that remote callers must present for anything beyond the liveness and readiness probes.
 
 use std::io;
 use std::net::IpAddr;
@@ -11,33 +11,34 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
-/// The fewest bytes of a token.
+/// Minimum token length in bytes.
 const SHORTEST: usize = 16;
 
-/// A file with a token. It is read for each caller that needs it, so a new token needs no restart.
+/// A file containing a token. It is read for each request that needs it, so changing the token requires no
+/// restart.
 #[derive(Debug, Clone)]
 pub struct TokenFile(Arc<Path>);
 
-/// Where a connection comes from.
+/// The remote address of a connection.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Caller(pub(super) IpAddr);
 
 impl TokenFile {
-    /// Looks whether there is a token in the file.
+    /// Checks that the file contains a token.
     ///
     /// # Errors
-    /// When it can't be read, or has fewer than 16 bytes.
+    /// Fails if the file cannot be read or the token is shorter than 16 bytes.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let file = TokenFile(path.as_ref().into());
         file.read().map(|_| file)
     }
 
-    /// Without the end of its line.
+    /// Reads the token without trailing whitespace.
     fn read(&self) -> io::Result<String> {
         let text = std::fs::read_to_string(&self.0)?;
         let token = text.trim_end();
         if token.len() < SHORTEST {
-            let problem = format!("has {} bytes, at least {SHORTEST} are needed", token.len());
+            let problem = format!("token has {} bytes, but at least {SHORTEST} are required", token.len());
             return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
         }
         Ok(token.to_owned())
@@ -48,7 +49,7 @@ impl TokenFile {
         let Some((scheme, shown)) = shown.and_then(|value| value.split_once(' ')) else { return false };
         let file = self.clone();
         match tokio::task::spawn_blocking(move || file.read()).await {
-            // The digests take the same time to compare, however much of the token is right.
+            // Compare digests so that the timing does not reveal how much of the token is correct.
             Ok(Ok(token)) => {
                 scheme.eq_ignore_ascii_case("bearer")
                     && Sha256::digest(shown.trim()) == Sha256::digest(&token)
@@ -62,7 +63,7 @@ impl TokenFile {
     }
 }
 
-/// Lets a request through when it is a probe, comes from this machine, or shows the token.
+/// Admits a request if it is a probe, comes from this machine, or carries the token.
 pub(super) async fn admit(
     State(token): State<TokenFile>,
     Extension(Caller(ip)): Extension<Caller>,
@@ -74,6 +75,10 @@ pub(super) async fn admit(
         return next.run(request).await;
     }
     let wanted = [(header::WWW_AUTHENTICATE, "Bearer")];
-    (StatusCode::UNAUTHORIZED, wanted, "show the token of http.token_file: Authorization: Bearer TOKEN\n")
+    (
+        StatusCode::UNAUTHORIZED,
+        wanted,
+        "the token from http.token_file is required: Authorization: Bearer TOKEN\n",
+    )
         .into_response()
 }

@@ -1,7 +1,7 @@
-//! The partitions in a copy of the cluster's records that the cluster has abandoned.
+//! The partitions listed in an abandoned copy of the cluster records.
 //!
-//! The other history may give the same group ids to other collections. So the list is kept in a file while the system replica
-//! is rebuilt, and is then compared with the new records.
+//! The other history may assign the same group ids to different collections. The list is therefore kept in a
+//! file while the system replica is rebuilt, and then compared with the new records.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -16,7 +16,7 @@ use super::identity::replace_file;
 
 const FILE: &str = "abandoned.json";
 
-/// Each group with its collection and partition.
+/// Returns each group with its collection and partition.
 fn partitions(map: &ClusterMap) -> BTreeSet<(GroupId, String)> {
     map.shards().map(|(name, _, partition, shard)| (shard.group, format!("{name}/{partition}"))).collect()
 }
@@ -27,7 +27,8 @@ pub(crate) fn save(disk: &Arc<dyn Disk>, dir: &Path, abandoned: &ClusterMap) -> 
     replace_file(disk, dir, FILE, &json).with_context(|| format!("writing {}", dir.join(FILE).display()))
 }
 
-/// The groups of the stored records that are other partitions in the current ones, or none; `None` when nothing is stored.
+/// Returns the stored groups that map to a different partition, or to none, in the current records. Returns
+/// `None` if nothing is stored.
 pub(crate) fn foreign_groups(dir: &Path, current: &ClusterMap) -> anyhow::Result<Option<Vec<GroupId>>> {
     let path = dir.join(FILE);
     let json = match std::fs::read(&path) {

@@ -1,11 +1,11 @@
-//! Bootstrap: one node, the one that `cluster.bootstrap` names, makes a cluster of all expected nodes, once.
+//! Bootstrap: the node named by `cluster.bootstrap` forms a cluster from all expected nodes, exactly once.
 //!
-//! 1. It waits until all expected nodes answer, under different names, and none has data.
-//! 2. It stores the list of initial members, and sends it to each of them. Each stores it too.
+//! 1. The bootstrap node waits until all expected nodes respond, with distinct names and without data.
+//! 2. It stores the list of initial members and sends it to each member, which also stores it.
 //! 3. Every initial member starts the system shard with this list as the first Raft membership.
 //!
-//! A node that stops in between continues after its restart: every initial member sends the list to those that do not
-//! have it yet.
+//! A node that stops partway resumes after a restart: every initial member sends the list to the members that
+//! do not have it yet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ use crate::membership::system::SystemShard;
 use crate::messages::{Hello, NodeReply, NodeRequest, ask, hello_all};
 use crate::stores::Stores;
 
-/// How long to wait before the next attempt.
+/// Delay before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Whether this node is the one that makes the cluster.
+/// Whether this node is the bootstrap node.
 async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
     if config.cluster.bootstrap == config.node.name {
         return Ok(true);
@@ -40,23 +40,24 @@ async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
     Ok(tokio::task::spawn_blocking(move || config.is_alone()).await?)
 }
 
-/// Refuses a new cluster on a node that still has data of an earlier one. A node that is a member already is fine:
-/// nothing changes for it.
+/// Refuses to form a new cluster on a node that still holds data of an earlier cluster. A node that is
+/// already a member is unaffected.
 ///
 /// # Errors
-/// In words: where the data are, and what to do.
+/// Describes where the data is and what to do.
 pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Result<(), String> {
     match &stores.old_data {
         Some(holder) if enrolment.cluster().is_none() => Err(format!(
-            "{} holds data of an earlier cluster, and no new one is bootstrapped beside them: see \"A cluster is not bootstrapped \
-             beside data\" in docs/operations.md",
+            "{} holds data of an earlier cluster; refusing to bootstrap a new cluster: see \"A cluster is \
+             not bootstrapped beside data\" in docs/operations.md",
             holder.display()
         )),
         _ => Ok(()),
     }
 }
 
-/// Waits until this node is a member of a cluster: it makes the cluster, or another node tells it.
+/// Waits until this node is a cluster member, either by bootstrapping the cluster or by being notified by
+/// another node.
 pub(crate) async fn wait_for_membership(
     config: &NodeConfig,
     links: &Arc<Links>,
@@ -75,7 +76,7 @@ pub(crate) async fn wait_for_membership(
         let held = check_no_old_data(stores, enrolment).err();
         enrolment.set_waiting_reason(held.unwrap_or_else(|| {
             format!(
-                "{} has not bootstrapped one, and `odgm node replace` or `undrain` has not added this node",
+                "{} has not bootstrapped a cluster, and `odgm node replace` or `undrain` has not added this node",
                 config.cluster.bootstrap
             )
         }));
@@ -117,12 +118,15 @@ async fn try_bootstrap(
 fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<Vec<NodeRecord>, String> {
     if let Some(member) = others.iter().find(|other| other.cluster.is_some()) {
         return Err(format!(
-            "{} belongs to a cluster already: this node has no data and waits to be added by `odgm node replace`",
+            "{} already belongs to a cluster: this node has no data and is waiting to be added by `odgm node replace`",
             member.name
         ));
     }
     if let Some(holder) = others.iter().find(|other| other.holds_data) {
-        return Err(format!("{} holds data of an earlier cluster: its log says where", holder.name));
+        return Err(format!(
+            "{} holds data of an earlier cluster: see its log for the location",
+            holder.name
+        ));
     }
     let mut by_name: BTreeMap<&str, (NodeId, &str)> = BTreeMap::new();
     by_name.insert(&config.node.name, (me, &config.node.zone));
@@ -133,7 +137,7 @@ fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<
     }
     let expected = config.cluster.expected_nodes as usize;
     if by_name.len() != expected {
-        return Err(format!("{} of {expected} expected nodes answer", by_name.len()));
+        return Err(format!("{} of {expected} expected nodes are responding", by_name.len()));
     }
     Ok((1..)
         .zip(by_name)
@@ -148,7 +152,7 @@ fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<
         .collect())
 }
 
-/// Sends the list of initial members to those that do not have it yet, until all have it.
+/// Sends the list of initial members to each of them, retrying until all have it.
 pub(crate) async fn tell_initial_members(links: &Links, me: NodeId, membership: &Membership) {
     let mut missing: Vec<&NodeRecord> =
         membership.initial_members.iter().filter(|member| member.id != me).collect();
@@ -160,7 +164,7 @@ pub(crate) async fn tell_initial_members(links: &Links, me: NodeId, membership: 
             match ask(links, PeerId(member.id.0), &request).await {
                 Ok(NodeReply::Done) => {}
                 Ok(NodeReply::Refused(reason)) => {
-                    tracing::error!(node = member.name, reason, "an initial member refuses to join");
+                    tracing::error!(node = member.name, reason, "an initial member refused to join");
                 }
                 Ok(_) | Err(_) => still.push(member),
             }
@@ -170,19 +174,20 @@ pub(crate) async fn tell_initial_members(links: &Links, me: NodeId, membership: 
     }
 }
 
-/// Tells the nodes that are in the records, and do not know it yet, that they are members. Repeats change nothing.
+/// Notifies nodes that are listed in the records but have not joined yet. Idempotent.
 async fn tell_new_members(links: &Links, cluster: Uuid, map: &ClusterMap) {
     for hello in hello_all(links).await.into_iter().filter(|hello| hello.cluster.is_none()) {
         let Some(node) = map.nodes.get(&hello.node) else { continue };
         let request = NodeRequest::Join { cluster, record: node.record.clone() };
         match ask(links, PeerId(hello.node.0), &request).await {
             Ok(NodeReply::Done) => tracing::info!(node = hello.name, "a new node joined"),
-            other => tracing::warn!(node = hello.name, ?other, "a new node did not join yet"),
+            other => tracing::warn!(node = hello.name, ?other, "a new node has not joined yet"),
         }
     }
 }
 
-/// Tells new members that they are, while this node serves the system shard; until the node stops.
+/// Notifies new members of their membership while this node serves the system shard. Runs until the node
+/// stops.
 pub(crate) async fn follow_new_members(
     system: Arc<SystemShard>,
     links: Arc<Links>,
@@ -201,7 +206,7 @@ pub(crate) async fn follow_new_members(
     }
 }
 
-/// Writes the first records of the cluster, if this node is the first that serves the system shard.
+/// Writes the initial cluster records, if this node is the first to serve the system shard.
 pub(crate) async fn write_first_records(
     system: Arc<SystemShard>,
     initial_members: Vec<NodeRecord>,
@@ -212,7 +217,7 @@ pub(crate) async fn write_first_records(
         if system.serves() && !initial_members.is_empty() {
             let command = Command { rid: None, operation: transaction::bootstrap(&initial_members) };
             if let Err(error) = system.raft.write(command).await {
-                tracing::debug!(%error, "the first records are not written yet");
+                tracing::debug!(%error, "failed to write the initial cluster records; retrying");
             }
         }
         tokio::select! {

@@ -1,4 +1,5 @@
-//! Whether this node is a member of a cluster, and of which. It is on disk before anybody is told, and never changes.
+//! The cluster that this node belongs to, if any. The membership is persisted before it is reported, and
+//! never changes.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -19,7 +20,7 @@ pub(crate) struct Enrolment {
     dir: PathBuf,
     identity: Mutex<Identity>,
     known: watch::Sender<Option<Membership>>,
-    /// Why this node is no member yet.
+    /// The reason why this node is not a member yet.
     waiting: Mutex<String>,
 }
 
@@ -29,32 +30,32 @@ impl Enrolment {
         Arc::new(Enrolment { disk, dir, identity: Mutex::new(identity), known, waiting: Mutex::default() })
     }
 
-    /// This node.
+    /// Returns the id of this node.
     pub(crate) fn node(&self) -> NodeId {
         self.identity.lock().unpoisoned().node
     }
 
-    /// The membership; `None` until this node is a member.
+    /// Subscribes to the membership, which is `None` until this node is a member.
     pub(crate) fn membership(&self) -> watch::Receiver<Option<Membership>> {
         self.known.subscribe()
     }
 
-    /// The cluster; `None` until this node is a member.
+    /// Returns the cluster id, or `None` until this node is a member.
     pub(crate) fn cluster(&self) -> Option<Uuid> {
         self.known.borrow().as_ref().map(|membership| membership.cluster)
     }
 
-    /// Notes why this node is no member yet.
+    /// Records why this node is not a member yet.
     pub(crate) fn set_waiting_reason(&self, reason: String) {
         *self.waiting.lock().unpoisoned() = reason;
     }
 
-    /// Why this node is no member yet; empty when nothing is known.
+    /// Returns why this node is not a member yet, or an empty string if unknown.
     pub(crate) fn waiting_reason(&self) -> String {
         self.waiting.lock().unpoisoned().clone()
     }
 
-    /// Becomes an initial member of a new cluster. A repeat changes nothing. Waits for the disk.
+    /// Becomes an initial member of a new cluster. Idempotent. Blocks on disk I/O.
     pub(crate) fn bootstrap(&self, cluster: Uuid, members: &[NodeRecord]) -> Result<(), String> {
         let me = self.node();
         let record = members
@@ -68,10 +69,10 @@ impl Enrolment {
         })
     }
 
-    /// Joins a cluster that exists. A repeat changes nothing. Waits for the disk.
+    /// Joins an existing cluster. Idempotent. Blocks on disk I/O.
     pub(crate) fn join(&self, cluster: Uuid, record: &NodeRecord) -> Result<(), String> {
         if record.id != self.node() {
-            return Err(format!("the record is of node {}, this is node {}", record.id, self.node()));
+            return Err(format!("the record is for node {}, but this is node {}", record.id, self.node()));
         }
         self.save(Membership { cluster, system_replica: record.system_replica, initial_members: Vec::new() })
     }
@@ -80,14 +81,14 @@ impl Enrolment {
         let mut identity = self.identity.lock().unpoisoned();
         match &identity.membership {
             Some(present) if *present == membership => return Ok(()),
-            Some(present) => return Err(format!("this node belongs to cluster {} already", present.cluster)),
+            Some(present) => return Err(format!("this node already belongs to cluster {}", present.cluster)),
             None => {}
         }
         let updated = Identity { membership: Some(membership.clone()), ..identity.clone() };
         updated.save(&self.disk, &self.dir).map_err(|error| format!("{error:#}"))?;
         *identity = updated;
         drop(identity);
-        tracing::info!(cluster = %membership.cluster, "this node belongs to its cluster");
+        tracing::info!(cluster = %membership.cluster, "this node joined the cluster");
         self.known.send_replace(Some(membership));
         Ok(())
     }

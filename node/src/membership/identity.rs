@@ -1,7 +1,8 @@
-//! The identity of this node: a random id that is kept with its data and never used again, and the cluster it belongs
-//! to.
+//! The identity of this node: a random id that is stored with its data and never reused, and the cluster that
+//! the node belongs to.
 //!
-//! It is one small file, replaced by write, fsync, rename and directory fsync. A directory without it is a new node.
+//! The identity is one small file, replaced by write, fsync, rename and directory fsync. A directory without
+//! this file is a new node.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,27 +17,28 @@ use uuid::Uuid;
 pub(crate) const FILE: &str = "node.json";
 const FORMAT: u32 = 1;
 
-/// What the file holds.
+/// The contents of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
-    /// The format of this file.
+    /// The format version of this file.
     pub(crate) format: u32,
-    /// The node.
+    /// The node id.
     pub(crate) node: NodeId,
-    /// Its cluster; `None` until this node is a member.
+    /// The node's membership; `None` until this node is a member.
     pub(crate) membership: Option<Membership>,
 }
 
-/// A node's part in its cluster.
+/// A node's membership in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Membership {
-    /// The cluster.
+    /// The cluster id.
     pub(crate) cluster: Uuid,
     /// This node's replica of the system shard.
     pub(crate) system_replica: ReplicaId,
-    /// The members that the cluster began with, when this node is one: the first Raft membership of the system shard.
+    /// The initial members of the cluster, if this node is one of them: the first Raft membership of the
+    /// system shard.
     #[serde(rename = "founders")]
     pub(crate) initial_members: Vec<NodeRecord>,
 }
@@ -45,12 +47,12 @@ impl Identity {
     /// Reads the identity of a data directory, or creates one.
     ///
     /// # Errors
-    /// When the file can't be read, is damaged, or of another format.
+    /// Fails if the file cannot be read, is damaged, or has a different format.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<Self> {
         if let Some(identity) = Self::read(dir)? {
             return Ok(identity);
         }
-        // 63 bits: the id appears in JSON, and some readers of JSON know only signed numbers.
+        // Use 63 bits, because the id appears in JSON and some JSON parsers support only signed integers.
         let node = NodeId((Uuid::new_v4().as_u128() as u64) >> 1);
         let identity = Identity { format: FORMAT, node, membership: None };
         identity.save(disk, dir)?;
@@ -60,7 +62,7 @@ impl Identity {
     /// Deletes the identity, so that the next [`Identity::open`] creates a new one. Durable when it returns.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Fails on an I/O error.
     pub(crate) fn forget(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
         let forgotten = disk.remove(&dir.join(FILE)).and_then(|()| disk.sync_dir(dir));
         forgotten.with_context(|| format!("removing {}", dir.join(FILE).display()))
@@ -69,7 +71,7 @@ impl Identity {
     /// Reads the identity of a data directory; `None` for a new node.
     ///
     /// # Errors
-    /// When the file can't be read, is damaged, or of another format.
+    /// Fails if the file cannot be read, is damaged, or has a different format.
     pub(crate) fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
         let path = dir.join(FILE);
         let bytes = match std::fs::read(&path) {
@@ -90,14 +92,14 @@ impl Identity {
     /// Replaces the file; durable when it returns.
     ///
     /// # Errors
-    /// When the disk refuses.
+    /// Fails on an I/O error.
     pub(crate) fn save(&self, disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
         let bytes = serde_json::to_vec_pretty(self).context("encoding the identity")?;
         replace_file(disk, dir, FILE, &bytes).with_context(|| format!("writing {}", dir.join(FILE).display()))
     }
 }
 
-/// Writes a small file as a whole; durable when it returns.
+/// Atomically replaces a small file; durable when it returns.
 pub(crate) fn replace_file(
     disk: &Arc<dyn Disk>,
     dir: &Path,

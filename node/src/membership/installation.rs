@@ -1,8 +1,9 @@
-//! A node that was removed from its cluster and is installed again on its old data. The pod of a StatefulSet is: when the set is
-//! scaled down and up again, the pod gets its old volume, and is to join as a new node.
+//! Handles a node that was removed from its cluster and is reinstalled on its old data. This happens when a
+//! StatefulSet is scaled down and up again: the pod gets its old volume but must join as a new node.
 //!
-//! Two small files in the data directory: `installation`, what `node.installation` was when the node was known to be a member
-//! last, or had not joined yet; and `removed`, which makes the next start one of a new node.
+//! The data directory holds two small files. `installation` records the value of `node.installation` from
+//! when the node was last known to be a member or had not joined yet. `removed` makes the node start as a new
+//! node next time.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,13 +17,13 @@ use super::identity::{Identity, replace_file};
 const INSTALLATION: &str = "installation";
 const REMOVED: &str = "removed";
 
-/// Whether the node was a member last in another installation than this one, or never since this is noted.
+/// Whether the node was last a member in a different installation, or no installation has been recorded.
 pub(crate) fn is_new(dir: &Path, installation: &str) -> bool {
     !installation.is_empty()
         && std::fs::read(dir.join(INSTALLATION)).map_or(true, |last| last != installation.as_bytes())
 }
 
-/// Notes that the node is a member in this installation, or will become one.
+/// Records that the node is, or will become, a member in this installation.
 pub(crate) fn note(disk: &Arc<dyn Disk>, dir: &Path, installation: &str) -> anyhow::Result<()> {
     if is_new(dir, installation) {
         let written = replace_file(disk, dir, INSTALLATION, installation.as_bytes());
@@ -31,19 +32,19 @@ pub(crate) fn note(disk: &Arc<dyn Disk>, dir: &Path, installation: &str) -> anyh
     Ok(())
 }
 
-/// Makes the next start one of a new node. Only for a node whose replicas and votes have moved.
+/// Makes the node start as a new node next time. Call only after its replicas and votes have moved.
 pub(crate) fn begin_anew_later(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
     let path = dir.join(REMOVED);
     replace_file(disk, dir, REMOVED, b"").with_context(|| format!("writing {}", path.display()))
 }
 
-/// Makes this a new node when [`begin_anew_later`] was called. Goes on where a crash ended it.
+/// Resets this node to a new node if [`begin_anew_later`] was called. Resumes after a crash.
 pub(crate) fn begin_anew(disk: &Arc<dyn Disk>, dir: &Path, storage: &CompositeStorage) -> anyhow::Result<()> {
     let path = dir.join(REMOVED);
     if !path.exists() {
         return Ok(());
     }
-    tracing::info!("this node was removed from its cluster, and begins as a new one");
+    tracing::info!("this node was removed from its cluster; starting as a new node");
     storage.remove_replicas().context("removing the replicas of a removed node")?;
     if Identity::read(dir)?.is_some() {
         Identity::forget(disk, dir)?;

@@ -1,5 +1,5 @@
-//! Keeps in the cluster's records what nodes say of themselves: the name and the zone that they are configured with, and the
-//! program that they run. The node that serves the system shard asks the others, and writes what has changed.
+//! Keeps each node's configured name, zone and program version up to date in the cluster records. The node
+//! that serves the system shard queries the other nodes and writes any changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::config::NodeOptions;
 use crate::membership::system::SystemShard;
 use crate::messages::hello_all;
 
-/// How often the other nodes are asked.
+/// Interval at which the other nodes are queried.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Compares and writes until the node stops.
+/// Updates the records until the node stops.
 pub(crate) async fn follow(
     system: Arc<SystemShard>,
     links: Arc<Links>,
@@ -40,13 +40,14 @@ pub(crate) async fn follow(
             tracing::warn!(
                 known,
                 configured = configured.name,
-                "the cluster knows this node under another name"
+                "the configured node name differs from the name in the cluster records"
             );
             is_told = true;
         }
         if system.serves() {
             let mut nodes = vec![(node, configured.name.clone(), configured.zone.clone(), Program::this())];
-            // A new member counts as one of the first version until its program is recorded, so it is asked at once.
+            // A new member is assumed to run the first version until its program is recorded, so query it
+            // immediately.
             let members: BTreeSet<NodeId> = map.borrow().nodes.keys().copied().collect();
             if asks || members != asked {
                 asked = members;
@@ -70,8 +71,8 @@ pub(crate) async fn follow(
     }
 }
 
-/// Writes what a member says of itself, if the records have something else. It keeps its name when another node has the new
-/// one.
+/// Writes the details that a member reports, if they differ from the records. The member keeps its old name
+/// if another node has the new one.
 async fn update(
     system: &SystemShard,
     node: NodeId,
@@ -86,7 +87,7 @@ async fn update(
             tracing::warn!(
                 name = said.name,
                 keeps = known.name,
-                "a node can't have its new name: another node has it"
+                "failed to rename node: the name is in use by another node"
             );
         }
         said.name.clone_from(&known.name);
@@ -98,15 +99,16 @@ async fn update(
     let updated = system.change(|map| Ok((transaction::describe_node(map, node, name, zone, program)?, ())));
     match updated.await {
         Ok(()) if (name, zone) == (&known.name, &known.zone) => {
-            tracing::debug!(name, version = program.version, "a node runs another program");
+            tracing::debug!(name, version = program.version, "recorded a node's new program version");
         }
-        Ok(()) => tracing::info!(before = known.name, name, zone, "a node is known by its new name and zone"),
-        Err(error) => tracing::debug!(%error, name, "what a node says of itself is not written yet"),
+        Ok(()) => tracing::info!(before = known.name, name, zone, "recorded a node's new name and zone"),
+        Err(error) => tracing::debug!(%error, name, "failed to update the node record; will retry"),
     }
 }
 
-/// Logs which nodes keep the others from using newer formats, when that changes. Nodes of the first version do not say
-/// what they run: `oldest` are those that answered so, as opposed to nodes that have not answered yet.
+/// Logs which nodes prevent the use of newer formats, whenever that set changes. Nodes of the first version
+/// do not report their program: `oldest` holds the nodes that replied without one, as opposed to nodes that
+/// have not replied yet.
 fn tell_who_holds_back(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &mut Vec<String>) {
     let map = system.map().borrow().clone();
     let is_known = |name: &&str| {
@@ -115,10 +117,10 @@ fn tell_who_holds_back(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &m
     let names: Vec<String> = held_back_by(&map).into_iter().filter(is_known).map(str::to_owned).collect();
     if names != *told {
         match names.is_empty() {
-            true => tracing::info!("all nodes read the newest formats"),
+            true => tracing::info!("all nodes support the newest formats"),
             false => tracing::warn!(
                 nodes = names.join(", "),
-                "newer formats are not used yet: these nodes can't read them"
+                "newer formats are not in use yet: these nodes can't read them"
             ),
         }
         *told = names;

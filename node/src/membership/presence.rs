@@ -1,12 +1,13 @@
-//! Makes sure that only one process runs with a node id: two processes on copies of one data directory would vote
-//! twice.
+//! Ensures that only one process runs with a given node id. Two processes on copies of one data directory
+//! would vote twice.
 //!
-//! Every process announces its start, first in the phase `asks`, then in the phase `runs`. Two processes on copies of
-//! one directory need not be connected to each other, so every process also tells others which starts it sees.
+//! Every process announces its start, first in phase `asks`, then in phase `runs`. Two processes on copies of
+//! one directory need not be connected to each other, so every process also reports the starts that it sees.
 //!
-//! A start is refused when another process of the same node id runs, and does not disappear within the time after which
-//! a killed process does. Of two processes that are both in the phase `asks`, the later one waits for the earlier one.
-//! Anybody on the network can announce a start, so only one that proves itself counts ([`witness`]).
+//! A start is refused if another process with the same node id is running and does not disappear within the
+//! time that a killed process would. If two processes are both in phase `asks`, the later one waits for the
+//! earlier one. Anyone on the network can announce a start, so only starts with a valid proof count
+//! ([`witness`]).
 //!
 //! ```text
 //! @odgm/{cluster}/start/{node}/{asks|runs}/{epoch}   announced by a process; an epoch grows with time
@@ -30,23 +31,22 @@ use odgm_transport::{KeyExpr, Session};
 use self::starts::{Phase, Seen, Start, hex, parse_key, parse_line, starts_of};
 use self::witness::{Witness, key, respond};
 
-/// After this time an announcement is not one of a process that was just killed: that disappears with the lease of its
-/// session, after two seconds.
+/// An announcement that lasts this long is not from a recently killed process, whose announcement expires
+/// with its session lease after two seconds.
 const KILLED_IS_GONE: Duration = Duration::from_secs(5);
-/// A start that does not prove itself is ignored after this time.
+/// A start without a valid proof is ignored after this time.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
-/// A running process stops only when it has seen the other one for this time.
+/// A running process stops only after it has seen the duplicate for this long.
 const DUPLICATE_CONFIRMED: Duration = Duration::from_secs(15);
-/// How long peers may take to answer.
+/// Timeout for replies from peers.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often a process in the phase `asks` checks.
+/// Poll interval in phase `asks`.
 const ASKS_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a process in the phase `runs` checks.
+/// Poll interval in phase `runs`.
 const RUNS_INTERVAL: Duration = Duration::from_secs(2);
 
-const NO_PROOF: &str = "somebody on the cluster's network says that another process runs as this node, and nobody proves \
-                        it: this one goes on. Look at who can reach cluster.listen, and whether all nodes have the same \
-                        cluster.secret_file";
+const NO_PROOF: &str = "ignoring an unproven claim on the cluster network that another process runs as this node; check who can \
+ reach cluster.listen, and that all nodes have the same cluster.secret_file";
 
 /// Watches for other starts of this node.
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub(crate) struct Presence {
 }
 
 impl Presence {
-    /// Watches the starts of others and answers questions about them. Announces nothing yet.
+    /// Watches the starts of other processes and answers queries about them. Announces nothing yet.
     pub(crate) fn open(
         session: &Arc<dyn Session>,
         cluster: &str,
@@ -118,11 +118,11 @@ impl Presence {
         })
     }
 
-    /// Waits until no other process runs with this node id, and then announces that this one runs. Listens for `listen`
-    /// at least.
+    /// Waits until no other process runs with this node id, then announces that this process is running.
+    /// Listens for at least `listen`.
     ///
     /// # Errors
-    /// When another process keeps running with this node id.
+    /// Fails if another process keeps running with this node id.
     pub(crate) async fn admit(&mut self, listen: Duration) -> anyhow::Result<()> {
         self.announce(Phase::Asks)?;
         let begun = Instant::now();
@@ -138,8 +138,8 @@ impl Presence {
             } else if met.get_or_insert_with(Instant::now).elapsed() >= KILLED_IS_GONE {
                 if let Some(other) = self.witness.proven().await.into_iter().find(is_in_the_way) {
                     anyhow::bail!(
-                        "another process runs as this node (start {:x}): this data directory is a copy; start it \
-                         empty, and use `odgm node replace`",
+                        "another process runs as this node (start {:x}): this data directory is a copy; \
+                         start with an empty directory and use `odgm node replace`",
                         other.epoch
                     );
                 }
@@ -153,7 +153,7 @@ impl Presence {
         self.announce(Phase::Runs)
     }
 
-    /// Completes when a process that was started earlier runs with this node id, and could not be seen when this one
+    /// Completes when it detects an earlier process with this node id that was not visible when this process
     /// started.
     pub(crate) async fn duplicate_found(&mut self) {
         let mut met: Option<Instant> = None;
@@ -175,7 +175,7 @@ impl Presence {
         }
     }
 
-    /// Replaces the announcement; the new one is made before the old one ends.
+    /// Replaces the announcement. The new one is declared before the old one is withdrawn.
     fn announce(&mut self, phase: Phase) -> anyhow::Result<()> {
         let key = key(&format!("{}/start/{:x}/{}/{:x}", self.root, self.node.0, phase.name(), self.epoch))?;
         self.own = Some(self.session.announce(&key)?);
@@ -183,7 +183,7 @@ impl Presence {
         Ok(())
     }
 
-    /// The other starts with this node id that this process or its peers see.
+    /// Returns the other starts with this node id that this process or its peers see.
     async fn others(&self) -> BTreeSet<Start> {
         let mut found = starts_of(&self.seen, self.node.0);
         if let Ok(all) = key(&format!("{}/starts/*", self.root)) {
@@ -191,7 +191,7 @@ impl Presence {
             call.all = true;
             call.parameters = format!("node={:x}", self.node.0);
             let session = self.session.clone();
-            // The call may wait for a link.
+            // The call may block on a link.
             if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
                 while let Some(reply) = replies.next().await {
                     let lines = reply.ok().and_then(|sample| sample.payload).unwrap_or_default();

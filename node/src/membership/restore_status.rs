@@ -1,17 +1,17 @@
-//! What a node reports about a restored data directory, and about replicas that it rebuilds after a fork.
+//! Status of a restored data directory, and of replicas that are rebuilt after a fork.
 
 use odgm_shard::cluster::ClusterMap;
 use odgm_shard::object::GroupId;
 use odgm_shard::replication::volume::RecoveryState;
 use serde_json::{Value, json};
 
-/// Why the node is not ready, while it recovers.
+/// Returns the reason why the node is not ready during recovery.
 pub(crate) fn failure(recovery: &RecoveryState) -> Option<String> {
     let incident = recovery.incident.as_ref().filter(|_| !recovery.is_complete())?;
     Some(format!("recovery is in progress: {}", incident.reason))
 }
 
-/// The field `restore` of the status: the last incident, or null.
+/// Returns the `restore` field of the status: the last incident, or null.
 pub(crate) fn status(recovery: &RecoveryState, map: &ClusterMap) -> Value {
     let Some(incident) = &recovery.incident else { return Value::Null };
     let system = incident.lost.contains(&GroupId::SYSTEM).then(|| "@system/0".to_owned());

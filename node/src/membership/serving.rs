@@ -1,5 +1,5 @@
-//! Which node serves which shard, as the nodes report it: when it changes, and every two seconds. A hint for `@meta`
-//! and for people, nothing more.
+//! Tracks which node serves each shard. Nodes report this on every change and every two seconds. It is only a
+//! hint for `@meta` and for operators.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -8,9 +8,9 @@ use std::time::Duration;
 use odgm_shard::object::{GroupId, NodeId};
 use odgm_storage::unpoisoned::Unpoisoned;
 
-/// How often a node repeats which shards it serves.
+/// Interval at which a node reports the shards that it serves.
 pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// A report is valid for this long.
+/// Validity period of a report.
 const REPORT_VALID: Duration = Duration::from_secs(7);
 
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +27,7 @@ pub(crate) struct ServingNodes {
 }
 
 impl ServingNodes {
-    /// Notes all shards that a node serves. A report of an older term than the known one is out of date.
+    /// Records all shards that a node serves. A report with an older term than the known one is stale.
     pub(crate) fn heard(&self, node: NodeId, groups: &[(GroupId, u64)], now: Duration) {
         let served: BTreeSet<GroupId> = groups.iter().map(|(group, _)| *group).collect();
         let mut reports = self.reports.lock().unpoisoned();
@@ -41,14 +41,14 @@ impl ServingNodes {
         }
     }
 
-    /// All groups that somebody serves.
+    /// Returns all groups that are being served.
     pub(crate) fn groups(&self, now: Duration) -> Vec<GroupId> {
         let reports = self.reports.lock().unpoisoned();
         let fresh = reports.iter().filter(|(_, known)| now.saturating_sub(known.at) <= REPORT_VALID);
         fresh.map(|(group, _)| *group).collect()
     }
 
-    /// Who serves a group.
+    /// Returns the node that serves a group.
     pub(crate) fn of(&self, group: GroupId, now: Duration) -> Option<NodeId> {
         let reports = self.reports.lock().unpoisoned();
         reports

@@ -20,9 +20,9 @@ use crate::stores::Stores;
 
 /// The group of the system shard.
 pub(crate) const SYSTEM_GROUP: GroupId = GroupId::SYSTEM;
-/// How often a change of the records is tried, when others change them at the same time.
+/// Number of attempts to change the records when there are concurrent changes.
 const ATTEMPTS: usize = 5;
-/// How long an applied change may take to appear in the map.
+/// Timeout for an applied change to appear in the map.
 const MAP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// This node's replica of the system shard.
@@ -34,8 +34,8 @@ pub(crate) struct SystemShard {
 }
 
 impl SystemShard {
-    /// Opens the replica. An initial member also initializes the Raft group, with the same members on all of them,
-    /// unless its replica is restored: the group exists then, and may have other members.
+    /// Opens the replica. Each initial member also initializes the Raft group with the same member list,
+    /// unless its replica was restored: in that case the group already exists and may have different members.
     pub(crate) async fn start(
         stores: Arc<Stores>,
         factory: &ShardFactory<CoreRuntime>,
@@ -49,7 +49,7 @@ impl SystemShard {
         let parts = tokio::task::spawn_blocking(move || stores.replica(SYSTEM_GROUP, replica, sink))
             .await
             .context("opening the system shard")??;
-        // Callers inside the node set no deadlines of their own.
+        // Internal callers set no deadlines of their own.
         let raft = RaftShardOptions { request_deadline: factory.raft.deadline, ..factory.raft.clone() };
         let raft = odgm_shard::start::raft_shard(parts, factory.raft_router.clone(), raft)
             .await
@@ -69,23 +69,23 @@ impl SystemShard {
         loop {
             tokio::select! {
                 () = self.changed.notified() => {}
-                // A snapshot that is installed changes the state without a notification.
+                // Installing a snapshot changes the state without a notification.
                 outcome = status.changed() => if outcome.is_err() { return },
             }
             self.refresh();
         }
     }
 
-    /// Reads the records that are applied here now.
+    /// Reloads the records from the locally applied state.
     pub(crate) fn refresh(&self) {
         match ClusterMap::read(&self.raft.view()) {
             Ok(map) => self.update(map),
-            Err(error) => tracing::error!(%error, "the cluster's records can't be read"),
+            Err(error) => tracing::error!(%error, "failed to read the cluster records"),
         }
     }
 
-    /// Takes these records if they are newer than the known ones. They were applied here, or come from the leader after
-    /// it has removed this replica from the group.
+    /// Adopts these records if they are newer than the known ones. They were either applied locally or sent
+    /// by the leader after it removed this replica from the group.
     pub(crate) fn update(&self, map: ClusterMap) {
         self.map.send_if_modified(|known| {
             let newer = map.revision >= known.revision && **known != map;
@@ -96,7 +96,7 @@ impl SystemShard {
         });
     }
 
-    /// The newest records that this node knows.
+    /// Subscribes to the newest records known to this node.
     pub(crate) fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.map.subscribe()
     }
@@ -106,11 +106,11 @@ impl SystemShard {
         self.raft.status().borrow().role == Role::Serving
     }
 
-    /// Changes the records: reads them linearizably, computes one transaction and writes it. Starts again when others
-    /// changed them meanwhile. Returns when [`SystemShard::map`] shows the change.
+    /// Changes the records: reads them linearizably, computes one transaction and writes it. Retries after a
+    /// concurrent change. Returns when [`SystemShard::map`] reflects the change.
     ///
     /// # Errors
-    /// What `compute` refuses, or that the system shard can't be written.
+    /// Fails if `compute` rejects the change or the system shard cannot be written.
     pub(crate) async fn change<T>(
         &self,
         compute: impl Fn(&ClusterMap) -> Result<(Operation, T), Refused>,
@@ -118,7 +118,7 @@ impl SystemShard {
         self.change_if(|map| compute(map).map(|(operation, result)| (Some(operation), result))).await
     }
 
-    /// As [`SystemShard::change`], where `compute` may find that nothing has to change.
+    /// Like [`SystemShard::change`], but `compute` may decide that no change is needed.
     pub(crate) async fn change_if<T>(
         &self,
         compute: impl Fn(&ClusterMap) -> Result<(Option<Operation>, T), Refused>,
@@ -137,20 +137,20 @@ impl SystemShard {
                     let _ = tokio::time::timeout(MAP_DEADLINE, shown).await;
                     return Ok(result);
                 }
-                _ => tracing::debug!("others changed the cluster's records meanwhile, trying again"),
+                _ => tracing::debug!("the cluster records changed concurrently; retrying"),
             }
         }
-        Err(ChangeError::Shard(odgm_shard::Error::Busy("the cluster's records are being changed by others")))
+        Err(ChangeError::Shard(odgm_shard::Error::Busy("the cluster records are being changed concurrently")))
     }
 }
 
 /// Why the records were not changed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChangeError {
-    /// The request is refused; nothing changed.
+    /// The request was rejected; nothing changed.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// The system shard can't be written.
+    /// The system shard cannot be written.
     #[error(transparent)]
     Shard(#[from] odgm_shard::Error),
 }

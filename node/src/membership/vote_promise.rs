@@ -1,8 +1,8 @@
-//! The longest time for which this node may have promised a leader to give no vote.
+//! The longest time for which this node may have promised a leader not to grant a vote.
 //!
-//! Followers make that promise for the upper end of `raft.election`, and leaders serve reads on the strength of it. A node
-//! that restarts with a lower setting must still keep it. So a higher setting is written to disk before it is used, and a
-//! lower one only after the earlier promises have expired.
+//! Followers make this promise for the upper bound of `raft.election`, and leaders rely on it to serve reads.
+//! A node that restarts with a lower setting must still honor it. A higher setting is therefore persisted
+//! before it is used, and a lower one only after the earlier promises have expired.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use odgm_storage::disk::Disk;
 use super::identity::replace_file;
 
 const FILE: &str = "vote-promise";
-/// What a directory without the file stands for. Part of the format: it does not follow the default setting.
+/// The value assumed if the file is missing. It is part of the format and does not track the default setting.
 const WITHOUT_FILE: Duration = Duration::from_millis(600);
 /// The highest `raft.election` that a node accepts.
 const LONGEST: Duration = Duration::from_secs(60);
@@ -29,10 +29,11 @@ pub(crate) struct VotePromise {
 }
 
 impl VotePromise {
-    /// Reads what earlier processes promised, and records `election_max` if it is longer. Waits for the disk.
+    /// Reads the promise of earlier processes, and records `election_max` if it is longer. Blocks on disk
+    /// I/O.
     ///
     /// # Errors
-    /// When the file can't be read or written.
+    /// Fails if the file cannot be read or written.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path, election_max: Duration) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let earlier = match std::fs::read(&path) {
@@ -49,7 +50,7 @@ impl VotePromise {
         Ok(promise)
     }
 
-    /// The longest promise that an earlier process may have made.
+    /// Returns the longest promise that an earlier process may have made.
     pub(crate) fn earlier(&self) -> Duration {
         self.earlier
     }

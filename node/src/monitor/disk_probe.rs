@@ -1,5 +1,6 @@
-//! Finds out whether the disk answers. A write to a disk that hangs returns after minutes or never, and without an
-//! error. So a small one is made each second, and the disk hangs when it takes too long.
+//! Detects an unresponsive disk. A write to a hung disk returns after minutes or never, without an error. The
+//! probe therefore makes a small write every second, and considers the disk hung when the write takes too
+//! long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +9,10 @@ use crate::context::NodeContext;
 use crate::context::disks::HANG_TIMEOUT;
 use crate::shards::leadership;
 
-/// Between two writes.
+/// Interval between probe writes.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Writes until the node stops. When the disk hangs, leadership goes to other nodes.
+/// Probes the disk until the node stops. If the disk hangs, transfers leadership to other nodes.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
     while context.stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await.is_some() {
         context.disk_probe.note(Some(context.now()));
@@ -20,11 +21,11 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
         let written = tokio::select! {
             written = &mut writing => written,
             () = tokio::time::sleep(HANG_TIMEOUT) => {
-                tracing::error!(dir = %context.stores.dir.display(), "the disk does not answer: a small write has not ended");
+                tracing::error!(dir = %context.stores.dir.display(), "the disk is not responding: a probe write has not completed");
                 leadership::transfer_all_leadership(&context).await;
                 tokio::select! {
                     written = writing => {
-                        tracing::info!("the disk answers again");
+                        tracing::info!("the disk is responding again");
                         written
                     }
                     () = context.stop.cancelled() => return,
@@ -32,11 +33,11 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
             }
         };
         context.disk_probe.note(None);
-        // A disk that refuses a write does answer. The storage layers report what it refuses.
+        // A disk that fails a write is still responsive. The storage layers report write failures.
         match written {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(error = format!("{error:#}"), "the disk refused a small write"),
-            Err(error) => tracing::error!(%error, "a small write failed"),
+            Ok(Err(error)) => tracing::debug!(error = format!("{error:#}"), "disk probe write failed"),
+            Err(error) => tracing::error!(%error, "disk probe task failed"),
         }
     }
 }

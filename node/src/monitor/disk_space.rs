@@ -18,19 +18,19 @@ use crate::context::NodeContext;
 use crate::messages::{self, Behind, NodeRequest};
 use crate::shards::leadership;
 
-/// How often the disk is measured. What clients can write in between is bounded by the budget of requests.
+/// Interval between disk measurements. The request budget bounds how much clients can write in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often the report to the other nodes is repeated.
+/// Interval between reports to the other nodes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a node whose disk is nearly full tries to transfer its leadership.
+/// Interval between leadership transfer attempts while the disk is nearly full.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
-/// The history stays short until there was enough space for this long.
+/// History stays trimmed until there has been enough free space for this long.
 const TRIM_FOR_AT_LEAST: Duration = Duration::from_secs(60);
 
-/// Watches until the node stops.
+/// Monitors disk space until the node stops.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
     let (policy, policies) = watch::channel(DiskPolicy::decide(&DiskFacts::default()));
-    // Transfers take time, and the disk must be measured meanwhile.
+    // Transfers take time, and disk measurements must continue during them.
     let transfers = context.stop.run_until_cancelled(transfer_leadership(&context, policies));
     tokio::join!(decide(&context, policy), transfers);
 }
@@ -43,7 +43,7 @@ async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
     while context.stop.run_until_cancelled(polls.tick()).await.is_some() {
         let (stores, inflight) = (context.stores.clone(), context.budget.taken_bytes());
         let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
-        // The health of the log reports a failure.
+        // The log's health check reports the failure.
         let Ok(Ok(measured)) = measuring.await else { continue };
         let behind = context.behind_for_lack_of_room();
         let peers = context.links.peers().into_keys().map(|peer| NodeId(peer.0));
@@ -62,7 +62,7 @@ async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
             report(context, policy.report, behind);
             reported = (policy.report, Instant::now());
         }
-        // Only when needed: there may be thousands of shards.
+        // Skip this unless needed, because there may be thousands of shards.
         if refuses || policy.has_low_peers() {
             refuses = refuse_adds(context, &policy);
         }
@@ -83,7 +83,7 @@ fn apply(context: &NodeContext, policy: &DiskPolicy, measured: &DiskMeasurement)
     context.factory.raft_router.apply_disk_policy(policy);
     context.factory.mst_router.room().allow(policy.allowance.clone());
     context.low_disks.want_reclaim(policy.reclaim);
-    // An earlier version would not take over, and nobody would serve.
+    // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&context.records()) < BOUNDED_COMMANDS {
         avoided.clear();
@@ -125,7 +125,7 @@ fn log_change(context: &NodeContext, before: &DiskMeasurement, now: &DiskMeasure
             tracing::warn!(%dir, shortage, "the disk is nearly full, accepting only deletes: {now}");
         }
         DiskSpaceState::Full => {
-            tracing::error!(%dir, shortage, "the disk is full, replicas here fall behind: {now}");
+            tracing::error!(%dir, shortage, "the disk is full, local replicas are falling behind: {now}");
         }
     }
 }
@@ -134,13 +134,13 @@ fn report(context: &NodeContext, report: DiskReport, behind: Behind) {
     let request = NodeRequest::DiskSpace { low: report.is_low, behind: report.is_behind.then_some(behind) };
     let message = messages::encode(&request);
     for peer in context.links.peers().into_keys() {
-        // A node that is away gets the next report.
+        // An unreachable node will receive the next report.
         let _ = context.links.send(peer, Class::Control, message.clone());
     }
 }
 
-/// Refuses commands that add data to the shards served here that need a voter without space for their majority. Returns
-/// whether there are any.
+/// Rejects commands that add data on locally served shards whose majority depends on a voter that is low on
+/// disk space. Returns whether any shard is affected.
 fn refuse_adds(context: &NodeContext, policy: &DiskPolicy) -> bool {
     let (mut refuses, map) = (false, context.records());
     for (_, running) in context.shards.all() {

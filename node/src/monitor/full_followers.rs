@@ -1,6 +1,6 @@
-//! Brings back the followers that are behind for lack of room, once a snapshot of their shard fits their disk.
+//! Recovers followers that lag for lack of disk space, once a snapshot of their shard fits on their disk.
 //!
-//! The log can't do that: the deletes that would give them room stand behind the values that they have no room for.
+//! Log replication cannot do this: the deletes that would free space come after the values that do not fit.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -15,12 +15,12 @@ use odgm_storage::data::{DataView, Direction, Keyspace};
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 
-/// The least time between two rounds.
+/// Minimum interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// A round reads data, and may come to nothing for days: the rounds get at most this part of the time.
+/// Ratio of pause time to round time. A round reads data, and rounds may be unsuccessful for days.
 const SHARE: u32 = 10;
 
-/// Whether a snapshot fits a follower's disk.
+/// Whether a snapshot fits on a follower's disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fit {
     Whole,
@@ -28,7 +28,7 @@ enum Fit {
     TooLarge,
 }
 
-/// Looks after the shards that this node serves, until it stops.
+/// Monitors the followers of the shards that this node serves, until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
     let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
     while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
@@ -42,7 +42,8 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 let fit = measure(&running, behind.snapshot_bytes).await;
                 known.insert((group, node));
                 without_room.extend((fit != Fit::Whole).then_some((group, node)));
-                // One that has just fallen behind often goes on by itself, when its node has reclaimed space.
+                // A follower that has just fallen behind often recovers on its own once its node has
+                // reclaimed space.
                 if before.contains(&(group, node)) {
                     context.stop.run_until_cancelled(bring_back(&context, &running, node, fit)).await;
                 }
@@ -64,7 +65,7 @@ async fn bring_back(context: &NodeContext, running: &RunningReplica, node: NodeI
             let members = status.voters.iter().chain(&status.learners);
             let there: Vec<ReplicaId> = members.filter(|(_, at)| *at == node).map(|(id, _)| *id).collect();
             if let Err(error) = raft.snapshot_for(&there).await {
-                tracing::warn!(group = %running.group, %error, "no snapshot was taken for a follower without room");
+                tracing::warn!(group = %running.group, %error, "failed to take a snapshot for a follower that is out of disk space");
             }
         }
         (Fit::WithoutHistory, _) => context.low_disks.trim_wanted.store(true, Ordering::Relaxed),
@@ -72,19 +73,19 @@ async fn bring_back(context: &NodeContext, running: &RunningReplica, node: NodeI
     }
 }
 
-/// The files are smaller than the rows when these compress well, and larger after deletes.
+/// The files are smaller than the rows if the rows compress well, and larger after deletes.
 async fn measure(running: &RunningReplica, room_bytes: u64) -> Fit {
     let data = running.data.clone();
     let measuring =
         move || if data.size_bytes() <= room_bytes { Ok(Fit::Whole) } else { fit(&*data.view(), room_bytes) };
     let measured = async { anyhow::Ok(tokio::task::spawn_blocking(measuring).await??) };
     measured.await.unwrap_or_else(|error| {
-        tracing::warn!(group = %running.group, %error, "the data of a shard could not be measured");
+        tracing::warn!(group = %running.group, %error, "failed to measure the data size of a shard");
         Fit::TooLarge
     })
 }
 
-/// Counts the rows, no further than the room goes.
+/// Sums the row sizes, stopping once they exceed `room_bytes`.
 fn fit(view: &dyn DataView, mut room_bytes: u64) -> odgm_storage::Result<Fit> {
     for keyspace in [Keyspace::Data, Keyspace::Index, Keyspace::Meta, Keyspace::History] {
         for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {

@@ -1,6 +1,6 @@
-//! Finds other clusters with the same root on the clients' network: each would execute commands that are meant for the
-//! other. One cluster stays, and the nodes of the other one leave the network. [`rank`] decides between clusters with
-//! different ids, and [`copies`] between a cluster and a copy of it.
+//! Detects other clusters with the same root on the client network, where each would execute commands
+//! intended for the other. One cluster stays, and the nodes of the other leave the network. [`rank`] decides
+//! between clusters with different ids, and [`copies`] between a cluster and its copy.
 
 mod copies;
 mod rank;
@@ -21,30 +21,30 @@ use crate::context::NodeContext;
 use crate::context::other_clusters::lineage::Lineage;
 use crate::context::other_clusters::millis;
 
-/// How long a starting node that connects to others looks for clusters before it answers clients.
+/// How long a starting node that connects to other nodes searches for clusters before it serves clients.
 const FIRST_SEARCH: Duration = Duration::from_secs(1);
-/// How long a starting node that has found a copy of its cluster waits for one of the sides to leave.
+/// How long a starting node that has found a copy of its cluster waits for one side to leave.
 const COPY_WAIT: Duration = Duration::from_secs(20);
-/// How often it asks meanwhile.
+/// Poll interval during that wait.
 const COPY_INTERVAL: Duration = Duration::from_millis(200);
-/// How often other clusters are looked for.
+/// Interval between checks for other clusters.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the nodes of the own cluster are asked for its age, while there is no other cluster.
+/// Interval at which the nodes of this cluster are queried for its age while no other cluster is present.
 const OWN_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the lineage is written, with the time that the node has run.
+/// Interval at which the lineage is saved with the current run time.
 const LINEAGE_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The declarations of a node on the clients' network; they end when this is dropped.
+/// A node's declarations on the client network, which are withdrawn on drop.
 pub(crate) struct Announced(#[allow(dead_code, reason = "held for its drop")] Vec<Box<dyn Declaration>>);
 
-/// What the answers of the nodes on the network mean for this node.
+/// The conclusions drawn from the replies of the nodes on the network.
 struct Findings {
-    /// A cluster with another id that this one has to give way to, with one of its nodes.
+    /// A cluster with a different id that this cluster must yield to, and one of its nodes.
     stronger: Option<(Uuid, String)>,
     copy: Decision,
 }
 
-/// Announces this node, and looks for other clusters for a moment, before this node answers clients.
+/// Announces this node and briefly searches for other clusters. Call before serving clients.
 pub(crate) async fn announce(context: &Arc<NodeContext>, cluster: Uuid) -> Option<Announced> {
     save_lineage(context).await;
     let announcing = context.clone();
@@ -52,7 +52,10 @@ pub(crate) async fn announce(context: &Arc<NodeContext>, cluster: Uuid) -> Optio
     let announced = match announced {
         Ok(Ok(announced)) => Announced(announced),
         failed => {
-            tracing::error!(?failed, "other clusters on the clients' network would not be noticed");
+            tracing::error!(
+                ?failed,
+                "failed to announce the node on the client network; other clusters will not be detected"
+            );
             return None;
         }
     };
@@ -64,7 +67,7 @@ pub(crate) async fn announce(context: &Arc<NodeContext>, cluster: Uuid) -> Optio
 }
 
 async fn first_search(context: &NodeContext, cluster: Uuid) {
-    // The session has seen the network for about as long as this node runs.
+    // The session has observed the network for roughly the node's uptime.
     tokio::time::sleep(FIRST_SEARCH.saturating_sub(context.now()).max(FIRST_SEARCH / 2)).await;
     let deadline = context.now() + COPY_WAIT;
     loop {
@@ -80,7 +83,7 @@ async fn first_search(context: &NodeContext, cluster: Uuid) {
     }
 }
 
-/// Looks for other clusters until the node stops.
+/// Checks for other clusters until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: Option<Announced>) {
     let (mut own_due, mut lineage_due) = (Duration::ZERO, LINEAGE_INTERVAL);
     let mut last = None;
@@ -97,7 +100,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: 
             if let Decision::Leave { other } = copy {
                 give_way_to_twin(&context, cluster, &other).await;
             } else if let Some(other) = stronger.as_ref().filter(|_| last == stronger) {
-                // One late answer must not decide: the result has to be the same twice.
+                // Require the same result twice, so that a single late reply cannot decide.
                 give_way(&context, cluster, other).await;
             }
             last = stronger;
@@ -119,7 +122,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: 
     drop(announced);
 }
 
-/// Asks all nodes on the network. Also learns the age of the own cluster from its other nodes.
+/// Queries all nodes on the network. Also learns the age of this cluster from its other nodes.
 async fn search(context: &NodeContext, cluster: Uuid) -> Findings {
     let answers = survey::ask_all(context).await;
     let (mut same, others): (Vec<_>, Vec<_>) =
@@ -160,14 +163,14 @@ fn decide(context: &NodeContext, rank: Rank, me: &Process, mut answers: Vec<Answ
     copies::decide(me, &answers)
 }
 
-/// Earlier versions do not send their node id. Such a process is a twin when it has the name of this node, or when both
-/// are the only member of the cluster.
+/// Earlier versions do not send their node id. Such a process is a twin if it has this node's name, or if
+/// each of the two is the only member of the cluster.
 fn is_twin_of_earlier_version(context: &NodeContext, own: Rank, answer: &Answer) -> bool {
     let is_single = own.nodes == 1 && answer.rank.nodes == 1 && context.config.cluster.peers.is_empty();
     answer.process.is_none() && (is_single || answer.name == context.config.node.name)
 }
 
-/// A twin of an earlier version never leaves. This node does, unless it was there first.
+/// A twin that runs an earlier version never leaves, so this node leaves unless it was there first.
 fn against_earlier_version(own: Rank, twin: &Answer) -> Decision {
     let other = twin.name.clone();
     match own.precedes(twin.rank) {
@@ -176,7 +179,7 @@ fn against_earlier_version(own: Rank, twin: &Answer) -> Decision {
     }
 }
 
-/// Reads the lineage at the first call, and writes it with the time that the node has run.
+/// Saves the lineage with the current run time. The first call reads it from disk.
 async fn save_lineage(context: &Arc<NodeContext>) {
     let context = context.clone();
     let saving = tokio::task::spawn_blocking(move || {
@@ -192,9 +195,10 @@ async fn save_lineage(context: &Arc<NodeContext>) {
 async fn give_way(context: &NodeContext, cluster: Uuid, (other, node): &(Uuid, String)) {
     let root = &context.config.cluster.root;
     let reason = format!(
-        "this node answers no clients: it belongs to cluster {cluster}, and on the network that it was connected to \
-         another cluster, {other} (node {node}), has more nodes under the same root {root:?}, or has answered for longer. Give one of them \
-         a cluster.root of its own or keep their networks apart, then restart this node"
+        "this node is not serving clients: it belongs to cluster {cluster}, but another cluster on its \
+         network, {other} (node {node}), uses the same root {root:?} and has more nodes or has served for \
+         longer. Give one of the clusters its own cluster.root or separate their networks, then restart \
+         this node"
     );
     leave_network(context, reason).await;
 }
@@ -202,18 +206,18 @@ async fn give_way(context: &NodeContext, cluster: Uuid, (other, node): &(Uuid, S
 async fn give_way_to_twin(context: &NodeContext, cluster: Uuid, node: &str) {
     let root = &context.config.cluster.root;
     let reason = format!(
-        "this node answers no clients: cluster {cluster} runs twice under the root {root:?} on the network that this node \
-         was connected to, once on a copy of its data, and the other one (node {node}) has precedence. Give the copy a \
-         cluster.root of its own or keep their networks apart, then restart this node"
+        "this node is not serving clients: cluster {cluster} runs twice under the root {root:?} on its \
+         network, once on a copy of its data, and the other instance (node {node}) has precedence. Give \
+         the copy its own cluster.root or separate their networks, then restart this node"
     );
     leave_network(context, reason).await;
 }
 
 async fn leave_network(context: &NodeContext, reason: String) {
-    tracing::error!(reason, "the clients' session leaves its network");
+    tracing::error!(reason, "disconnecting the client session from its network");
     let mut options = context.config.client_session();
     if context.config.access.is_some() {
-        // A session that tells clients why they are refused would have to know them.
+        // A session that tells clients why they are rejected would have to authenticate them.
         options.listen.clear();
     }
     context.clients.leave(options, &context.config.cluster.root, reason).await;

@@ -1,4 +1,5 @@
-//! Logs when the cluster, or a part of it, becomes unavailable as this node sees it, and when it has recovered.
+//! Logs when the cluster or part of it becomes unavailable from this node's point of view, and when it
+//! recovers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,13 +8,13 @@ use crate::availability::Availability;
 use crate::checks;
 use crate::context::NodeContext;
 
-/// How often availability is checked, and also whenever a node connects or disconnects.
+/// Interval between availability checks. A check also runs whenever a node connects or disconnects.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Elections, reconnects and the start of a cluster are not logged if they take less than this.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The shortest interval between two warnings about different problems.
+/// Minimum interval between warnings about different problems.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(5);
-/// How often an unchanged warning is repeated.
+/// Interval at which an unchanged warning is repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What to log after a check.
@@ -29,14 +30,14 @@ enum Entry {
 struct OutageLog {
     /// When the current outage began.
     since: Option<Duration>,
-    /// The time and the problems of its last warning.
+    /// The time and problems of the last warning about the outage.
     warned: Option<(Duration, Vec<String>)>,
-    /// How many shards had no majority at the last check.
+    /// Number of shards without a majority at the last check.
     without_majority: Option<usize>,
 }
 
 impl OutageLog {
-    /// A shard that loses its majority is logged at once, whatever was logged before.
+    /// A shard that loses its majority is logged immediately, regardless of earlier warnings.
     fn note(&mut self, view: &Availability, now: Duration) -> Option<Entry> {
         let (problems, count) = (view.problems.as_slice(), view.without_majority.len());
         let has_lost_majority = self.without_majority.replace(count).is_some_and(|before| count > before);

@@ -1,5 +1,5 @@
-//! Checks whether the node is ready, and logs why it is not, so that the reason for a rollout that does not continue is
-//! in the log. Also reports to the other nodes whether this one is ready, and what it serves.
+//! Checks whether the node is ready and logs why it is not, so that the log explains a stalled rollout. Also
+//! reports this node's readiness and the shards that it serves to the other nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,18 +16,19 @@ use crate::membership::serving;
 use crate::membership::system::SYSTEM_GROUP;
 use crate::messages::{self, NodeRequest};
 
-/// How often the node is checked at most.
+/// Minimum interval between readiness checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often it looks at most whether it serves other groups.
+/// Minimum interval between checks for changes in the set of served groups.
 const SERVING_INTERVAL: Duration = Duration::from_millis(100);
-/// Both intervals grow by as much with each so many replicas, up to [`MOST_INTERVALS`] times: each look is at all of them.
+/// Both intervals are multiplied by the replica count divided by this value, up to [`MOST_INTERVALS`],
+/// because each check visits every replica.
 const REPLICAS_PER_INTERVAL: usize = 100;
 const MOST_INTERVALS: usize = 10;
-/// A node that is ready again within this time logs nothing.
+/// Nothing is logged if the node becomes ready again within this time.
 const LOG_AFTER: Duration = Duration::from_secs(5);
-/// How often the reasons are logged again.
+/// Interval at which the reasons are logged again.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// How many reasons a line names at most.
+/// Maximum number of reasons per log line.
 const MAX_REASONS: usize = 5;
 
 /// Checks and logs until the node stops.
@@ -68,8 +69,8 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     }
 }
 
-/// Reports to the other nodes which groups this one serves, and whether it is ready: when that changes, when another
-/// node connects, and every two seconds.
+/// Reports this node's served groups and readiness to the other nodes: on every change, when another node
+/// connects, and every two seconds.
 pub(crate) async fn report(context: Arc<NodeContext>) {
     let mut told = (Vec::new(), false, BTreeMap::new());
     let mut at = Duration::ZERO;
@@ -81,7 +82,7 @@ pub(crate) async fn report(context: Arc<NodeContext>) {
             let (groups, ready, peers) = state.clone();
             let message = messages::encode(&NodeRequest::Serving { groups, ready });
             for peer in peers.into_keys() {
-                // A node that is away gets the next report.
+                // An unreachable node will receive the next report.
                 let _ = context.links.send(peer, Class::Control, message.clone());
             }
             (told, at) = (state, now);
@@ -97,7 +98,7 @@ fn stretched(context: &NodeContext, interval: Duration) -> Duration {
     interval * (context.shards.count() / REPLICAS_PER_INTERVAL).clamp(1, MOST_INTERVALS) as u32
 }
 
-/// The groups that this node serves, with their terms.
+/// Returns the groups that this node serves, with their terms.
 fn serving_groups(context: &NodeContext) -> Vec<(GroupId, u64)> {
     let mut groups = Vec::new();
     let mut consider = |group, replica: &dyn ShardState| {

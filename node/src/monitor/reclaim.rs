@@ -1,7 +1,8 @@
 //! Reclaims the disk space of deleted, expired and overwritten rows.
 //!
-//! While the disk policy asks for space, a few deletes are enough for a rewrite, and journals, the log and old snapshots are
-//! released too. Otherwise a replica is rewritten when most of its files are obsolete: see [`garbage`].
+//! While the disk policy requests space, a few deletes are enough to trigger a rewrite, and journals, the log
+//! and old snapshots are also released. Otherwise a replica is rewritten when its files are mostly obsolete:
+//! see [`garbage`].
 
 mod garbage;
 
@@ -17,13 +18,16 @@ use self::garbage::{Garbage, is_mostly_obsolete};
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 
-/// The least time between two rounds while space is short. It is longer when the last round took longer.
+/// Minimum interval between rounds while disk space is low. If the last round took longer, its duration is
+/// used instead.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// While space is short, data are rewritten when more than one in this many of their rows was deleted since the last time.
+/// While disk space is low, data is rewritten when more than one in this many rows has been deleted since the
+/// last rewrite.
 const COMPACT_RATIO: u64 = 64;
-/// The least time between two rounds while space is not short.
+/// Minimum interval between rounds while disk space is not low.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(5);
-/// Counting live rows reads at most this much on average. In bytes, so that a busy machine does not postpone the next round.
+/// Limit on the average read rate for counting live rows. It is based on bytes rather than time, so that a
+/// busy machine does not postpone the next round.
 const COUNT_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// Reclaims space until the node stops.
@@ -32,8 +36,8 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     context.stop.run_until_cancelled(both).await;
 }
 
-/// Rewrites the data of a replica without the obsolete rows, and releases the files that held them: journals, and the
-/// checkpoint some seconds later. Retained snapshot files stay.
+/// Rewrites the data of a replica without the obsolete rows, and releases the files that held them: the
+/// journals, and a few seconds later the checkpoint. Retained snapshot files are kept.
 pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard::Result<()> {
     let data = running.data.clone();
     blocking(move || data.compact().and_then(|()| data.give_back())).await?;
@@ -56,7 +60,7 @@ async fn in_background(context: &NodeContext) {
             let id = (running.group, running.record.replica);
             let garbage = before.remove(&id).unwrap_or_else(|| Garbage::new(context.now()));
             let garbage = known.entry(id).or_insert(garbage);
-            // A rewrite needs free space at first. Without it, `while_short` decides.
+            // A rewrite initially needs free space. If there is not enough, `while_short` decides.
             let has_space = context.stores.storage.disk_measurement().shortage().is_none();
             if garbage.observe(running.data.churn(), context.now())
                 && has_space
@@ -69,8 +73,8 @@ async fn in_background(context: &NodeContext) {
     }
 }
 
-/// Counts the live rows of a replica if that is due, and rewrites it if they are few. What is read in vain is added to
-/// `counted_bytes`.
+/// Counts the live rows of a replica if a count is due, and rewrites the replica if it is mostly obsolete.
+/// Bytes read without a resulting rewrite are added to `counted_bytes`.
 async fn collect(
     context: &NodeContext,
     running: &RunningReplica,
@@ -114,7 +118,8 @@ async fn while_short(context: &NodeContext) {
     }
 }
 
-/// The data first, because a snapshot keeps their old files. But the logs also meanwhile: the data may wait for their space.
+/// Rewrites the data first, because a snapshot retains the old data files. The logs are also purged during
+/// the rewrite, which may be waiting for their space.
 async fn reclaim_everything(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
     let mut rewriting = std::pin::pin!(rewrite_data(context, deleted));
     let (mut is_rewritten, mut timeout) = (false, INTERVAL);
@@ -126,7 +131,7 @@ async fn reclaim_everything(context: &NodeContext, deleted: &mut BTreeMap<GroupI
     }
 }
 
-/// One replica after the other. `deleted` has for each how many rows had been deleted when it was last rewritten.
+/// Rewrites one replica at a time. `deleted` holds each replica's delete count at its last rewrite.
 async fn rewrite_data(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
     for (group, running) in context.shards.all() {
         let (data, before) = (running.data.clone(), deleted.get(&group).copied().unwrap_or(0));

@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::context::NodeContext;
 
-/// How often the node looks whether a call has changed the health. That costs next to nothing.
+/// Interval at which the node polls for health changes caused by storage calls. Polling is very cheap.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Checks until the node stops.
@@ -24,7 +24,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
             due = Instant::now() + interval;
             let stores = context.stores.clone();
             if let Err(error) = tokio::task::spawn_blocking(move || stores.check()).await {
-                tracing::error!(%error, "the storage could not be looked at");
+                tracing::error!(%error, "failed to check storage health");
             }
             update_metrics(&context);
         }

@@ -9,11 +9,11 @@ use super::removal;
 use crate::context::{Failure, NodeContext};
 use crate::membership::presence::Presence;
 
-/// How often the storage is checked.
+/// Interval between storage checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Stops the node when its storage fails, when another process runs with its node id, or when it was removed from its
-/// cluster and nothing needs it any more.
+/// Stops the node when its storage fails, when another process runs with its node id, or when it has been
+/// removed from its cluster and is no longer needed.
 pub(crate) async fn watch(context: Arc<NodeContext>, mut presence: Presence) {
     let removed = removal::removed_and_unused(&context);
     tokio::pin!(removed);
@@ -34,7 +34,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>, mut presence: Presence) {
         if let Some(error) = context.stores.log.poisoned() {
             return context.fail(Failure::Storage(error.to_string()));
         }
-        // When the data can't be written, the replicas have stopped. The next start continues from the log.
+        // If the data cannot be written, the replicas have stopped. The next start resumes from the log.
         if let Status::Unhealthy { error } = context.stores.storage.health().data {
             return context.fail(Failure::Storage(error));
         }

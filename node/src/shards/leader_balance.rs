@@ -1,5 +1,6 @@
-//! Gives the leadership of Raft groups back to the replicas that the records name first. Those are even over the nodes; but
-//! after a start, or the loss of a node, any replica may be elected, and one node could lead everything.
+//! Returns the leadership of each Raft group to the replica that the records list first. Those replicas are
+//! spread evenly over the nodes. After startup or the loss of a node, any replica may be elected, so one node
+//! could otherwise lead every group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,27 +15,29 @@ use odgm_transport::link::PeerId;
 
 use crate::context::NodeContext;
 
-/// How often the groups are looked at.
+/// Interval between checks of the groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// For how long a node must have been ready before it leads again: others may be restarted next.
+/// How long a node must have been ready before it regains leadership, since other nodes may be restarted
+/// next.
 const SETTLED: Duration = Duration::from_secs(20);
-/// Between two transfers: each group pauses for a moment.
+/// Delay between transfers, each of which briefly pauses its group.
 const PAUSE: Duration = Duration::from_millis(50);
-/// A node that loses a group again within this time has trouble, and gets it back later each time.
+/// A node that loses a group again within this window is flapping, and regains leadership after a longer
+/// delay each time.
 const TROUBLE: Duration = Duration::from_secs(3600);
 
-/// A group that this node led in place of another one.
+/// A group that this node has led in place of the preferred node.
 #[derive(Debug, Default, Clone, Copy)]
 struct Deputy {
-    /// Since when this node leads it, by the node's clock; `None` while it does not.
+    /// The uptime at which this node became the leader; `None` while it is not the leader.
     since: Option<Duration>,
-    /// How often leadership was given back lately, and when last.
+    /// The number of recent leadership returns, and the time of the last one.
     returns: u32,
     returned: Duration,
 }
 
 impl Deputy {
-    /// Notes whether this node leads the group; `true` when leadership is to go back now.
+    /// Records whether this node is the leader. Returns `true` if leadership should be returned now.
     fn is_due(&mut self, leads: bool, now: Duration) -> bool {
         self.since = leads.then(|| self.since.unwrap_or(now));
         if now.saturating_sub(self.returned) > TROUBLE {
@@ -49,7 +52,7 @@ impl Deputy {
     }
 }
 
-/// Follows the groups that this node leads until it stops.
+/// Rebalances the groups that this node leads until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>) {
     let (mut ready_since, mut deputies) = (BTreeMap::new(), BTreeMap::<GroupId, Deputy>::new());
     while context.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
@@ -75,7 +78,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     }
 }
 
-/// Notes since when each other node is ready to lead.
+/// Records when each other node became ready to lead.
 fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<NodeId, Duration>) {
     let (now, present) = (context.now(), context.links.peers());
     let is_ready = |node: NodeId| {
@@ -90,7 +93,7 @@ fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<Node
     }
 }
 
-/// Whether a replica has a vote and all entries but the last ones, and no change of the members is under way.
+/// Whether a replica is a voter and has caught up, and no membership change is in progress.
 fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
     let status = raft.status().borrow().clone();
     let votes = status.voters.contains(&(to.replica, to.node)) && status.learners.is_empty();
@@ -99,8 +102,10 @@ fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
 
 async fn give_back(raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
     match raft.transfer_leader(to).await {
-        Ok(()) => tracing::info!(group = %raft.group(), node, "another node leads again"),
-        Err(error) => tracing::warn!(group = %raft.group(), node, %error, "leadership was not given back"),
+        Ok(()) => tracing::info!(group = %raft.group(), node, "returned leadership to the preferred node"),
+        Err(error) => {
+            tracing::warn!(group = %raft.group(), node, %error, "failed to return leadership to the preferred node")
+        }
     }
 }
 
@@ -120,7 +125,7 @@ mod tests {
         deputy.note_return(second(120));
         assert!(!deputy.is_due(false, second(121)) && !deputy.is_due(true, second(122)));
         assert!(!deputy.is_due(true, second(161)) && deputy.is_due(true, second(162)));
-        // A node that was not there for a while had one reason, not a hundred.
+        // A long absence counts as one failure, not as many.
         deputy.note_return(second(162));
         assert!(!deputy.is_due(true, second(4000)) && deputy.is_due(true, second(4020)));
     }

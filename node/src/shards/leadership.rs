@@ -1,4 +1,4 @@
-//! Transfers the leadership of Raft groups to other nodes, and campaigns at once when a leader is gone.
+//! Transfers the leadership of Raft groups to other nodes, and campaigns immediately when a leader is gone.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,11 @@ use tokio::task::JoinSet;
 
 use crate::context::NodeContext;
 
-/// How long a node that stops waits for others to lead. They elect a leader without it when they take longer, or stop too.
+/// How long a stopping node waits for leadership transfers. If the other nodes take longer or are also
+/// stopping, they elect a leader without it.
 const LONGEST_TRANSFER: Duration = Duration::from_secs(3);
 
-/// Transfers the leadership of all groups that this node leads, as far as other replicas can take it.
+/// Transfers the leadership of all groups that this node leads, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
     let mut rafts: Vec<Arc<RaftShard<CoreRuntime>>> =
         context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
@@ -25,12 +26,12 @@ pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
     }
     let transferred = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(LONGEST_TRANSFER, transferred).await.is_err() {
-        tracing::info!("not all groups have another leader yet, no longer waiting for them");
+        tracing::info!("timed out waiting for leadership transfers; some groups have no new leader yet");
     }
 }
 
-/// Transfers leadership to a replica that answers and has caught up, of those on nodes that may lead. Returns whether one of
-/// them leads now.
+/// Transfers leadership to a responsive, caught-up replica on a node accepted by `may_lead`. Returns whether
+/// such a replica is now the leader.
 pub(crate) async fn transfer_leadership(
     raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
@@ -56,13 +57,13 @@ pub(crate) async fn transfer_leadership(
     transferred.is_ok()
 }
 
-/// When the leader's node has disappeared from the cluster's session, there is no need to wait for the random part of
-/// the election timeout. Lease and pre-vote still apply.
+/// Skips the random part of the election timeout when the leader's node has disappeared from the cluster
+/// session. Lease and pre-vote still apply.
 pub(super) async fn campaign_if_leader_is_gone(context: &NodeContext, raft: &RaftShard<CoreRuntime>) {
     let status = raft.status().borrow().clone();
     let Some(serving) = status.serving else { return };
     let gone = serving != context.node && !context.links.peers().keys().any(|peer| peer.0 == serving.0);
     if gone && let Err(error) = raft.campaign().await {
-        tracing::debug!(group = %raft.group(), %error, "no early election");
+        tracing::debug!(group = %raft.group(), %error, "failed to start an early election");
     }
 }

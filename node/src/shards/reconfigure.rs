@@ -1,4 +1,4 @@
-//! Changes the members of each Raft group that this node leads to those that the cluster's records want, one step at a
+//! Changes the membership of each Raft group that this node leads to match the cluster records, one step at a
 //! time. Transfers the leadership of groups that this node should not lead.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use super::leadership;
 use crate::context::NodeContext;
 use crate::membership::system::SYSTEM_GROUP;
 
-/// How often a group is looked at while its members are not the wanted ones.
+/// Retry interval while a group's membership differs from the records.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 fn wanted(map: &ClusterMap, group: GroupId) -> Vec<ReplicaRecord> {
@@ -35,7 +35,7 @@ fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {
     members.iter().map(|(replica, node)| ReplicaRecord { replica: *replica, node: *node }).collect()
 }
 
-/// Follows the records for one group until it is told to stop.
+/// Reconciles one group with the records until `stop` is cancelled.
 pub(crate) async fn follow(
     context: Arc<NodeContext>,
     group: GroupId,
@@ -65,7 +65,7 @@ pub(crate) async fn follow(
                     Ok(complete) => settled &= complete,
                     Err(error) => {
                         settled = false;
-                        tracing::warn!(%group, %error, "a change of membership did not happen, trying again");
+                        tracing::warn!(%group, %error, "failed to change group membership; retrying");
                     }
                 }
             }
@@ -77,7 +77,7 @@ pub(crate) async fn follow(
         tokio::select! {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL), if !settled => {}
-            // A node may have thousands of groups: those that are settled wait for a change.
+            // A node may have thousands of groups, so settled groups wait for a change instead of polling.
             changed = map.changed() => if changed.is_err() { return },
             changed = status_changed => if changed.is_err() { return },
             changed = peers.changed() => {
@@ -88,7 +88,7 @@ pub(crate) async fn follow(
     }
 }
 
-/// Does the next step; `true` when there is none, because the members are the wanted ones.
+/// Performs the next step. Returns `true` if the membership already matches the records.
 async fn step(
     raft: &RaftShard<CoreRuntime>,
     wanted: &[ReplicaRecord],

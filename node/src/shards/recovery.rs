@@ -1,11 +1,12 @@
-//! Recovery of incomplete replicas. With `storage.log.sync: none`, a machine that stops can lose the end of a log, with
-//! entries that the replica had acknowledged.
+//! Recovery of incomplete replicas. With `storage.log.sync: none`, a machine crash can lose the tail of a
+//! log, including entries that the replica had acknowledged.
 //!
-//! Such a replica does not vote until it has caught up with a leader. If a minority is incomplete, the others elect a
-//! leader, and nothing is lost. If a majority is incomplete, they can't: then the group continues with what its
-//! replicas have, led by the one with the longest log, and writes may be lost.
+//! Such a replica does not vote until it has caught up with a leader. If a minority is incomplete, the other
+//! replicas elect a leader and nothing is lost. If a majority is incomplete, no regular election is possible:
+//! the group continues with the entries that its replicas have, led by the replica with the longest log, and
+//! writes may be lost.
 //!
-//! The Raft replicas of a restored data directory are incomplete too, and recover by the same rule.
+//! The Raft replicas of a restored data directory are also incomplete, and recover by the same rule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +26,17 @@ use crate::context::NodeContext;
 use crate::message_handler::ask_system_shard;
 use crate::messages::{LogEnd, NodeReply, NodeRequest, ask};
 
-/// How long a majority of incomplete replicas waits for the others: one of them may have a longer log.
+/// How long a majority of incomplete replicas waits for the remaining replicas, one of which may have a
+/// longer log.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(60);
-/// How often the state of a group is looked at.
+/// Interval between checks of a group's state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a restored replica only asks for a leader, before it judges by the voters that it knows.
+/// How long a restored replica only queries for a leader before it decides based on the voters that it knows.
 const WAIT_FOR_LEADER: Duration = Duration::from_secs(3);
 
 type Raft = RaftShard<CoreRuntime>;
 
-/// What an incomplete replica does next.
+/// The next action of an incomplete replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Next {
     /// Wait for a leader that the complete replicas elect.
@@ -45,7 +47,7 @@ enum Next {
     Campaign,
 }
 
-/// Recovers a replica and removes its mark. `incarnation` is that of its collection.
+/// Recovers a replica and clears its incomplete flag. `incarnation` is the incarnation of its collection.
 pub(crate) async fn recover(
     context: Arc<NodeContext>,
     raft: Arc<Raft>,
@@ -58,20 +60,21 @@ pub(crate) async fn recover(
             wait_until_complete(&context, &raft).await;
             renew_incarnation(&context, raft.group(), &incarnation).await;
         };
-        // The replica starts again under the new incarnation, and that ends this task.
+        // The replica restarts under the new incarnation, which cancels this task.
         stop.run_until_cancelled(renewing).await;
     }
     let (stores, group, replica) = (context.stores.clone(), raft.group(), raft.replica());
     match tokio::task::spawn_blocking(move || stores.set_complete(group, replica)).await {
-        Ok(Ok(())) => tracing::info!(%group, "the replica is complete after its machine had stopped"),
+        Ok(Ok(())) => tracing::info!(%group, "the replica is complete again after a machine crash"),
         Ok(Err(error)) => {
-            tracing::warn!(%group, error = format!("{error:#}"), "a replica stays marked as incomplete");
+            tracing::warn!(%group, error = format!("{error:#}"), "failed to clear the incomplete flag");
         }
-        Err(error) => tracing::error!(%group, %error, "taking a mark away failed"),
+        Err(error) => tracing::error!(%group, %error, "the task that clears the incomplete flag failed"),
     }
 }
 
-/// Brings a restored replica back into its group. `placement` stands in for the voters where its log names no others.
+/// Rejoins a restored replica to its group. `placement` is used as the voter list if the log lists no other
+/// voters.
 pub(super) async fn rejoin(context: &NodeContext, raft: &Raft, placement: Vec<ReplicaRecord>) {
     let placement: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
     let was_in_time = raft.is_incomplete();
@@ -80,7 +83,8 @@ pub(super) async fn rejoin(context: &NodeContext, raft: &Raft, placement: Vec<Re
     }
     let ((), may_have_lost) = join(context.volume.rejoin(raft), catch_up(context, raft, &placement)).await;
     if may_have_lost || !was_in_time {
-        // The new incarnation restarts the replicas, and one that is incomplete then would need a leader without it.
+        // The new incarnation restarts the replicas, and a replica that is still incomplete at that point
+        // would need a leader elected without it.
         let until = context.now() + WAIT_FOR_OTHERS;
         let voters = raft.status().borrow().voters.clone();
         while context.now() < until && logs(context, raft, &voters).await.values().any(|log| log.incomplete) {
@@ -91,13 +95,14 @@ pub(super) async fn rejoin(context: &NodeContext, raft: &Raft, placement: Vec<Re
     context.volume.set_rejoined(raft.group());
 }
 
-/// Logs and notes that a group continues from a restored data directory.
+/// Logs and records that a group continues from a restored data directory.
 pub(super) fn report_loss(context: &NodeContext, group: GroupId) {
     tracing::warn!(%group, "the group continues from a restored data directory: acknowledged writes may be lost");
     context.volume.set_lost(group);
 }
 
-/// Waits until the replica is complete; `true` when the group continued without entries that may be missing.
+/// Waits until the replica is complete. Returns `true` if the group continued despite possibly missing
+/// entries.
 async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, NodeId)]) -> bool {
     let begun = context.now();
     let mut may_have_lost = false;
@@ -115,7 +120,7 @@ async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, N
                 Next::Vote => raft.vote_incomplete(),
                 Next::Campaign => {
                     raft.campaign_incomplete();
-                    // The copy is older than the group, and no other replica has a log either.
+                    // The copy predates the group, and no other replica has a log either.
                     if raft.last_entry().is_none()
                         && let Err(error) = raft.initialize(members.iter().copied().collect()).await
                     {
@@ -127,8 +132,8 @@ async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, N
                 may_have_lost = true;
                 tracing::warn!(
                     group = %raft.group(), replicas = logs.len(), voters = voters.len(),
-                    "most replicas of this group were restored, or stopped with their machines (storage.log.sync: none): \
-                     it continues with what they have, and the last writes may be lost"
+                    "most replicas of this group were restored or had a machine crash (storage.log.sync: \
+                     none): continuing with the remaining entries; the last writes may be lost"
                 );
             }
         }
@@ -137,8 +142,8 @@ async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, N
     may_have_lost
 }
 
-/// Waits until no replica of the group is incomplete, and the other partitions here have recovered too: a new
-/// incarnation restarts all partitions of the collection, and would interrupt their recovery.
+/// Waits until no replica of the group is incomplete and the other local partitions have also recovered. A
+/// new incarnation restarts all partitions of the collection, which would interrupt their recovery.
 async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
     let until = context.now() + WAIT_FOR_OTHERS;
     while context.now() < until {
@@ -152,17 +157,17 @@ async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
     }
 }
 
-/// Asks for a new incarnation of the collection: the numbers of lost revisions will be used again, and the incarnation
-/// tells watchers so.
+/// Requests a new incarnation of the collection. The numbers of lost revisions will be reused, and the new
+/// incarnation signals this to watchers.
 async fn renew_incarnation(context: &Arc<NodeContext>, group: GroupId, incarnation: &str) {
     let request = NodeRequest::RenewIncarnation { group, incarnation: incarnation.to_owned() };
     while let Err(reason) = ask_system_shard(context, request.clone()).await {
-        tracing::debug!(%group, reason, "the collection has no new incarnation yet");
+        tracing::debug!(%group, reason, "failed to renew the incarnation; retrying");
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-/// The ends of the logs of this replica and of all other voters that answer.
+/// Returns the log ends of this replica and of all other voters that reply.
 async fn logs(
     context: &NodeContext,
     raft: &Raft,
@@ -183,7 +188,7 @@ fn next(me: ReplicaId, voters: &[ReplicaId], logs: &BTreeMap<ReplicaId, LogEnd>,
     let incomplete = logs.values().filter(|log| log.incomplete).count();
     let majority = voters.len() / 2 + 1;
     let all_answered = voters.iter().all(|voter| logs.contains_key(voter));
-    // A replica that does not answer counts as complete: it may have what the others lost.
+    // A replica that does not reply counts as complete, because it may have the entries that the others lost.
     if !voters.contains(&me) || voters.len() - incomplete >= majority || !(all_answered || has_waited) {
         return Next::Wait;
     }
@@ -212,7 +217,7 @@ mod tests {
     #[test]
     fn a_minority_that_lost_something_waits_for_a_complete_majority_however_long() {
         assert_eq!(next_of(1, &[(1, 5, true), (2, 9, false), (3, 9, false)], true), Next::Wait);
-        // The third may have what this one lost.
+        // The third replica may have the entries that this one lost.
         assert_eq!(next_of(1, &[(1, 5, true), (2, 4, false)], true), Next::Wait);
         assert_eq!(next_of(1, &[(1, 5, true)], true), Next::Wait);
     }

@@ -1,14 +1,15 @@
 //! Recovery of a node whose data directory went back in time, and of replicas whose group has abandoned their history.
 //!
-//! `odgm_shard::replication::volume` detects both. This file acts on it, in the task that starts and stops replicas:
+//! `odgm_shard::replication::volume` detects both cases. This module handles them in the task that starts and
+//! stops replicas:
 //!
 //! | replica | after a restore |
 //! |---|---|
 //! | `raft`, and the system shard | does not count until it has caught up with a confirmed leader |
-//! | `mst`, `eventual` | hands its entries to another replica, is deleted, and is copied from there |
-//! | `none`, or the only replica | continues with what it has |
+//! | `mst`, `eventual` | sends its entries to another replica, is deleted, and is copied from that replica |
+//! | `none`, or the only replica | continues with its existing data |
 //!
-//! Where revisions went back, the collection gets a new incarnation.
+//! If revisions were rolled back, the collection gets a new incarnation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,9 +37,11 @@ use crate::messages::NodeRequest;
 
 /// How long a starting node waits for the first comparison with the other nodes.
 const FIRST_COMPARISON: Duration = Duration::from_millis(300);
-/// For how long after the start a restored `mst` or `eventual` replica waits for all other replicas. Later one is enough.
+/// How long after startup a restored `mst` or `eventual` replica waits for all other replicas. After that,
+/// one replica is enough.
 const WAIT_FOR_ALL: Duration = Duration::from_secs(15);
-/// How often a node whose system replica is recovering checks whether it was removed from the cluster.
+/// Interval at which a node whose system replica is recovering checks whether it was removed from the
+/// cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl VolumeHost<CoreRuntime> for NodeContext {
@@ -56,21 +59,21 @@ impl VolumeHost<CoreRuntime> for NodeContext {
     }
 }
 
-/// Compares the data directory with what the other nodes remember of it, until the node stops.
+/// Compares the data directory with what the other nodes have recorded about it, until the node stops.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
     context.stop.run_until_cancelled(context.volume.run(&*context)).await;
 }
 
-/// Asks the connected nodes before the first replica starts, and deletes the replicas that have forked. Returns whether the
-/// system replica starts as restored.
+/// Queries the connected nodes before the first replica starts, and deletes forked replicas. Returns whether
+/// the system replica starts as restored.
 pub(crate) async fn before_system_shard(context: &NodeContext) -> anyhow::Result<bool> {
     if !context.config.cluster.peers.is_empty() {
         let asking = async {
-            // The links have just been opened, and learn of the other nodes a moment later.
+            // The links have just been opened and need a moment to discover the other nodes.
             let _ = context.links.watch().wait_for(|peers| !peers.is_empty()).await.map(drop);
             context.volume.compare_with_all().await;
         };
-        // A later answer is acted on too, but the replicas without a log may have served from the copy by then.
+        // A later reply is still handled, but by then replicas without a log may have served from the copy.
         let _ = tokio::time::timeout(FIRST_COMPARISON, asking).await;
     }
     context.volume.quarantine(std::future::ready(())).await;
@@ -91,8 +94,9 @@ pub(crate) async fn watch_for_fork(
     }
     tracing::error!(
         group = %raft.group(), applied = raft.applied().map(|at| at.index),
-        "acknowledged writes were lost: the group continued without entries that this replica had committed, because \
-         another data directory was restored or lost writes; this replica is deleted and rebuilt from the leader"
+        "acknowledged writes were lost: the group continued without entries that this replica had \
+         committed, because another data directory was restored or lost writes; this replica will be \
+         deleted and rebuilt from the leader"
     );
     context.volume.set_forked(raft.group());
 }
@@ -122,8 +126,8 @@ async fn abandon_foreign_groups(context: &NodeContext) -> anyhow::Result<bool> {
     .await?
 }
 
-/// Acts on what was detected, before replicas are started or stopped. Waits while the system replica recovers, since its
-/// records are out of date. Returns `false` when the node stops.
+/// Handles detected restores and forks before replicas are started or stopped. Waits while the system replica
+/// recovers, since its records are stale. Returns `false` when the node stops.
 pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &SystemShard) -> bool {
     let volume = &context.volume;
     loop {
@@ -171,12 +175,13 @@ async fn removed(context: &NodeContext) {
     }
 }
 
-/// Takes the replicas that run out of their groups. Those that are closed start again as restored.
+/// Withdraws the running replicas from their groups. Those that are closed restart as restored.
 async fn quarantine(context: &NodeContext, system: &SystemShard) {
     system.raft.set_restored();
     for (group, running) in context.shards.all() {
         match &running.replica.raft {
-            // Too late: its group may have relied on it, and may now depend on it for a majority.
+            // Too late to withdraw: the group may have relied on this replica, and may now need it for a
+            // majority.
             Some(raft) if raft.has_caught_up() => {
                 recovery::report_loss(context, group);
                 context.volume.set_rejoined(group);
@@ -193,7 +198,7 @@ async fn close(context: &NodeContext, running: &RunningReplica) {
 
 async fn save(context: &NodeContext) -> anyhow::Result<()> {
     let volume = context.volume.clone();
-    tokio::task::spawn_blocking(move || volume.save()).await?.context("saving the state of the recovery")
+    tokio::task::spawn_blocking(move || volume.save()).await?.context("saving the recovery state")
 }
 
 /// Deletes the forked replica of a group.
@@ -207,7 +212,7 @@ async fn discard(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
 }
 
 async fn delete(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
-    // After a crash the empty replica must not pass for a complete one.
+    // After a crash, the empty replica must not be mistaken for a complete one.
     save(context).await?;
     let stores = context.stores.clone();
     tokio::task::spawn_blocking(move || {
@@ -225,7 +230,7 @@ async fn delete(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
 /// Recovers a restored replica that has no log, before it starts. Returns whether a Raft replica starts as restored.
 ///
 /// # Errors
-/// When the replica cannot start yet.
+/// Fails if the replica cannot start yet.
 pub(super) async fn before_start(
     context: &NodeContext,
     (group, replica): (GroupId, ReplicaId),
@@ -251,7 +256,7 @@ pub(super) async fn before_start(
     Ok(false)
 }
 
-/// Replaces a restored `mst` or `eventual` replica by a copy of another one.
+/// Replaces a restored `mst` or `eventual` replica with a copy of another replica.
 async fn rebuild(
     context: &NodeContext,
     (group, replica): (GroupId, ReplicaId),
@@ -287,7 +292,7 @@ async fn open_data(
     Ok(parts.await??.data.storage())
 }
 
-/// Starts the tasks of a Raft replica that concern restores.
+/// Starts the restore-related tasks of a Raft replica.
 pub(super) fn supervise(
     context: &Arc<NodeContext>,
     running: &RunningReplica,
@@ -304,7 +309,8 @@ pub(super) fn supervise(
     }
 }
 
-/// Renews incarnations, and ends the recovery when all replicas have rejoined. Returns `false` while something is left.
+/// Renews incarnations, and finishes the recovery once all replicas have rejoined. Returns `false` while work
+/// remains.
 pub(super) async fn after_reconcile(
     context: &Arc<NodeContext>,
     system: &SystemShard,
@@ -334,7 +340,7 @@ pub(super) async fn after_reconcile(
         let incarnation = collection.record.incarnation.clone();
         match ask_system_shard(context, NodeRequest::RenewIncarnation { group, incarnation }).await {
             Ok(()) => {
-                tracing::warn!(collection = %name, "revisions went back: the collection has a new incarnation");
+                tracing::warn!(collection = %name, "revisions were rolled back: the collection has a new incarnation");
                 renumbered.into_iter().for_each(|group| volume.set_renewed(group));
             }
             Err(reason) => {

@@ -1,4 +1,4 @@
-//! Starts one replica: its storage, its replication, and what answers its clients.
+//! Starts one replica: its storage, replication and client handlers.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::admin;
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 
-/// A replica that is to run here, with what it needs to know of its collection.
+/// A replica assigned to this node, with the settings of its collection.
 pub(super) struct WantedReplica {
     pub(super) collection: CollectionName,
     pub(super) partition: Partition,
@@ -36,8 +36,9 @@ pub(super) struct WantedReplica {
 }
 
 impl WantedReplica {
-    /// The incarnation in the attachments of replies and events. Where each replica numbers its changes itself, each
-    /// has its own incarnation. If its data are only in memory, it numbers them anew after each start, under a new one.
+    /// Returns the incarnation for the attachments of replies and events. If replicas number their changes
+    /// independently, each has its own incarnation. An in-memory replica restarts its numbering at every
+    /// start, under a new incarnation.
     fn incarnation(&self, data: &ReplicaData) -> [u8; 16] {
         match self.replication {
             Replication::Raft => self.incarnation_bytes,
@@ -58,7 +59,7 @@ pub(super) async fn start(
     let (id, placement) = ((group, wanted.record.replica), wanted.shard.replicas.clone());
     let is_restored = restore::before_start(context, id, wanted.replication, &placement).await?;
     if is_restored {
-        // The group may exist already, with other members.
+        // The group may already exist, with different members.
         wanted.shard.founders.clear();
     }
     let events = EventManager::new(wanted.settings.history.is_some());
@@ -66,7 +67,8 @@ pub(super) async fn start(
     let replica = wanted.record.replica;
     let opening =
         move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
-    let (parts, incomplete) = tokio::task::spawn_blocking(opening).await.context("opening the layers")??;
+    let (parts, incomplete) =
+        tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
     let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
     let changed = incomplete.then(|| context.factory.incomplete());

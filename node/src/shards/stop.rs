@@ -1,8 +1,8 @@
-//! Stops replicas that the records do not want here any more, after their groups have released them, and deletes them
-//! from the disk.
+//! Stops replicas that the records no longer assign to this node, once their groups have released them, and
+//! deletes them from disk.
 //!
-//! A Raft group has released a replica when it is no member any more. Where every replica takes writes, one is released
-//! when the others have all of its writes.
+//! A Raft replica is released when it is no longer a group member. If every replica accepts writes, a replica
+//! is released when the others have all of its writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,20 +16,20 @@ use crate::context::shards::RunningReplica;
 use crate::message_handler::ask_system_shard;
 use crate::messages::{NodeReply, NodeRequest, ask};
 
-/// Asks for a change of the records: they name a new replica of a group on this node, while the old one still runs
-/// here. Both can't run on one node, so the old one is to stay.
+/// Requests that the records keep the old replica when they assign a new replica of the same group to this
+/// node. A node cannot run both.
 pub(super) async fn keep_replica(context: &Arc<NodeContext>, running: &RunningReplica) {
     let (group, replica) = (running.group, running.record.replica);
     match ask_system_shard(context, NodeRequest::KeepReplica { group, replica }).await {
-        Ok(()) => tracing::info!(%group, %replica, "a replica that was to leave stays"),
+        Ok(()) => tracing::info!(%group, %replica, "cancelled replica removal"),
         Err(reason) => {
-            tracing::warn!(%group, %replica, reason, "a replica that is wanted again is not named yet")
+            tracing::warn!(%group, %replica, reason, "failed to cancel replica removal")
         }
     }
 }
 
-/// Stops a replica that the records do not want here, and marks it to be deleted. Returns `false`, and the replica runs
-/// on, when its group has not released it yet.
+/// Stops a replica that is no longer assigned to this node, and marks it for deletion. If its group has not
+/// released it yet, leaves it running and returns `false`.
 pub(super) async fn stop_when_released(
     context: &NodeContext,
     map: &ClusterMap,
@@ -47,7 +47,7 @@ pub(super) async fn stop_when_released(
     true
 }
 
-/// Deletes the marked replicas from log and disk; `false` when some have to be tried again.
+/// Deletes the marked replicas from the log and the disk. Returns `false` if a retry is needed.
 pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
     let mut complete = true;
     let unwanted = context.shards.to_delete().clone();
@@ -56,17 +56,17 @@ pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
         let removed = tokio::task::spawn_blocking(move || stores.remove_replica(group, replica)).await;
         match removed {
             Ok(Ok(true)) => {
-                tracing::info!(%group, %replica, "removed a replica that nobody wants");
+                tracing::info!(%group, %replica, "removed an unassigned replica");
                 context.shards.to_delete().remove(&(group, replica));
             }
-            // An answer that is still being sent holds its files open.
+            // An in-flight reply holds the replica's files open.
             Ok(Ok(false)) => complete = false,
             Ok(Err(error)) => {
-                tracing::error!(%group, error = format!("{error:#}"), "a replica can't be removed");
+                tracing::error!(%group, error = format!("{error:#}"), "failed to remove a replica");
                 complete = false;
             }
             Err(error) => {
-                tracing::error!(%group, %error, "removing a replica failed");
+                tracing::error!(%group, %error, "replica removal task failed");
                 complete = false;
             }
         }
@@ -76,10 +76,10 @@ pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
 
 /// Finds replicas on the disk that an earlier run of the node did not stop or delete.
 ///
-/// If the group is in no record any more, its replica is deleted. That is safe even if these records are old: the id of
-/// a group is never used twice. If the group still exists, its replica runs until it is released.
+/// If the records no longer list the group, its replica is deleted. This is safe even with stale records,
+/// because group ids are never reused. If the group still exists, its replica runs until it is released.
 ///
-/// Returns `false` when the records are not known yet, or the disk can't be read.
+/// Returns `false` if the records are not known yet or the disk cannot be read.
 pub(super) async fn find_unwanted(context: &NodeContext, map: &ClusterMap) -> bool {
     let Some(counters) = &map.counters else { return false };
     let wanted: BTreeMap<GroupId, &ShardRecord> =
@@ -99,11 +99,11 @@ pub(super) async fn find_unwanted(context: &NodeContext, map: &ClusterMap) -> bo
             true
         }
         Ok(Err(error)) => {
-            tracing::error!(error = format!("{error:#}"), "the replicas on disk can't be listed");
+            tracing::error!(error = format!("{error:#}"), "failed to list the replicas on disk");
             false
         }
         Err(error) => {
-            tracing::error!(%error, "listing the replicas on disk failed");
+            tracing::error!(%error, "replica listing task failed");
             false
         }
     }
@@ -119,14 +119,14 @@ async fn is_released(context: &NodeContext, shard: &ShardRecord, running: &Runni
     match mst.push_all().await {
         Ok(()) => true,
         Err(error) => {
-            tracing::warn!(group = %shard.group, %error, "the writes of a replica that is to stop have not all reached the others yet");
+            tracing::warn!(group = %shard.group, %error, "cannot stop the replica yet: its writes have not all reached the other replicas");
             false
         }
     }
 }
 
-/// Whether a replica is no member of its Raft group any more. The group sends nothing to such a replica, not even this,
-/// so the node that serves the group is asked.
+/// Whether a replica is no longer a member of its Raft group. The group sends nothing to a removed replica,
+/// not even its removal, so this queries the node that serves the group.
 pub(super) async fn is_removed_from_group(context: &NodeContext, group: GroupId, replica: ReplicaId) -> bool {
     let Some(serving) = context.serving.of(group, context.now()) else { return false };
     let request = NodeRequest::IsRemoved { group, replica };

@@ -1,8 +1,9 @@
-//! Tells a copy of a data directory from its original, when both run at the same time.
+//! Distinguishes a copy of a data directory from its original when both are running.
 //!
-//! The file `lineage` records the inode and the creation time of the directory, and the name of the node. A start that
-//! finds other values runs on a copy, or on a directory that was moved: the directory gets a new id, and remembers the
-//! old one as an ancestor. This is only a hint for choosing which of two processes stays; a damaged file is replaced.
+//! The `lineage` file records the inode and creation time of the directory, and the node name. If these
+//! differ at startup, the directory was copied or moved: it gets a new id and records the old id as an
+//! ancestor. This is only a hint for choosing which of two processes keeps running; a damaged file is
+//! replaced.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,25 +17,26 @@ use uuid::Uuid;
 use crate::membership::identity::replace_file;
 
 const FILE: &str = "lineage";
-/// Ancestors that a directory remembers.
+/// Maximum number of ancestors recorded for a directory.
 const MAX_ANCESTORS: usize = 8;
-/// A copy replaces its original after it has run this many seconds, plus twice as long as the original has since.
+/// A copy supersedes its original once it has run for this many seconds plus twice the run time of the
+/// original since the copy was made.
 const TAKEOVER_SECONDS: u64 = 3_600;
 
-/// Where a data directory comes from.
+/// The ancestry of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Lineage {
     id: Uuid,
-    /// What tells this directory from a copy of it.
+    /// Distinguishes this directory from its copies.
     fingerprint: String,
-    /// For how long nodes have run on this directory and its ancestors.
+    /// Total run time of nodes on this directory and its ancestors.
     run_seconds: u64,
-    /// The directories that this one is a copy of, each with its `run_seconds` when it was copied.
+    /// The directories from which this one was copied, each with its `run_seconds` at the time of the copy.
     ancestors: Vec<(Uuid, u64)>,
 }
 
 impl Lineage {
-    /// Reads the lineage of a directory, and notices whether it is a copy. Waits for the disk.
+    /// Reads the lineage of a directory and detects whether it is a copy. Blocks on disk I/O.
     pub(crate) fn read(dir: &Path, node_name: &str) -> Lineage {
         let stored = std::fs::read(dir.join(FILE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let directory = std::fs::metadata(dir).ok().map(|metadata| {
@@ -44,7 +46,7 @@ impl Lineage {
         Lineage::continued(stored, format!("{} {node_name}", directory.unwrap_or_default()))
     }
 
-    /// The lineage of a directory with this fingerprint, in which `stored` was found.
+    /// Returns the lineage of a directory that has this fingerprint and contains `stored`.
     pub(crate) fn continued(stored: Option<Lineage>, fingerprint: String) -> Lineage {
         match stored {
             Some(stored) if stored.fingerprint == fingerprint => stored,
@@ -57,20 +59,20 @@ impl Lineage {
         }
     }
 
-    /// The same after the node has run for this long.
+    /// Returns the lineage with `uptime` added to the run time.
     pub(crate) fn after(&self, uptime: Duration) -> Lineage {
         Lineage { run_seconds: self.run_seconds.saturating_add(uptime.as_secs()), ..self.clone() }
     }
 
-    /// Replaces the file. Waits for the disk.
+    /// Replaces the file. Blocks on disk I/O.
     pub(crate) fn save(&self, disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
         Ok(replace_file(disk, dir, FILE, &serde_json::to_vec(self)?)?)
     }
 
     /// Whether this directory has precedence over another one; `None` if neither is a copy of the other.
     ///
-    /// The original has, unless the copy has taken its place: a node that was moved to a new machine must not give way
-    /// when somebody switches the old machine on.
+    /// The original has precedence unless the copy has superseded it: a node that was moved to a new machine
+    /// must not yield when the old machine is switched on again.
     pub(crate) fn precedes(&self, other: &Lineage) -> Option<bool> {
         self.has_replaced(other).or_else(|| other.has_replaced(self).map(|replaced| !replaced))
     }

@@ -1,16 +1,16 @@
-//! The starts of nodes, as they are announced and told to others.
+//! Node starts, as announced and reported to other nodes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use odgm_storage::unpoisoned::Unpoisoned;
 
-/// How far a process has come.
+/// The startup phase of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
-    /// It looks for other processes with its node id.
+    /// The process is checking for other processes with its node id.
     Asks,
-    /// It takes part in the cluster.
+    /// The process participates in the cluster.
     Runs,
 }
 

@@ -1,5 +1,6 @@
-//! Proves which starts of a node are real: anybody who reaches the cluster's port can announce one. A process answers a
-//! random text with a proof that is made with the cluster's secret. Processes that are connected to both pass it on.
+//! Verifies which starts of a node are genuine, since anyone who can reach the cluster port can announce one.
+//! A process answers a nonce with a proof derived from the cluster secret. Processes connected to both sides
+//! forward the request.
 //!
 //! ```text
 //! @odgm/{cluster}/starts/*?prove={node};nonce={text}   asked: a line "{asks|runs} {epoch} {proof}" for each start
@@ -23,21 +24,21 @@ use uuid::Uuid;
 
 use super::starts::{Phase, Seen, Start, hex, parse_line, starts_of};
 
-/// How long a process may take to answer.
+/// Timeout of a proof request.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same for one that is asked by the one that was asked: shorter, so that its answer is still in time.
+/// Timeout of a forwarded proof request. Shorter, so that the reply still arrives in time.
 const FORWARDED_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Questions that are passed on at the same time. More are not passed on.
+/// Maximum number of concurrently forwarded requests. Further requests are not forwarded.
 const MAX_FORWARDED: usize = 8;
 
-/// Answers questions for proofs, and asks them.
+/// Sends and answers proof requests.
 #[derive(Debug)]
 pub(super) struct Witness {
     pub(super) session: Weak<dyn Session>,
     pub(super) root: String,
     pub(super) node: NodeId,
     pub(super) epoch: u64,
-    /// `None` before it announced itself.
+    /// `None` until this process has announced itself.
     pub(super) phase: Mutex<Option<Phase>>,
     pub(super) secrets: Secrets,
     pub(super) seen: Seen,
@@ -50,7 +51,7 @@ impl Witness {
         Arc::new(Semaphore::new(MAX_FORWARDED))
     }
 
-    /// The other starts with this node id that have proved themselves.
+    /// Returns the other starts with this node id that have a valid proof.
     pub(super) async fn proven(&self) -> BTreeSet<Start> {
         let nonce = Uuid::new_v4().simple().to_string();
         let lines = self.ask("prove", self.node.0, &nonce, PROOF_TIMEOUT).await;
@@ -58,13 +59,13 @@ impl Witness {
         proven.filter(|start| start.epoch != self.epoch).collect()
     }
 
-    /// Answers a question for proofs. Runs on the session's receiving thread, so it must not block.
+    /// Answers a proof request. Runs on the session's receive thread, so it must not block.
     pub(super) fn answer(self: &Arc<Self>, own_key: &KeyExpr<'static>, query: Query) {
         let Some((how, rest)) = query.parameters.split_once('=') else { return };
         let Some((node, nonce)) = rest.split_once(";nonce=") else { return };
         let (Some(node), nonce) = (hex(node), nonce.to_owned()) else { return };
         let mut lines = if node == self.node.0 { self.line(&nonce) } else { String::new() };
-        // If only one start is known, it is the one that asks.
+        // If only one start is known, it is the requester's own.
         let passes_on = how == "prove" && starts_of(&self.seen, node).len() > 1;
         let permit = self.forwarding.clone().try_acquire_owned().ok().filter(|_| passes_on);
         let Some(permit) = permit else { return respond(query, own_key, lines) };
@@ -92,7 +93,7 @@ impl Witness {
         is_true.then(|| parse_line(start)).flatten()
     }
 
-    /// Asks all processes that this one is connected to; returns the lines of their answers.
+    /// Queries all connected processes and returns the lines of their replies.
     async fn ask(&self, how: &str, node: u64, nonce: &str, timeout: Duration) -> String {
         let mut told = String::new();
         let (Some(session), Ok(all)) = (self.session.upgrade(), key(&format!("{}/starts/*", self.root)))
@@ -102,7 +103,7 @@ impl Witness {
         let mut call = Call::new(all, timeout);
         call.all = true;
         call.parameters = format!("{how}={node:x};nonce={nonce}");
-        // The call may wait for a link.
+        // The call may block on a link.
         if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
             while let Some(reply) = replies.next().await {
                 let lines = reply.ok().and_then(|sample| sample.payload).unwrap_or_default();
@@ -121,7 +122,7 @@ fn statement(node: NodeId, start: &str, nonce: &str) -> String {
     format!("start {:x} {start} {nonce}", node.0)
 }
 
-/// Answers with lines. Without any, the query ends without an answer.
+/// Replies with `lines`. If there are none, the query finishes without a reply.
 pub(super) fn respond(query: Query, own_key: &KeyExpr<'static>, lines: String) {
     if lines.is_empty() {
         return;

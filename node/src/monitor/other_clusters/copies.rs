@@ -1,8 +1,9 @@
-//! Finds a copy of this cluster among the processes that answer on the clients' network, and decides which side stays.
+//! Detects a copy of this cluster among the processes that reply on the client network, and decides which
+//! side stays.
 //!
-//! A copy has the cluster id and the node ids of its original. The proof is a pair of *twins*: two processes that
-//! answer at the same time with one node id. A member that is merely unreachable at the cluster port has no twin, so a
-//! partitioned cluster never takes itself for two.
+//! A copy has the cluster id and node ids of its original. The evidence is a pair of *twins*: two processes
+//! that reply at the same time with the same node id. A member that is merely unreachable on the cluster port
+//! has no twin, so a partitioned cluster never mistakes itself for two clusters.
 
 use std::collections::BTreeSet;
 
@@ -18,51 +19,51 @@ use crate::context::other_clusters::lineage::Lineage;
 pub(super) enum Quorum {
     Majority,
     Minority,
-    /// Not yet, and it has just started.
+    /// Not connected to a majority yet, but the process has just started.
     Starting,
 }
 
-/// What a process says about itself.
+/// A process's description of itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Process {
     pub(super) node: NodeId,
     /// Identifies this start of the node.
     pub(super) epoch: u64,
-    /// The epochs of this process and of those that it is connected to at the cluster port.
+    /// The epochs of this process and of the processes connected to it on the cluster port.
     pub(super) side: BTreeSet<u64>,
     pub(super) quorum: Quorum,
     pub(super) lineage: Lineage,
-    /// The epochs of processes that have to give way to this one. A node of the other side learns it here when it sees
-    /// no twins itself, for example because they have left already.
+    /// The epochs of processes that must yield to this one. This informs a node on the other side that sees
+    /// no twins itself, for example because they have already left.
     pub(super) displaced: BTreeSet<u64>,
 }
 
-/// The answer of a node on the clients' network.
+/// The reply of a node on the client network.
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) name: String,
     pub(super) rank: Rank,
-    /// Earlier versions do not send it.
+    /// Earlier versions omit this field.
     pub(super) process: Option<Process>,
 }
 
-/// What a process does about the others with its cluster id.
+/// How a process responds to other processes with its cluster id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Decision {
     /// There is no copy.
     Alone,
     /// There is a copy, and one of the sides is still connecting to its members.
     Wait,
-    /// The side of this node stays, and these processes have to leave.
+    /// This node's side stays, and these processes must leave.
     Stay { other: String, displaced: BTreeSet<u64> },
-    /// This process leaves, because of the node with this name.
+    /// This process must leave because of the named node.
     Leave { other: String },
 }
 
-/// Decides for the process `me`. `answers` are those with its cluster id, with its own among them.
+/// Decides for the process `me`. `answers` are the replies with its cluster id, including its own.
 pub(super) fn decide(me: &Process, answers: &[Answer]) -> Decision {
     let processes = || answers.iter().filter_map(|answer| Some((answer, answer.process.as_ref()?)));
-    // Twins that reach the same peers are the concern of `membership::presence`, which stops one of them.
+    // Twins that reach the same peers are handled by `membership::presence`, which stops one of them.
     let foreign = || processes().filter(|(_, other)| other.side.is_disjoint(&me.side));
     if let Some((answer, _)) = foreign().find(|(_, other)| !other.displaced.is_disjoint(&me.side)) {
         return Decision::Leave { other: answer.name.clone() };
@@ -70,7 +71,7 @@ pub(super) fn decide(me: &Process, answers: &[Answer]) -> Decision {
     let twins = processes().filter(|(_, own)| me.side.contains(&own.epoch)).flat_map(|own| {
         foreign().filter(move |(_, other)| other.node == own.1.node).map(move |other| (own, other))
     });
-    // All processes compare the twins with the lowest node id, so that they come to the same result.
+    // All processes compare the twins with the lowest node id, so that they reach the same result.
     let twins: Vec<_> = twins.collect();
     let lowest = twins.iter().map(|((_, own), _)| own.node).min();
     let mut decision = Decision::Alone;
@@ -89,7 +90,8 @@ pub(super) fn decide(me: &Process, answers: &[Answer]) -> Decision {
     decision
 }
 
-/// The side with a majority stays; then the original; then the larger and the older cluster; then the earlier start.
+/// Order of precedence: the side with a majority, the original, the larger cluster, the older cluster, the
+/// earlier start.
 fn precedes((own_rank, own): (Rank, &Process), (other_rank, other): (Rank, &Process)) -> bool {
     if own.quorum != other.quorum {
         return own.quorum == Quorum::Majority;
@@ -104,7 +106,7 @@ mod tests {
 
     use super::*;
 
-    /// The processes of one side; node `n` has the epoch `base + n`.
+    /// Returns the processes of one side; node `n` has the epoch `base + n`.
     fn side(nodes: &[u64], base: u64, age_ms: u64, lineage: &Lineage) -> Vec<Answer> {
         let answer = |node: &u64| Answer {
             name: (base + node).to_string(),
@@ -121,7 +123,7 @@ mod tests {
         nodes.iter().map(answer).collect()
     }
 
-    /// The epochs of the processes that leave when all see each other.
+    /// Returns the epochs of the processes that leave when all processes see each other.
     fn leaving(sides: [Vec<Answer>; 2]) -> Vec<u64> {
         let answers = sides.concat();
         let processes = answers.iter().flat_map(|answer| &answer.process);
@@ -136,7 +138,7 @@ mod tests {
         let all = [1, 2, 3];
         // The copy is older.
         assert_eq!(leaving([side(&all, 20, 0, &original), side(&all, 10, 9_000, &copy)]), [11, 12, 13]);
-        // A clone of the disk cannot be told from its original.
+        // A disk clone is indistinguishable from its original.
         assert_eq!(leaving([side(&all, 20, 9_000, &original), side(&all, 10, 0, &original)]), [11, 12, 13]);
         assert_eq!(leaving([side(&all, 20, 0, &original), side(&all, 10, 0, &original)]), [21, 22, 23]);
         // Node 3 has no twin.

@@ -1,17 +1,17 @@
-//! Which of two clusters stays on a network that they share.
+//! Decides which of two clusters stays on a shared network.
 
 use uuid::Uuid;
 
-/// In milliseconds: ages that differ by less count as equal.
+/// Ages that differ by less than this many milliseconds are considered equal.
 const SAME_AGE_MS: u64 = 2_000;
 
-/// What decides which of two clusters stays.
+/// The criteria that decide which of two clusters stays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Rank {
-    /// How many members it has. This comes before the age: a cluster that has just restarted as a whole is young, and
-    /// must not give way to a single node.
+    /// Number of members. This takes priority over age: a cluster that has just had a full restart is young,
+    /// but must not yield to a single node.
     pub(super) nodes: usize,
-    /// For how long it has answered clients.
+    /// How long the cluster has been serving clients.
     pub(super) age_ms: u64,
     pub(super) cluster: Uuid,
 }
@@ -22,7 +22,8 @@ impl Rank {
         Some(Rank { nodes: nodes.parse().ok()?, age_ms: age_ms.parse().ok()?, cluster })
     }
 
-    /// Whether this cluster has more nodes than the other one, or as many and is older; `None` if they are equal in both.
+    /// Whether this cluster has more nodes than the other, or the same number and is older. Returns `None` on
+    /// a tie.
     pub(super) fn precedes(self, other: Rank) -> Option<bool> {
         if self.nodes != other.nodes {
             return Some(self.nodes > other.nodes);
@@ -30,7 +31,7 @@ impl Rank {
         (self.age_ms.abs_diff(other.age_ms) >= SAME_AGE_MS).then_some(self.age_ms > other.age_ms)
     }
 
-    /// Whether this cluster has to give way to the other one. Both sides come to the same result.
+    /// Whether this cluster must yield to the other. Both sides reach the same result.
     pub(super) fn gives_way(self, other: Rank) -> bool {
         !self.precedes(other).unwrap_or(self.cluster <= other.cluster)
     }

@@ -1,4 +1,4 @@
-//! What nodes announce and ask each other on the clients' network.
+//! The announcements and queries that nodes exchange on the client network.
 //!
 //! ```text
 //! ROOT/@cluster/{cluster}/{node}           announced by a node that answers clients. A query returns how many nodes its
@@ -22,9 +22,9 @@ use super::copies::{Answer, Process, Quorum};
 use super::rank::Rank;
 use crate::context::NodeContext;
 
-/// How long a node may take to answer.
+/// Timeout for a node's reply.
 const ASK_TIMEOUT: Duration = Duration::from_millis(800);
-/// For how long after its start a node that is not connected to a majority counts as [`Quorum::Starting`].
+/// How long after startup a node that is not connected to a majority counts as [`Quorum::Starting`].
 const STARTING: Duration = Duration::from_secs(15);
 
 pub(super) fn own_rank(context: &NodeContext, cluster: Uuid) -> Rank {
@@ -57,7 +57,8 @@ pub(super) fn own_process(context: &NodeContext) -> Process {
     }
 }
 
-/// Announces this node, answers questions about it, and watches the announcements of others. Waits for the network.
+/// Announces this node, answers queries about it, and watches the announcements of other nodes. Blocks on the
+/// network.
 pub(super) fn declare(
     context: &Arc<NodeContext>,
     cluster: Uuid,
@@ -105,7 +106,7 @@ pub(super) fn declare(
     Ok(declared)
 }
 
-/// Asks all nodes on the clients' network. This one may answer too, and a node may answer twice.
+/// Queries all nodes on the client network. This node may also reply, and a node may reply twice.
 pub(super) async fn ask_all(context: &NodeContext) -> Vec<Answer> {
     let root = &context.config.cluster.root;
     join_all(sessions(context).map(|session| ask(session, root))).await.concat()
@@ -120,7 +121,7 @@ async fn ask(session: Arc<dyn Session>, root: &str) -> Vec<Answer> {
     let Ok(key) = KeyExpr::try_from(format!("{root}/@cluster/*/*")) else { return answers };
     let mut call = Call::new(key, ASK_TIMEOUT);
     call.all = true;
-    // The call may wait for a link.
+    // The call may block on a link.
     if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
         while let Some(reply) = replies.next().await {
             answers.extend(reply.ok().and_then(|sample| parse(&sample)));

@@ -1,8 +1,9 @@
-//! Decides when the data of a replica are worth rewriting on a disk that has free space.
+//! Decides when a replica's data is worth rewriting on a disk that has free space.
 //!
-//! The LSM tree drops deleted rows only when later writes make it merge their tables, and a checkpoint keeps the old tables
-//! until the next snapshot. Neither happens to a replica that was emptied. So the live rows are counted and compared with
-//! the files. Counting reads up to half of the data, and is therefore done only after many changes or a long time.
+//! The LSM tree drops deleted rows only when later writes trigger a merge of their tables, and a checkpoint
+//! retains the old tables until the next snapshot. Neither happens on a replica that was emptied, so the size
+//! of the live rows is compared with the size of the files. Counting reads up to half of the data, and
+//! therefore runs only after many changes or a long time.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -11,26 +12,27 @@ use odgm_storage::data::{Churn, DataView, Direction, Keyspace};
 
 /// A replica is quiet when fewer bytes than this were written to it since the last round.
 const QUIET_BYTES: u64 = 256 << 10;
-/// Smaller files of a quiet replica are left alone.
+/// A quiet replica is not rewritten if its files are smaller than this.
 const MIN_BYTES: u64 = 1 << 20;
-/// The same for a busy replica, whose journals and merges come and go by themselves.
+/// The same threshold for a busy replica, whose journals and merge files are transient.
 const MIN_BYTES_WHILE_BUSY: u64 = 256 << 20;
-/// A quiet replica is counted once one in this many of its rows has changed.
+/// A quiet replica is counted when more than one in this many rows has changed.
 const CHANGED_SHARE: u64 = 4;
-/// After fewer changes, and on a busy replica, the count waits one second for each so many stored bytes.
+/// After fewer changes, and on a busy replica, the count is delayed by the stored size divided by this rate.
 const BYTES_PER_SECOND: u64 = 1 << 20;
-/// The least time between two counts. It doubles with each rewrite in a row, up to 2 to the power of [`MAX_BACKOFF`].
+/// Minimum interval between counts. It doubles with each consecutive rewrite, up to a factor of 2 to the
+/// power of [`MAX_BACKOFF`].
 const MIN_INTERVAL: Duration = Duration::from_secs(15);
 const MAX_BACKOFF: u32 = 8;
 
-/// What is known about the obsolete rows of one replica.
+/// Tracks the obsolete rows of one replica.
 #[derive(Debug)]
 pub(super) struct Garbage {
-    /// As of the last round.
+    /// The churn at the last round.
     seen: Churn,
     is_quiet: bool,
-    /// As of the last count that found nothing to rewrite; `None` before that, and after a rewrite, which cannot drop the rows
-    /// that an open view holds.
+    /// The churn at the last count that found nothing to rewrite. `None` before that count, and after a
+    /// rewrite, which cannot drop rows held by an open view.
     clean: Option<Churn>,
     counted_at: Duration,
     rewrites: u32,
@@ -41,7 +43,7 @@ impl Garbage {
         Garbage { seen: Churn::default(), is_quiet: false, clean: None, counted_at: now, rewrites: 0 }
     }
 
-    /// Notes the writes so far. Returns whether a count may be due, which depends on the size of the files.
+    /// Records the writes so far. Returns whether a count may be due, subject to the size of the files.
     pub(super) fn observe(&mut self, churn: Churn, now: Duration) -> bool {
         self.is_quiet = churn.bytes.saturating_sub(self.seen.bytes) < QUIET_BYTES;
         self.seen = churn;
@@ -49,7 +51,8 @@ impl Garbage {
         self.clean != Some(churn) && now.saturating_sub(self.counted_at) >= interval
     }
 
-    /// Whether the live rows are to be counted now. `rows` are those of [`Keyspace::Data`], including obsolete ones.
+    /// Whether the live rows should be counted now. `rows` is the row count of [`Keyspace::Data`], including
+    /// obsolete rows.
     pub(super) fn is_due(&mut self, stored_bytes: u64, rows: u64, now: Duration) -> bool {
         if stored_bytes < MIN_BYTES {
             self.note_count(false, now);
@@ -63,7 +66,7 @@ impl Garbage {
         }
     }
 
-    /// Notes the outcome of a count.
+    /// Records the outcome of a count.
     pub(super) fn note_count(&mut self, rewrites: bool, now: Duration) {
         self.counted_at = now;
         self.clean = (!rewrites).then_some(self.seen);
@@ -71,7 +74,7 @@ impl Garbage {
     }
 }
 
-/// Whether the live rows take less than half of the stored bytes. Reads no more than that half.
+/// Whether the live rows occupy less than half of the stored bytes. Reads at most that half.
 pub(super) fn is_mostly_obsolete(view: &dyn DataView, stored_bytes: u64) -> odgm_storage::Result<bool> {
     let mut live = 0;
     for keyspace in Keyspace::ALL {
@@ -94,7 +97,8 @@ mod tests {
 
     #[test]
     fn rows_are_counted_after_many_changes_or_a_long_time() {
-        // Since a count of 1,000 rows: seconds, changed rows, bytes in the last round, stored MiB; whether a count is due.
+        // Columns: seconds and changed rows since a count of 1,000 rows, bytes in the last round, stored MiB,
+        // whether a count is due.
         let table = [
             (9999, 0, 0, 100, false),
             (14, 900, 1, 100, false),
