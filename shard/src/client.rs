@@ -1,9 +1,11 @@
-//! A client of the grid: what any zenoh client can do by hand, with the rules for retries written once.
+//! A client for the grid. It does nothing that a plain zenoh client could not, but implements the retry rules
+//! in one place.
 //!
-//! Every change is an acknowledged command with a request id. A request without an answer, or with one that means "not now"
-//! or "unknown", is repeated with the same id until the deadline. Then its outcome is [`ClientError::Unknown`], never
-//! "absent" and never "failed". Nodes forget a request id after `limits.rid_window`, and would run the command again, so
-//! repeats stop well before that. The client knows the cluster by `@meta` only; it needs a tokio runtime with time.
+//! Every change is an acknowledged command with a request id. A request that gets no reply, or a reply that
+//! means "not now" or "unknown", is retried with the same id until the deadline. Its outcome is then
+//! [`ClientError::Unknown`], never "absent" or "failed". Nodes forget a request id after `limits.rid_window`
+//! and would then run the command again, so retries stop well before that. The client learns about the
+//! cluster only through `@meta`. It requires a tokio runtime with the time driver enabled.
 
 mod ask;
 mod collection;
@@ -42,30 +44,33 @@ pub use resume::{Place, Resumed, Seen};
 pub use watch::{Event, Watch};
 pub use write::{Acknowledged, Put, PutCondition};
 
-/// How long nodes remember a request id, when none said so: the default of `limits.rid_window`.
+/// How long nodes remember a request id, until a node reports its own value: the default of
+/// `limits.rid_window`.
 const RID_WINDOW_MS: u64 = 60_000;
-/// When one attempt of an administrative request gives up: some answer when the nodes have followed, after seconds.
+/// Timeout of one attempt of an administrative request. Some requests reply only after the nodes have applied
+/// the change, which takes seconds.
 const ADMIN_ATTEMPT: Duration = Duration::from_secs(10);
 
-/// Result of a call of the client.
+/// The result of a client call.
 pub type Result<T, E = ClientError> = std::result::Result<T, E>;
 
-/// How a client asks.
+/// Options of a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientOptions {
     /// The keys of the grid. Default: those under `odgm`.
     pub keys: Keys,
-    /// When an operation gives up, with all its repeats. Default 10 s. A command gives up after three quarters of the
-    /// nodes' `limits.rid_window` (60 s by default) at the latest: a repeat behind it would run again.
+    /// Timeout of an operation, including all retries. Default 10 s. A command gives up after at most three
+    /// quarters of the nodes' `limits.rid_window` (60 s by default), because a retry after the window would
+    /// run it again.
     pub deadline: Duration,
-    /// When one attempt of it gives up. Default 3 s.
+    /// Timeout of a single attempt. Default 3 s.
     pub attempt: Duration,
 }
 
 impl Default for ClientOptions {
     fn default() -> Self {
         ClientOptions {
-            keys: Keys::new("odgm").expect("one concrete chunk is a root"),
+            keys: Keys::new("odgm").expect("a single concrete chunk is a valid root"),
             deadline: Duration::from_secs(10),
             attempt: Duration::from_secs(3),
         }
@@ -73,89 +78,89 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// The defaults, under another root.
+    /// Returns the default options with a different root.
     ///
     /// # Errors
-    /// When the root is no key.
+    /// Fails if the root is not a valid key.
     pub fn under(root: &str) -> Result<Self> {
         Ok(ClientOptions { keys: Keys::new(root).map_err(invalid)?, ..ClientOptions::default() })
     }
 }
 
-/// What `@meta` says of a collection.
+/// The metadata of a collection, as reported by `@meta`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CollectionMeta {
-    /// Its name.
+    /// The name of the collection.
     pub collection: String,
-    /// How many partitions it has.
+    /// The number of partitions.
     pub partitions: u32,
-    /// How an object's partition is found.
+    /// The hash function that maps objects to partitions.
     pub hash: String,
-    /// How replicas agree.
+    /// The replication kind.
     pub replication: String,
-    /// Another one after it was deleted and created again.
+    /// The incarnation, which changes when the collection is deleted and created again.
     pub incarnation: String,
-    /// Who holds and who serves each partition.
+    /// The replicas and the serving node of each partition.
     pub shards: Vec<ShardMeta>,
 }
 
-/// What `@meta` says of a partition.
+/// The metadata of a partition, as reported by `@meta`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMeta {
-    /// Its number.
+    /// The partition number.
     pub partition: u32,
-    /// The node that serves it, as the answering node knows it.
+    /// The node that serves the partition, as known to the replying node.
     pub serving: Option<String>,
-    /// The nodes that hold it.
+    /// The nodes that hold a replica.
     pub replicas: Vec<String>,
 }
 
-/// A client over one session. Cheap to share; calls run beside each other.
+/// A client that uses one session. Cheap to share; calls run concurrently.
 #[derive(Debug)]
 pub struct GridClient {
     session: Arc<dyn Session>,
     options: ClientOptions,
     known: Mutex<HashMap<CollectionName, Arc<CollectionMeta>>>,
-    /// How long the nodes remember a request id, as they said last.
+    /// How long the nodes remember a request id, as last reported.
     rid_window_ms: AtomicU64,
     permissions: Arc<Permissions>,
 }
 
 impl GridClient {
-    /// A client that asks over `session`.
+    /// Creates a client that uses `session`.
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
         let permissions = Permissions::new(session.clone(), options.keys.clone());
         let rid_window_ms = AtomicU64::new(RID_WINDOW_MS);
         GridClient { session, options, known: Mutex::default(), rid_window_ms, permissions }
     }
 
-    /// The roles of this client's login, according to the node that it is connected to. `None` when the node does not
-    /// answer: it has no access control, or is of an earlier version.
+    /// Returns the roles of this client's login, according to the connected node. Returns `None` if the node
+    /// does not reply, because it has no access control or runs an earlier version.
     pub async fn roles(&self) -> Option<Roles> {
         self.permissions.fetch(self.options.attempt).await.map(|roles| (*roles).clone())
     }
 
-    /// The session.
+    /// Returns the session.
     pub fn session(&self) -> &Arc<dyn Session> {
         &self.session
     }
 
-    /// How it asks.
+    /// Returns the options.
     pub fn options(&self) -> &ClientOptions {
         &self.options
     }
 
-    /// What the nodes say of a collection, asked anew.
+    /// Fetches the metadata of a collection from the nodes, bypassing the cache.
     ///
     /// # Errors
-    /// `NO_COLLECTION` when there is none.
+    /// `NO_COLLECTION` if the collection does not exist.
     pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
         let meta = Arc::new(self.ask_meta(collection).await?);
         self.lock().insert(collection.clone(), meta.clone());
         Ok(meta)
     }
 
-    /// The partition of an object; asks `@meta` once a collection.
+    /// Returns the partition of an object. Queries `@meta` once per collection.
     ///
     /// # Errors
     /// As [`GridClient::meta`].
@@ -168,11 +173,11 @@ impl GridClient {
         Ok(partition_of(object, meta.partitions))
     }
 
-    /// Asks the administration: `path` such as `nodes/a`, with `op`, further parameters and a payload. Without `rid`
-    /// among the parameters, one is generated for a change, the same for all repeats.
+    /// Sends an administrative request to a `path` such as `nodes/a`, with `op`, further parameters and a
+    /// payload. If a change has no `rid` parameter, one is generated and used for all retries.
     ///
     /// # Errors
-    /// What the grid refuses, or no answer within the deadline.
+    /// Fails if the grid refuses the request or does not reply before the deadline.
     pub async fn admin(
         &self,
         path: &str,
@@ -191,7 +196,7 @@ impl GridClient {
         let mut call = self.call(key, &asked);
         call.payload = payload;
         call.timeout = ADMIN_ATTEMPT.max(self.options.attempt);
-        // Requests to a shard may be repeated: it compacts, takes a snapshot, or transfers its leadership.
+        // Shard requests are safe to repeat: they compact, take a snapshot, or transfer leadership.
         let repeats = if path.starts_with("shards/") { Repeats::Harmless } else { Repeats::Once };
         let question = ask::Question { call, collection: None, rid, changes: op.is_some(), repeats };
         wire::json(&self.ask(&question).await?)
@@ -202,7 +207,7 @@ impl GridClient {
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<CollectionName, Arc<CollectionMeta>>> {
-        // The map is whole between any two of its calls.
+        // The map is consistent between calls, so poisoning can be ignored.
         self.known.lock().unpoisoned()
     }
 

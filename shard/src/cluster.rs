@@ -1,8 +1,8 @@
-//! Which shard belongs where: the records that the system shard holds, and the pure rules over them.
+//! Shard placement: the records stored in the system shard, and the pure rules that operate on them.
 //!
-//! Everything here is a function of values: no I/O, no clock, no randomness. The node reads the
-//! records through [`map::ClusterMap`], changes them by the transactions of [`transaction`], and drives its
-//! shards towards them by [`membership`].
+//! Everything here is a pure function: no I/O, clock or randomness. The node reads the records through
+//! [`map::ClusterMap`], changes them with the transactions of [`transaction`], and reconciles its shards with
+//! them using [`membership`].
 
 pub mod answers;
 pub mod balance;

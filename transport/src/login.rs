@@ -1,4 +1,4 @@
-//! How a program shows who it is to nodes that ask for it.
+//! Client credentials for nodes that require authentication.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -7,18 +7,18 @@ use serde_json::json;
 
 use crate::options::SessionOptions;
 
-/// The name and the password of those who show a certificate and no password of their own. They are no secret: what such a
-/// session may do comes from the certificate alone.
+/// User name and password of clients that present a certificate and have no password of their own. This value
+/// is not a secret: the permissions of such a session come from the certificate alone.
 pub const CERTIFICATE_USER: &str = "certificate";
 
-/// What a session shows to the nodes, and by what it knows them.
+/// The credentials that a session presents to the nodes, and the authorities that it uses to verify them.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Login {
-    /// Name and password.
+    /// User name and password.
     pub user: Option<(String, String)>,
-    /// A PEM file with the certificates of those who have signed the nodes' certificates.
+    /// PEM file with the certificate authorities that signed the nodes' certificates.
     pub authorities: Option<PathBuf>,
-    /// The PEM files of its own certificate and of the private key.
+    /// PEM files of the client certificate and its private key.
     pub certificate: Option<(PathBuf, PathBuf)>,
 }
 
@@ -33,7 +33,7 @@ impl fmt::Debug for Login {
 }
 
 impl SessionOptions {
-    /// The same with a login.
+    /// Adds a login to these options.
     #[must_use]
     pub fn login(mut self, login: &Login) -> Self {
         let by_certificate = || (CERTIFICATE_USER.to_owned(), CERTIFICATE_USER.to_owned());

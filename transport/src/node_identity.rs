@@ -1,8 +1,8 @@
-//! What a node derives from a secret of its cluster: a login at the client ports of the other nodes, and the certificate
-//! that opens the port between nodes.
+//! Credentials that a node derives from a cluster secret: a login for the client ports of the other nodes,
+//! and the certificate for the cluster port.
 //!
-//! Each identity comes from one secret. A node that knows several secrets accepts the identities of all of them, and shows
-//! that of the first: so a secret can be replaced while the cluster runs.
+//! Each identity is derived from one secret. A node with several secrets accepts the identities of all of
+//! them and presents the first, so a secret can be rotated while the cluster is running.
 
 use std::fmt;
 
@@ -17,14 +17,14 @@ use sha2::Sha256;
 use crate::options::SessionOptions;
 use crate::{Error, Result};
 
-/// What the user names of all nodes begin with.
+/// Prefix of the user names of all nodes.
 pub const NODE_USER: &str = "odgm-node";
 
-/// What stands before the 32 bytes of a private key of Ed25519 in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 header that precedes the 32 bytes of an Ed25519 private key (RFC 8410, section 7).
 const PKCS8_HEAD: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
-/// Who a node is to the others of its cluster.
+/// The identity with which a node authenticates to the other nodes of its cluster.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeIdentity {
     user: String,
@@ -33,12 +33,12 @@ pub struct NodeIdentity {
 }
 
 impl NodeIdentity {
-    /// The identity of all nodes that have this secret. The user's name tells one secret from another and gives nothing of
-    /// it away.
+    /// Derives the identity shared by all nodes that have this secret. The user name distinguishes secrets
+    /// without revealing anything about them.
     pub fn derive(secret: &[u8]) -> Self {
         let part = |purpose: &[u8]| -> [u8; 32] {
-            let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
-            // No frame of a link and no proof begins so.
+            let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC accepts keys of any length");
+            // Domain separation: no link frame or proof starts with this prefix.
             mac.update(b"odgm identity\0");
             mac.update(purpose);
             mac.finalize().into_bytes().into()
@@ -50,17 +50,17 @@ impl NodeIdentity {
         }
     }
 
-    /// Its name at the client ports, and in its certificate.
+    /// Returns the user name, used at the client ports and in the certificate.
     pub fn user(&self) -> &str {
         &self.user
     }
 
-    /// Its password at the client ports.
+    /// Returns the password for the client ports.
     pub fn password(&self) -> &str {
         &self.password
     }
 
-    /// Its self-signed certificate, and the private key.
+    /// Returns the self-signed certificate and its private key.
     pub(crate) fn certificate(
         &self,
     ) -> std::result::Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), rcgen::Error> {
@@ -68,7 +68,7 @@ impl NodeIdentity {
         Ok((certificate.into(), key.serialize_der().into()))
     }
 
-    /// The same in PEM.
+    /// Returns the certificate and its private key in PEM format.
     fn certificate_pem(&self) -> std::result::Result<(String, String), rcgen::Error> {
         self.sign().map(|(certificate, key)| (certificate.pem(), key.serialize_pem()))
     }
@@ -93,18 +93,22 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 impl SessionOptions {
-    /// A session that only nodes with one of these identities can connect to: over TLS, where both ends present their
-    /// certificate. Endpoints of `tcp` become such of `tls`. One with options of zenoh's links does not go through the
-    /// [relay](crate::relay), and becomes one of `quic`: zenoh's own TLS link is unsafe under load.
+    /// Restricts the session to nodes with one of these identities, using mutual TLS. `tcp` endpoints become
+    /// `tls` endpoints. An endpoint with zenoh link options bypasses the [relay](crate::relay) and becomes a
+    /// `quic` endpoint, because zenoh's own TLS link is unsafe under load.
     ///
     /// # Errors
-    /// When there is no identity, or no certificate can be made.
+    /// Fails if `identities` is empty or a certificate cannot be generated.
     pub fn between(mut self, identities: &[NodeIdentity]) -> Result<Self> {
         let made: std::result::Result<Vec<_>, _> =
             identities.iter().map(NodeIdentity::certificate_pem).collect();
-        let made = made.map_err(|error| Error::Configuration(format!("the nodes' certificate: {error}")))?;
+        let made = made.map_err(|error| {
+            Error::Configuration(format!("failed to generate the node certificate: {error}"))
+        })?;
         let Some((certificate, key)) = made.first() else {
-            return Err(Error::Configuration("the nodes have no secret to know each other by".into()));
+            return Err(Error::Configuration(
+                "no cluster secret is configured to authenticate the nodes".into(),
+            ));
         };
         let known: String = made.iter().map(|(certificate, _)| certificate.as_str()).collect();
         let (certificate, key) = (STANDARD.encode(certificate), STANDARD.encode(key));
@@ -112,7 +116,7 @@ impl SessionOptions {
             "transport/link/tls",
             json!({
                 "enable_mtls": true,
-                // The certificate is the same for all nodes, wherever they listen.
+                // All nodes share one certificate, regardless of their address.
                 "verify_name_on_connect": false,
                 "root_ca_certificate_base64": STANDARD.encode(known),
                 "listen_certificate_base64": &certificate,
@@ -121,7 +125,7 @@ impl SessionOptions {
                 "connect_private_key_base64": &key,
             }),
         );
-        // zenoh trusts everybody whose certificate a public authority has signed, when it dials.
+        // On outbound connections, zenoh trusts any certificate signed by a public authority.
         self.certified = identities.iter().map(|identity| identity.user.clone()).collect();
         self.identities = identities.to_vec();
         for endpoint in self.listen.iter_mut().chain(&mut self.connect) {

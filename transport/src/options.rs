@@ -1,7 +1,7 @@
-//! The options of a session, and the zenoh configuration made of them.
+//! Session options and the zenoh configuration built from them.
 //!
-//! Ours come first, zenoh's own keys (`config`) over them; a key or value that zenoh does not know
-//! is refused with its path, before anything is opened.
+//! This crate's options are applied first, and raw zenoh keys (`config`) override them. A key or value that
+//! zenoh does not know is rejected with its path before anything is opened.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use crate::relay::{LOCAL_PROTOCOL, Route};
 use crate::zenoh::said;
 use crate::{Error, Result, endpoint, features, redact};
 
-/// What a session is to the others.
+/// The role of a session in the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// One of a full mesh; serves clients that connect to it.
+    /// A member of a full mesh; serves the clients that connect to it.
     #[default]
     Peer,
-    /// Connected to one node that speaks for it.
+    /// Connected to a single node, which routes its messages.
     Client,
-    /// Relays for others.
+    /// Relays messages for other sessions.
     Router,
 }
 
@@ -38,36 +38,36 @@ impl Mode {
     }
 }
 
-/// How many sessions a node serves where nothing else bounds them.
+/// Default limit on the number of sessions that a node serves.
 pub const MOST_SESSIONS: usize = 10_000;
 
-/// How a session is opened.
+/// Options for opening a session.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SessionOptions {
     /// `peer`, `client` or `router`. Default `peer`.
     pub mode: Mode,
-    /// Endpoints to listen on, such as `tcp/0.0.0.0:7447`; a client listens on none. Default none.
+    /// Endpoints to listen on, such as `tcp/0.0.0.0:7447`; must be empty for a client. Default none.
     pub listen: Vec<String>,
-    /// Endpoints to connect to. Those that lead back to `listen` are left out, so that all nodes
-    /// may have the same list. Default none.
+    /// Endpoints to connect to. Endpoints that refer to `listen` are skipped, so all nodes can use the same
+    /// list. Default none.
     pub connect: Vec<String>,
-    /// Whether others like this session connect to it, though none is in `connect`.
+    /// Whether peers connect to this session even though `connect` lists none.
     #[serde(skip)]
     pub is_dialed: bool,
-    /// How many others may be connected at once; the next is refused. Default 10,000.
+    /// Maximum number of concurrently connected sessions; further ones are refused. Default 10,000.
     pub sessions: usize,
-    /// zenoh's own keys, merged over the defaults of this crate, as nested maps.
+    /// Raw zenoh configuration as nested maps, merged over the defaults of this crate.
     pub config: Map<String, Value>,
-    /// The names in the certificates that others must show; empty is any, and none.
+    /// Accepted names in peer certificates. If empty, any name is accepted, and so is a peer without one.
     #[serde(skip)]
     pub certified: Vec<String>,
-    /// The identities of the nodes of a cluster with access control, the own one first; empty for any other session. Over
-    /// TLS and QUIC such sessions recognize each other by them.
+    /// The node identities of a cluster with access control, this node's first; empty for any other session.
+    /// Nodes use them to authenticate each other over TLS and QUIC.
     #[serde(skip)]
     pub identities: Vec<NodeIdentity>,
-    /// Fail to open when nothing of `connect` answers for this long; `None` opens at once and goes
-    /// on trying in the background.
+    /// Opening fails if no endpoint of `connect` responds within this time. With `None`, the session opens
+    /// immediately and keeps retrying in the background.
     #[serde(skip)]
     pub connect_timeout: Option<Duration>,
 }
@@ -89,7 +89,8 @@ impl Default for SessionOptions {
 }
 
 impl SessionOptions {
-    /// For programs: no node, connected to the first of `connect` that answers within 5 s.
+    /// Returns options for a client application, which connects to the first endpoint of `connect` that
+    /// responds within 5 s.
     pub fn client(connect: Vec<String>) -> Self {
         SessionOptions {
             mode: Mode::Client,
@@ -99,9 +100,9 @@ impl SessionOptions {
         }
     }
 
-    /// For the session between the nodes of a cluster: a mesh of the given endpoints alone, and
-    /// 1 MiB to receive bulk, which the clients' session of a node with thousands of links must not have. A frozen node is
-    /// believed alive for 2 s.
+    /// Returns options for the session between the nodes of a cluster: a mesh of only the given endpoints,
+    /// with a 1 MiB receive buffer for bulk traffic, which would be too large for a client session with
+    /// thousands of links. A frozen node is considered alive for 2 s.
     pub fn cluster(listen: Vec<String>, connect: Vec<String>) -> Self {
         let config = json!({
             "scouting": {"gossip": {"enabled": false}},
@@ -110,11 +111,11 @@ impl SessionOptions {
                 "tx": {"lease": 2_000, "queue": {"congestion_control": {"block": {"wait_before_close": 5_000_000}}}},
             }},
         });
-        let Value::Object(config) = config else { unreachable!("an object was written") };
+        let Value::Object(config) = config else { unreachable!("the literal is an object") };
         SessionOptions { listen, connect, config, ..Self::default() }
     }
 
-    /// Sets one of zenoh's own keys, `a/b/c`, over what is there.
+    /// Sets a raw zenoh key, `a/b/c`, replacing any existing value.
     pub fn set(&mut self, key: &str, value: Value) {
         let (outer, last) = key.rsplit_once('/').unwrap_or(("", key));
         let mut map = &mut self.config;
@@ -123,18 +124,18 @@ impl SessionOptions {
             if !inner.is_object() {
                 *inner = json!({});
             }
-            let Value::Object(inner) = inner else { unreachable!("it was made an object") };
+            let Value::Object(inner) = inner else { unreachable!("the value was just set to an object") };
             map = inner;
         }
         map.insert(last.to_owned(), value);
     }
 
-    /// One of zenoh's own keys, `a/b/c`, if it is given.
+    /// Returns the value of a raw zenoh key, `a/b/c`, if it is set.
     pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         features::at(&self.config, key).filter(|value| !value.is_null())
     }
 
-    /// The endpoints of `connect` that do not lead back to `listen`.
+    /// Returns the endpoints of `connect` that do not refer to `listen`.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
         self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to))
     }
@@ -144,19 +145,20 @@ impl SessionOptions {
         !self.certified.is_empty() && !self.identities.is_empty()
     }
 
-    /// The endpoints that zenoh's own links serve and dial, instead of the [relay](crate::relay).
+    /// Returns the listen and connect endpoints that use zenoh's own links instead of the
+    /// [relay](crate::relay).
     pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {
         let listen = self.listen.iter().filter(|endpoint| Route::listened(self, endpoint).is_none());
         let connect = self.others().filter(|endpoint| Route::dialed(self, endpoint).is_none());
         (listen.collect(), connect.collect())
     }
 
-    /// How many connections may be in their handshake at once.
+    /// Returns the maximum number of concurrent handshakes.
     pub(crate) fn pending_handshakes(&self) -> usize {
         (self.sessions / 4).clamp(1, 1_000)
     }
 
-    /// How long one endpoint may take to open a connection. A client leaves time for its other endpoints.
+    /// Returns the connection timeout for one endpoint. A client reserves time for its other endpoints.
     pub(crate) fn open_timeout(&self) -> Duration {
         match (self.mode, self.connect_timeout) {
             (Mode::Client, Some(limit)) => {
@@ -166,7 +168,7 @@ impl SessionOptions {
         }
     }
 
-    /// Refuses what zenoh would not take.
+    /// Checks that zenoh accepts these options.
     ///
     /// # Errors
     /// [`Error::Configuration`] with the key and the reason.
@@ -174,7 +176,7 @@ impl SessionOptions {
         self.to_zenoh().map(drop)
     }
 
-    /// The files with certificates and keys that a listener reads when the session opens.
+    /// Returns the certificate and key files that a listener reads when the session opens.
     ///
     /// # Errors
     /// As [`SessionOptions::validate`].
@@ -190,12 +192,12 @@ impl SessionOptions {
             .collect())
     }
 
-    /// The whole zenoh configuration, with the endpoints as they are given.
+    /// Builds the complete zenoh configuration, with the endpoints as given.
     pub(crate) fn to_zenoh(&self) -> Result<zenoh::Config> {
         self.to_zenoh_at(self.listen.clone(), self.others().cloned().collect())
     }
 
-    /// The same with the endpoints that zenoh itself listens on and dials.
+    /// Builds the zenoh configuration with the endpoints that zenoh itself listens on and dials.
     pub(crate) fn to_zenoh_at(&self, listen: Vec<String>, connect: Vec<String>) -> Result<zenoh::Config> {
         for (key, endpoints) in [("listen", &self.listen), ("connect", &self.connect)] {
             for endpoint in endpoints {
@@ -206,7 +208,7 @@ impl SessionOptions {
             }
         }
         if self.mode == Mode::Client && !self.listen.is_empty() {
-            return Err(Error::Configuration("listen: a client listens on nothing".into()));
+            return Err(Error::Configuration("listen: not allowed in client mode".into()));
         }
         if let Some((key, reason)) = features::refused(&self.config) {
             return Err(Error::Configuration(format!("config.{}: {reason}", dotted(&key))));
@@ -230,16 +232,17 @@ impl SessionOptions {
         Ok(config)
     }
 
-    /// Where zenoh's own defaults do not fit a node.
+    /// Returns overrides for the zenoh defaults that do not suit a node.
     fn defaults(&self, listen: Vec<String>, connect: Vec<String>) -> Vec<(&'static str, Value)> {
-        // Both peers dial each other within the first second of their transport (`zenoh/links.rs`), also when one of
-        // them was away for long.
+        // Both peers dial each other within the first second of their transport (`zenoh/links.rs`), even if
+        // one of them was down for a long time.
         let retry = json!({
             "period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2,
         });
         let millis = |limit: Duration| i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
         let timeout_ms = match (self.mode, self.connect_timeout) {
-            // With a time limit zenoh never comes to a client's second endpoint: `ZenohSession::open` repeats instead.
+            // With a timeout, zenoh never tries a client's second endpoint, so `ZenohSession::open` retries
+            // instead.
             (Mode::Client, Some(_)) => 0,
             (_, limit) => limit.map_or(-1, millis),
         };
@@ -254,13 +257,14 @@ impl SessionOptions {
             ("connect/timeout_ms", json!(timeout_ms)),
             ("connect/exit_on_failure", json!(self.connect_timeout.is_some())),
             ("connect/retry", retry),
-            // Nodes are configured; gossip completes the mesh, which peers need: they never relay.
+            // Nodes are listed in the configuration. Gossip completes the mesh, which is required because
+            // peers never relay.
             ("scouting/multicast/enabled", json!(false)),
             ("scouting/gossip/enabled", json!(self.mode != Mode::Client)),
-            // Commit times are ours, not the hop's.
+            // odgm assigns commit times itself and does not use per-hop timestamps.
             ("timestamping/enabled", json!(false)),
-            // zenoh's own. The other side closes the connection when it has read nothing for so long, also because its program
-            // was busy, and a list that was under way ends there without an error.
+            // zenoh's default. The remote side closes the connection after reading nothing for this long,
+            // even if its own process was just busy, and a list in progress then ends without an error.
             ("transport/link/tx/lease", json!(10_000)),
             ("transport/link/tx/keep_alive", json!(4)),
             (
@@ -282,18 +286,21 @@ impl SessionOptions {
     }
 }
 
-/// Sets a value, map by map, so that what is not named keeps its default. Where zenoh takes a map as
-/// one value (`{peer: …, router: …}`), it is set as a whole.
+/// Sets a value recursively, so that keys that are not given keep their defaults. A map that zenoh treats as
+/// a single value (`{peer: …, router: …}`) is set as a whole.
 fn merge(config: &mut zenoh::Config, key: &str, value: &Value) -> Result<()> {
     let own = |child: &str| matches!((key, child), ("listen" | "connect", "endpoints"));
     if matches!(key, "mode" | "listen/endpoints" | "connect/endpoints")
         || value.as_object().is_some_and(|children| children.keys().any(|child| own(child)))
     {
-        return Err(Error::Configuration(format!("config.{}: has an option of its own", dotted(key))));
+        return Err(Error::Configuration(format!(
+            "config.{}: not allowed here; use the dedicated option",
+            dotted(key)
+        )));
     }
     let whole = |config: &mut zenoh::Config| {
         let Err(error) = config.insert_json5(key, &value.to_string()) else { return Ok(()) };
-        // Templates pass numbers and truth values in quotes.
+        // Templates pass numbers and booleans in quotes.
         let plain =
             value.as_str().filter(|text| matches!(text.parse(), Ok(Value::Number(_) | Value::Bool(_))));
         let unquoted = plain.is_some_and(|plain| config.insert_json5(key, plain).is_ok());
@@ -303,7 +310,7 @@ fn merge(config: &mut zenoh::Config, key: &str, value: &Value) -> Result<()> {
     let mut merged = config.clone();
     for (child, value) in children {
         if let Err(error) = merge(&mut merged, &format!("{key}/{child}"), value) {
-            // The part that zenoh refuses is the one to name, unless the map is itself a value.
+            // Report the child that zenoh rejects, unless the map is valid as a single value.
             return whole(config).map_err(|_| error);
         }
     }
@@ -319,7 +326,7 @@ fn refused(key: &str, value: &Value, reason: &dyn std::fmt::Display) -> Error {
             "{key}: unknown key or invalid value (not shown: it may be secret)"
         ));
     }
-    Error::Configuration(format!("{key}: {value} is refused: {}", said(reason)))
+    Error::Configuration(format!("{key}: invalid value {value}: {}", said(reason)))
 }
 
 fn dotted(key: &str) -> String {

@@ -1,27 +1,29 @@
-//! Proofs that a peer knows the cluster's secret: the answer to a fresh challenge, which can't be replayed.
+//! Challenge-response proofs that a peer knows the cluster secret. Challenges are fresh, so a proof cannot be
+//! replayed.
 
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
 use crate::secrets::Secrets;
 
-/// No frame of a link begins so: what is proven here is good for nothing there, and the reverse.
+/// Domain separation: no link frame starts with this prefix, so a proof is never a valid frame tag, and vice
+/// versa.
 const DOMAIN: &[u8] = b"odgm proof\0";
 
 fn mac(secret: &[u8], statement: &[u8]) -> Hmac<Sha256> {
-    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC takes a key of any length");
+    let mut mac = Hmac::<Sha256>::new_from_slice(secret).expect("HMAC accepts keys of any length");
     mac.update(DOMAIN);
     mac.update(statement);
     mac
 }
 
-/// Proves a statement that includes the random challenge of the other side. Without a secret it only proves that the peer
-/// answers.
+/// Returns the proof of a statement that includes the peer's random challenge. Without a secret, it only
+/// proves that the prover is responding.
 pub fn prove(secrets: &Secrets, statement: &[u8]) -> [u8; 32] {
     mac(secrets.signing().unwrap_or_default(), statement).finalize().into_bytes().into()
 }
 
-/// Whether that is the proof of the statement. How long it takes says nothing of the right one.
+/// Returns whether `proof` is valid for the statement. The comparison takes constant time.
 pub fn is_proof(secrets: &Secrets, statement: &[u8], proof: &[u8]) -> bool {
     let proves = |secret: &[u8]| mac(secret, statement).verify_slice(proof).is_ok();
     if secrets.is_empty() { proves(&[]) } else { secrets.all().any(proves) }

@@ -1,25 +1,26 @@
-//! Recognizes passwords and private keys in configuration text, so that no message repeats them.
+//! Detects passwords and private keys in configuration text, so that messages never include them.
 
-/// Parts of the names of keys that hold a secret, and of common misspellings.
+/// Substrings of the names of keys that hold a secret, including common misspellings.
 const SECRET_WORDS: [&str; 8] =
     ["passw", "pasw", "passphrase", "pwd", "private", "secret", "token", "credential"];
-/// No path has a component of this length without a separator, but every key in base64 has.
+/// Minimum length of a base64-encoded key. No path has a component this long.
 const MIN_KEY_CHARS: usize = 120;
 
-/// Whether a key of a configuration, or text in which keys occur, may hold a secret.
+/// Returns whether a configuration key, or text that contains keys, may hold a secret.
 pub fn names_secret(text: &str) -> bool {
     let text = text.to_ascii_lowercase();
     SECRET_WORDS.iter().any(|word| text.contains(word))
 }
 
-/// Whether text looks like a private key, in PEM or base64, where something else is expected.
+/// Returns whether text looks like a private key in PEM or base64, for places where something else is
+/// expected.
 pub fn is_key_material(text: &str) -> bool {
     let is_base64 = |c: char| c.is_ascii_alphanumeric() || matches!(c, '+' | '/' | '=');
     let is_encoded = |run: &str| run.len() >= MIN_KEY_CHARS && run.matches('/').count() * 16 < run.len();
     text.contains("PRIVATE KEY") || text.split(|c| !is_base64(c)).any(is_encoded)
 }
 
-/// Text without the private keys that endpoints in it carry as options.
+/// Returns the text with the private keys in endpoint options redacted.
 pub fn without_private_keys(text: &str) -> String {
     let mut kept = String::new();
     let mut rest = text;

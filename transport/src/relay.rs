@@ -38,10 +38,11 @@ pub(crate) use self::route::{Route, single_stream};
 pub(crate) use self::tunnel::Tunnels;
 use crate::{Error, Result};
 
-/// The most threads that encrypt and copy.
+/// Maximum number of threads that encrypt and copy.
 const MAX_THREADS: usize = 4;
 
-/// The threads of all relays of this process. They run nothing else, so a blocked handler delays no heartbeat.
+/// Returns the runtime shared by all relays of this process. It runs nothing else, so a blocked handler
+/// cannot delay heartbeats.
 fn runtime() -> Result<&'static Runtime> {
     static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
     let start = || {

@@ -1,8 +1,8 @@
-//! The secrets of a cluster, as `cluster.secret_file` holds them.
+//! The secrets of a cluster, as stored in `cluster.secret_file`.
 //!
-//! Any file is one secret, with all its bytes, the end of the line too. Only a file whose lines begin with `base64:` has
-//! several, the bytes of one on each line: the first one signs, and all are accepted, so that nodes can change to a new secret
-//! one after the other.
+//! By default the entire file is one secret, including any line ending. A file whose lines begin with
+//! `base64:` holds one encoded secret per line. The first is used for signing and all are accepted, so nodes
+//! can switch to a new secret one at a time.
 
 use std::fmt;
 
@@ -10,22 +10,23 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 
-/// The fewest bytes of a secret.
+/// Minimum length of a secret, in bytes.
 const SHORTEST: usize = 16;
-/// How many secrets a file may have. A change needs two, and each one makes it more work to refuse a forged frame.
+/// Maximum number of secrets in a file. A rotation needs two, and each secret adds to the cost of rejecting a
+/// forged frame.
 const MOST: usize = 8;
-/// Begins each line of a file with several secrets.
+/// Prefix of each line in a file with several secrets.
 const IN_BASE64: &str = "base64:";
 
-/// The secrets of a cluster. Without any, nothing is signed.
+/// The secrets of a cluster. If there are none, nothing is signed.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secrets(Vec<Bytes>);
 
 impl Secrets {
-    /// Reads the content of a secret file.
+    /// Parses the content of a secret file.
     ///
     /// # Errors
-    /// What is wrong, with the number of the line.
+    /// A description of the problem, with the line number.
     pub fn parse(file: &[u8]) -> Result<Self, String> {
         let text = std::str::from_utf8(file).unwrap_or_default();
         if !text.lines().any(|line| line.starts_with(IN_BASE64)) {
@@ -33,7 +34,7 @@ impl Secrets {
         }
         let count = text.lines().count();
         if count > MOST {
-            return Err(format!("has {count} lines, allowed are {MOST}: each line is a secret"));
+            return Err(format!("has {count} lines, but at most {MOST} are allowed: each line is a secret"));
         }
         let secrets = (1..).zip(text.lines()).map(|(number, line)| {
             of_line(line).map_err(|wrong| format!("line {number} {wrong}: each line is a secret"))
@@ -41,24 +42,24 @@ impl Secrets {
         Ok(Secrets(secrets.collect::<Result<_, _>>()?))
     }
 
-    /// Every secret, the one that signs first.
+    /// Returns all secrets, the signing secret first.
     pub fn all(&self) -> impl Iterator<Item = &[u8]> {
         self.0.iter().map(|secret| &**secret)
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no secrets.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The one that this node signs with.
+    /// Returns the secret that this node signs with.
     pub(crate) fn signing(&self) -> Option<&[u8]> {
         self.all().next()
     }
 }
 
 impl fmt::Debug for Secrets {
-    /// Without the secrets.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} secrets", self.0.len())
     }
@@ -71,14 +72,14 @@ fn long_enough(secret: Bytes) -> Result<Bytes, String> {
     }
 }
 
-/// One line of a file with several.
+/// Decodes one line of a file with several secrets.
 fn of_line(line: &str) -> Result<Bytes, String> {
     let Some(encoded) = line.strip_prefix(IN_BASE64) else {
-        return Err(format!("does not begin with {IN_BASE64}, as another one does"));
+        return Err(format!("does not begin with {IN_BASE64}, although another line does"));
     };
-    let secret = BASE64.decode(encoded).map_err(|_| format!("has wrong Base64 behind {IN_BASE64}"))?;
+    let secret = BASE64.decode(encoded).map_err(|_| format!("has invalid Base64 after {IN_BASE64}"))?;
     if secret.starts_with(IN_BASE64.as_bytes()) {
-        return Err("is in Base64 twice".into());
+        return Err("is Base64-encoded twice".into());
     }
     long_enough(secret.into())
 }
@@ -130,11 +131,11 @@ mod tests {
             ("", "has 0 bytes, at least 16"),
             ("too short\n", "has 10 bytes, at least 16"),
             ("base64:AAAA\n", "line 1 has 3 bytes, at least 16"),
-            ("base64:secret!\n", "line 1 has wrong Base64"),
+            ("base64:secret!\n", "line 1 has invalid Base64"),
             (&mixed, "line 2 does not begin with base64:"),
             (&gap, "line 2 does not begin with base64:"),
-            (&twice, "line 2 is in Base64 twice"),
-            (&long, "has 9 lines, allowed are 8"),
+            (&twice, "line 2 is Base64-encoded twice"),
+            (&long, "has 9 lines, but at most 8 are allowed"),
         ] {
             let error = Secrets::parse(file.as_bytes()).unwrap_err();
             assert!(error.starts_with(says), "{error}");

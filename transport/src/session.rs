@@ -1,4 +1,4 @@
-//! The session: what a zenoh session and its simulated twin both do.
+//! The session interface, implemented by both zenoh and the simulated network.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 
 use crate::{KeyExpr, Result};
 
-/// The commit time of a sample: NTP64 and the id of the clock that gave it.
+/// The commit time of a sample: an NTP64 time and the id of the clock that produced it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Timestamp {
     /// NTP64: seconds since the Unix epoch in the upper 32 bits, their fraction in the lower.
@@ -18,16 +18,17 @@ pub struct Timestamp {
     pub clock: [u8; 16],
 }
 
-/// Which of zenoh's priorities a message takes.
+/// The zenoh priority of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Priority {
-    /// Votes and heartbeats: sent alone, at once.
+    /// Votes and heartbeats; sent immediately, without batching.
     RealTime,
     /// Log replication.
     InteractiveHigh,
-    /// Clients' data.
+    /// Client data.
     Data,
-    /// Events. Apart from the replies, so that none waits for a subscriber that does not take its replies.
+    /// Events. Separate from replies, so that events never wait behind a subscriber that does not read its
+    /// replies.
     Events,
     /// Snapshots.
     Background,
@@ -36,10 +37,10 @@ pub enum Priority {
 /// What to do when a link's queue is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Congestion {
-    /// Wait; a peer that takes nothing for seconds loses its link.
+    /// Wait. A peer that reads nothing for several seconds loses its link.
     Block,
-    /// Lose the message. A large one goes to each receiver at its own speed, at the priority of data, and is lost where
-    /// the one before it is still under way.
+    /// Drop the message. A large message is sent at data priority to each receiver at that receiver's pace,
+    /// and is dropped for receivers to which the previous one is still in flight.
     Drop,
 }
 
@@ -50,7 +51,7 @@ pub struct Sample {
     pub key: KeyExpr<'static>,
     /// The value; `None` is a delete.
     pub payload: Option<Bytes>,
-    /// zenoh's encoding, as its string; empty means none was given.
+    /// The zenoh encoding as a string; empty if none was given.
     pub encoding: String,
     /// The attachment.
     pub attachment: Option<Bytes>,
@@ -59,7 +60,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// The bytes of its payload and its attachment.
+    /// Returns the combined size of the payload and the attachment, in bytes.
     pub fn size(&self) -> usize {
         let bytes = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         bytes(&self.payload) + bytes(&self.attachment)
@@ -69,19 +70,19 @@ impl Sample {
 /// An error reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ErrorReply {
-    /// Its payload.
+    /// The payload.
     pub payload: Bytes,
-    /// Its encoding.
+    /// The encoding of the payload.
     pub encoding: String,
 }
 
-/// One answer to a call.
+/// One reply to a call.
 pub type Reply = std::result::Result<Sample, ErrorReply>;
 
 /// A request to the servers of a key.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// What is asked; may have wildcards.
+    /// The key to query; may contain wildcards.
     pub key: KeyExpr<'static>,
     /// `a=1;b=2`, percent-encoded.
     pub parameters: String,
@@ -91,19 +92,19 @@ pub struct Call {
     pub encoding: String,
     /// The attachment.
     pub attachment: Option<Bytes>,
-    /// When the query ends at the latest.
+    /// Maximum duration of the query.
     pub timeout: Duration,
     /// The priority of the query and of its replies.
     pub priority: Priority,
-    /// Ask every matching server, not the nearest complete one.
+    /// Whether to query every matching server instead of the nearest complete one.
     pub all: bool,
-    /// Many replies are expected: they share the link's batches and come in groups, the last with the query's end.
-    /// That costs a lone reply up to a millisecond.
+    /// Whether many replies are expected. They then share the link's batches and are delivered in groups, the
+    /// last when the query ends. This delays a single reply by up to a millisecond.
     pub many: bool,
 }
 
 impl Call {
-    /// A call without payload, of clients' priority, that asks the best matching servers.
+    /// Creates a call with no payload and client priority that queries the best matching servers.
     pub fn new(key: KeyExpr<'static>, timeout: Duration) -> Self {
         Call {
             key,
@@ -119,22 +120,22 @@ impl Call {
     }
 }
 
-/// The replies of one call, in order of arrival, not consolidated. Ends with `None` once the query
-/// has ended, by its servers or by its deadline.
+/// The replies of one call, in order of arrival and not consolidated. Yields `None` once the servers have
+/// finished the query or its deadline has passed.
 #[derive(Debug)]
 pub struct Replies {
     groups: UnboundedReceiver<Vec<Reply>>,
-    /// What is left of the group that came last.
+    /// The remainder of the most recent group.
     came: std::vec::IntoIter<Reply>,
 }
 
 impl Replies {
-    /// What comes in groups through a channel; no group is empty.
+    /// Wraps a channel of reply groups. Groups must not be empty.
     pub(crate) fn new(groups: UnboundedReceiver<Vec<Reply>>) -> Self {
         Replies { groups, came: Vec::new().into_iter() }
     }
 
-    /// The next reply. Cancel-safe.
+    /// Returns the next reply. Cancel-safe.
     pub async fn next(&mut self) -> Option<Reply> {
         if let Some(reply) = self.came.next() {
             return Some(reply);
@@ -144,10 +145,10 @@ impl Replies {
     }
 }
 
-/// A query as its server sees it. The caller's query ends when it is answered or dropped.
+/// A query as seen by its server. The query ends for the caller when it is answered or dropped.
 #[derive(Debug)]
 pub struct Query {
-    /// The key that was asked; may have wildcards.
+    /// The queried key; may contain wildcards.
     pub key: KeyExpr<'static>,
     /// `a=1;b=2`, percent-encoded.
     pub parameters: String,
@@ -161,59 +162,60 @@ pub struct Query {
 }
 
 impl Query {
-    /// Answers once and ends the query. Never blocks: the reply goes through a bounded queue of the
-    /// session; when that is full it is lost and counted, and the caller sees no answer.
+    /// Sends a single reply and ends the query. Never blocks: the reply goes through the session's bounded
+    /// queue. If the queue is full, the reply is dropped and counted, and the caller receives nothing.
     pub fn respond(self, reply: Reply) {
         self.responder.respond(reply);
     }
 
-    /// Whether a reply of so many bytes would find room in the queue now. A small one nearly always does.
+    /// Returns whether a reply of `bytes` bytes would currently fit in the queue. A small reply nearly always
+    /// fits.
     pub fn has_room(&self, bytes: usize) -> bool {
         self.responder.has_room(bytes)
     }
 
-    /// Answers many times. For threads that may block.
+    /// Converts the query into a stream for multiple replies. Use only on threads that may block.
     pub fn stream(self) -> ReplyStream {
         ReplyStream { responder: self.responder }
     }
 }
 
-/// Sends the replies of one query, one after the other; the query ends when it is dropped.
+/// Sends the replies of one query in order. Dropping the stream ends the query.
 #[derive(Debug)]
 pub struct ReplyStream {
     responder: Box<dyn Responder>,
 }
 
 impl ReplyStream {
-    /// Sends a reply. Blocks while the caller's link is full, for seconds at most.
+    /// Sends a reply. Blocks for up to a few seconds while the caller's link is congested.
     ///
     /// # Errors
-    /// When the caller's link is gone.
+    /// Fails if the caller's link is closed.
     pub fn send(&self, reply: Reply) -> Result<()> {
         self.responder.send(reply)
     }
 }
 
-/// How a backend answers a query.
+/// The backend interface for replying to a query.
 pub trait Responder: Send + Sync + Debug {
     /// Queues the only reply.
     fn respond(self: Box<Self>, reply: Reply);
-    /// Whether the queue has room for it.
+    /// Returns whether a reply of this size fits in the queue.
     fn has_room(&self, _bytes: usize) -> bool {
         true
     }
-    /// Sends one of many, possibly blocking.
+    /// Sends one of multiple replies. May block.
     fn send(&self, reply: Reply) -> Result<()>;
 }
 
-/// Called for each query, on the session's receiving thread: it must not block.
+/// Called for each query on the session's receiving thread. Must not block.
 pub type QueryHandler = Arc<dyn Fn(Query) + Send + Sync>;
-/// Called for each sample, on the session's receiving thread: it must not block.
+/// Called for each sample on the session's receiving thread. Must not block.
 pub type SampleHandler = Arc<dyn Fn(Sample) + Send + Sync>;
-/// Called with a key and whether it is alive, on the session's receiving thread: it must not block.
+/// Called with a key and whether it is alive, on the session's receiving thread. Must not block.
 pub type LivenessHandler = Arc<dyn Fn(KeyExpr<'static>, bool) + Send + Sync>;
 
-/// Something declared on a session; undeclared when dropped (not from within its own handler).
+/// A declaration on a session. Dropping it undeclares it; it must not be dropped from its own handler.
 pub trait Declaration: Send + Sync + Debug {}
 
 /// A declared key to publish on.
@@ -221,18 +223,19 @@ pub trait Publisher: Send + Sync + Debug {
     /// Sends bytes on the key. With [`Congestion::Block`] it blocks while the link is full.
     fn put(&self, payload: Bytes) -> Result<()>;
 
-    /// Whether another session subscribes to any of its keys, or did so a moment ago. When it is `false`, publishing can be
-    /// skipped.
+    /// Returns whether another session subscribes, or recently subscribed, to a matching key. If `false`,
+    /// publishing can be skipped.
     fn has_subscribers(&self) -> bool;
 }
 
 /// A session.
 pub trait Session: Send + Sync + Debug {
-    /// Asks; the replies come as they arrive. May block while the link is full, for seconds at most.
+    /// Sends a query and returns its replies as they arrive. May block for up to a few seconds while the link
+    /// is congested.
     fn call(&self, call: Call) -> Result<Replies>;
 
-    /// Serves queries that match `key`. With `complete` the nearest of all complete servers answers
-    /// alone, else all that match are asked.
+    /// Serves queries that match `key`. With `complete`, only the nearest complete server replies; otherwise
+    /// all matching servers are queried.
     fn serve(
         &self,
         key: &KeyExpr<'static>,
@@ -243,7 +246,8 @@ pub trait Session: Send + Sync + Debug {
     /// Publishes a sample; `Block` may block for seconds.
     fn publish(&self, sample: Sample, priority: Priority, congestion: Congestion) -> Result<()>;
 
-    /// Declares a key to publish on many times. What is put is sent at once: batch before it.
+    /// Declares a key for repeated publishing. Each put is sent immediately, so the caller should do its own
+    /// batching.
     fn publisher(
         &self,
         key: &KeyExpr<'static>,
@@ -251,17 +255,17 @@ pub trait Session: Send + Sync + Debug {
         congestion: Congestion,
     ) -> Result<Box<dyn Publisher>>;
 
-    /// Receives what other sessions publish on matching keys.
+    /// Subscribes to samples that other sessions publish on matching keys.
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>>;
 
     /// Announces presence under a concrete key for as long as the declaration lives.
     fn announce(&self, key: &KeyExpr<'static>) -> Result<Box<dyn Declaration>>;
 
-    /// Watches presence: first what is there, then the changes.
+    /// Watches presence: reports the existing keys first, then changes.
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>>;
 
-    /// Whether sending may block its thread, for seconds: true for a network, false for a simulation,
-    /// where senders are tasks and not threads.
+    /// Returns whether sending may block the thread for seconds: true for a real network, false for a
+    /// simulation, where senders are tasks rather than threads.
     fn blocks(&self) -> bool {
         true
     }

@@ -1,13 +1,13 @@
-//! A simulated network: sessions that behave as zenoh's do, on the time of a [`Timer`], from a seed.
+//! A simulated network whose sessions behave like zenoh's, driven by a [`Timer`] and a seed.
 //!
-//! It has no threads, no clock and no randomness of its own: the same calls in the same order with
-//! the same seed give the same deliveries, in the same order. Key expressions match by zenoh's own
-//! rules. All sessions are peers of one mesh.
+//! The network has no threads, clock or randomness of its own: the same calls in the same order with the same
+//! seed produce the same deliveries in the same order. Key expressions match by zenoh's rules. All sessions
+//! are peers in one mesh.
 //!
-//! A link between two sessions behaves like a connection: in order within a priority. While it is
-//! blocked, messages wait in it; blocked for a lease, it closes, what waits is lost, queries over it
-//! end, and presence ends on both sides; healed, it opens again after a while. [`Faults`] add loss,
-//! duplicates and reordering on top, to what their [`Scope`] says.
+//! A link between two sessions behaves like a connection and preserves order within a priority. While a link
+//! is blocked, messages queue up in it. If it stays blocked for a lease period, it closes: queued messages
+//! are lost, queries over it end, and presence ends on both sides. Once healed, it reopens after a delay.
+//! [`Faults`] add loss, duplication and reordering to the messages in their [`Scope`].
 
 mod declared;
 mod faults;
@@ -30,24 +30,24 @@ use self::state::State;
 use crate::timer::Timer;
 
 impl SimNetwork {
-    /// A network without sessions.
+    /// Creates a network with no sessions.
     pub fn new(seed: u64, timer: Arc<dyn Timer>) -> Arc<Self> {
         let state = Mutex::new(State::new(StdRng::seed_from_u64(seed)));
         Arc::new(SimNetwork { timer, state })
     }
 
-    /// Opens a session. A name names the session opened last with it.
+    /// Opens a session. A name refers to the session most recently opened with it.
     pub fn session(self: &Arc<Self>, name: &str) -> Arc<SimSession> {
         let node = self.lock().open(name);
         Arc::new(SimSession::new(self.clone(), node))
     }
 
-    /// Changes what goes wrong from now on.
+    /// Sets the faults to inject from now on.
     pub fn set_faults(&self, faults: Faults) {
         self.lock().faults = faults;
     }
 
-    /// Cuts one side off from the other, both ways.
+    /// Partitions the two groups from each other in both directions.
     pub fn partition(self: &Arc<Self>, one: &[&str], other: &[&str]) {
         for from in one {
             for to in other {
@@ -57,7 +57,8 @@ impl SimNetwork {
         }
     }
 
-    /// Lets nothing through from one session to another; the other way stays open until the link closes.
+    /// Blocks all traffic from one session to another. The reverse direction stays open until the link
+    /// closes.
     pub fn block(self: &Arc<Self>, from: &str, to: &str) {
         let pair = {
             let state = self.lock();
@@ -68,7 +69,7 @@ impl SimNetwork {
         }
     }
 
-    /// Lets everything through again.
+    /// Unblocks all links.
     pub fn heal(self: &Arc<Self>) {
         let blocked: BTreeSet<(usize, usize)> = self.lock().blocked.clone();
         for (from, to) in blocked {
@@ -76,7 +77,7 @@ impl SimNetwork {
         }
     }
 
-    /// Lets everything through again from one session to another.
+    /// Unblocks traffic from one session to another.
     pub fn unblock(self: &Arc<Self>, from: &str, to: &str) {
         let pair = {
             let state = self.lock();
@@ -87,8 +88,8 @@ impl SimNetwork {
         }
     }
 
-    /// Ends a session as the death of its process does: nothing of it runs any more, the others
-    /// notice at once, what it had sent still arrives.
+    /// Ends a session as if its process had crashed: its handlers stop, the other sessions notice
+    /// immediately, and messages already sent still arrive.
     pub fn crash(self: &Arc<Self>, name: &str) {
         let node = self.lock().node(name);
         if let Some(node) = node {
@@ -96,12 +97,12 @@ impl SimNetwork {
         }
     }
 
-    /// What happened so far.
+    /// Returns the statistics so far.
     pub fn stats(&self) -> SimStats {
         self.lock().stats
     }
 
-    /// Runs something later.
+    /// Runs `then` after a delay.
     fn after(self: &Arc<Self>, delay: Duration, then: impl FnOnce(&Arc<SimNetwork>) + Send + 'static) {
         let network = self.clone();
         let sleep = self.timer.sleep(delay);

@@ -1,7 +1,6 @@
-//! The stream: the receiver pulls the ranges of a named object of a peer, in order, in steps of
-//! 1 MiB with a small window, over the bulk class of the links. Nothing is pushed, so a slow receiver
-//! costs its peer nothing. A receiver that knows the offset can continue where it stopped, from the same peer or from another
-//! one that has the object.
+//! Streams: the receiver pulls ranges of a named object from a peer over the bulk class of the links, in
+//! order, in 1 MiB steps with a small window. Nothing is pushed, so a slow receiver costs its peer nothing. A
+//! receiver that knows its offset can resume, from the same peer or from another one that has the object.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,26 +14,26 @@ use crate::link::{Class, Links, PeerId};
 use crate::timer::BoxFuture;
 use crate::{Error, Result};
 
-/// How many bytes one request asks for; the last of a stream asks for what is left.
+/// Number of bytes per request; the last request of a stream covers the remainder.
 pub const STEP_BYTES: u32 = 1 << 20;
 
-/// What a range request begins with; no other message of the bulk class may.
+/// Prefix of a range request. No other message of the bulk class may start with it.
 pub const RANGE_MAGIC: [u8; 4] = *b"oRg1";
 
-/// A request for a part of a named object, as the serving side reads it from
-/// [`crate::link::Incoming::payload`]. Answer it with exactly those bytes, or refuse it.
+/// A request for a range of a named object, as the server decodes it from [`crate::link::Incoming::payload`].
+/// The server must reply with exactly those bytes or refuse.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RangeRequest {
     /// The name that the receiver and the server agreed on; opaque here.
     pub name: Bytes,
-    /// The first byte.
+    /// Offset of the first byte.
     pub offset: u64,
-    /// How many bytes, at most [`STEP_BYTES`].
+    /// Number of bytes, at most [`STEP_BYTES`].
     pub length: u32,
 }
 
 impl RangeRequest {
-    /// Writes the request.
+    /// Encodes the request.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(16 + self.name.len());
         out.put_slice(&RANGE_MAGIC);
@@ -44,7 +43,7 @@ impl RangeRequest {
         out.freeze()
     }
 
-    /// Reads a request; `None` when the message is something else, or asks for more than one step.
+    /// Decodes a request. Returns `None` if the message is not a range request or exceeds one step.
     pub fn decode(message: &Bytes) -> Option<Self> {
         let mut rest = message.clone();
         if rest.len() < 16 || !rest.starts_with(&RANGE_MAGIC) {
@@ -56,55 +55,55 @@ impl RangeRequest {
     }
 }
 
-/// What is pulled, and how.
+/// Options for pulling an object.
 #[derive(Debug, Clone)]
 pub struct PullOptions {
     /// The name of the object.
     pub name: Bytes,
-    /// Where to begin.
+    /// The start offset.
     pub offset: u64,
     /// The length of the whole object.
     pub total: u64,
-    /// How many requests are under way at once, at least 1.
+    /// Number of requests in flight at once, at least 1.
     pub window: usize,
-    /// How long each may take.
+    /// Timeout of each request.
     pub timeout: Duration,
 }
 
 impl PullOptions {
-    /// The whole object, 4 requests at once, 5 s each.
+    /// Returns options to pull the whole object, with 4 requests in flight and a timeout of 5 s each.
     pub fn new(name: Bytes, total: u64) -> Self {
         PullOptions { name, offset: 0, total, window: 4, timeout: Duration::from_secs(5) }
     }
 }
 
-/// A pull under way. The caller asks for the next part when it has stored the last, on whatever
-/// thread it likes: at most `window` parts wait meanwhile.
+/// A pull in progress. The caller requests the next part, on any thread, after storing the previous one. At
+/// most `window` parts are buffered in the meantime.
 pub struct Pull {
     links: Arc<Links>,
     from: PeerId,
     options: PullOptions,
-    /// Up to where it was asked for.
+    /// Offset up to which data has been requested.
     asked: u64,
     under_way: VecDeque<(u32, BoxFuture<'static, Result<Bytes>>)>,
 }
 
 impl Pull {
-    /// Begins at `options.offset`; asks for nothing before the first [`Pull::next`].
+    /// Creates a pull that starts at `options.offset`. Nothing is requested before the first [`Pull::next`].
     pub fn new(links: Arc<Links>, from: PeerId, options: PullOptions) -> Self {
         Pull { links, from, asked: options.offset, options, under_way: VecDeque::new() }
     }
 
-    /// Up to where the parts were handed out: where to resume.
+    /// Returns the offset up to which parts have been returned, which is where to resume.
     pub fn offset(&self) -> u64 {
         self.options.offset
     }
 
-    /// The next part, in order; `None` at the end. Cancel-safe.
+    /// Returns the next part in order, or `None` at the end. Cancel-safe.
     ///
     /// # Errors
-    /// As [`Links::request`]; [`Error::Refused`] too for an answer of another length. After an error
-    /// the next call asks again from [`Pull::offset`].
+    /// As [`Links::request`], and [`Error::Refused`] for a response of the wrong length. After an error, the
+    /// next call retries from [`Pull::offset`].
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         self.ask();
         let Some((length, part)) = self.under_way.front_mut() else { return Ok(None) };
@@ -112,7 +111,7 @@ impl Pull {
         let answer = Pin::new(part).await;
         let answer = answer.and_then(|part| match part.len() == length as usize {
             true => Ok(part),
-            false => Err(Error::Refused(format!("{} bytes instead of {length}", part.len()))),
+            false => Err(Error::Refused(format!("received {} bytes instead of {length}", part.len()))),
         });
         match answer {
             Ok(part) => {
@@ -151,11 +150,11 @@ impl fmt::Debug for Pull {
     }
 }
 
-/// Pulls to the end into a sink that does not block; for one that does, drive a [`Pull`] from where
-/// it may.
+/// Pulls the rest of an object into a non-blocking sink. For a blocking sink, drive a [`Pull`] from a thread
+/// that may block.
 ///
 /// # Errors
-/// The sink's, or that of [`Pull::next`]. The sink has taken everything up to there, in order.
+/// Returns the error of the sink or of [`Pull::next`]. The sink has received all preceding data, in order.
 pub async fn pull(
     links: Arc<Links>,
     from: PeerId,

@@ -1,6 +1,5 @@
-//! The conformance suite: one function per promise of [`Session`], [`crate::link::Links`] and
-//! [`crate::stream`], for zenoh and for its simulated twin. `transport_conformance!` makes a test of
-//! each.
+//! The conformance suite for zenoh and the simulated network: one function per guarantee of [`Session`],
+//! [`crate::link::Links`] and [`crate::stream`]. `transport_conformance!` generates a test for each.
 
 pub mod calls;
 pub mod links;
@@ -18,15 +17,15 @@ use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
 use crate::{KeyExpr, Result};
 
-/// Longer than anything here takes, even on a loaded machine.
+/// Longer than any step of the suite takes, even on a loaded machine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Three sessions that see each other, and the time they live in.
+/// Three connected sessions and their timer.
 #[derive(Clone)]
 pub struct Mesh {
     /// The sessions.
     pub sessions: [Arc<dyn Session>; 3],
-    /// Their time.
+    /// The timer of the sessions.
     pub timer: Arc<dyn Timer>,
 }
 
@@ -36,8 +35,8 @@ impl fmt::Debug for Mesh {
     }
 }
 
-/// A test per promise: the attributes of each, and a function without arguments whose future is the
-/// [`Mesh`].
+/// Generates one test per guarantee. Takes the attributes for each test, and an async function without
+/// arguments that returns the [`Mesh`].
 #[macro_export]
 macro_rules! transport_conformance {
     ($attributes:tt, $mesh:path) => {
@@ -109,25 +108,25 @@ macro_rules! transport_conformance {
 }
 
 impl Mesh {
-    /// Waits for a state.
+    /// Waits until a condition holds.
     pub async fn until(&self, what: &str, state: impl Fn() -> bool) {
         let start = self.timer.now();
         while !state() {
-            assert!(self.timer.now() - start < DEADLINE, "waited in vain: {what}");
+            assert!(self.timer.now() - start < DEADLINE, "timed out waiting for {what}");
             self.timer.sleep(Duration::from_millis(2)).await;
         }
     }
 
-    /// Bounds a wait.
+    /// Awaits a future, and panics at the deadline.
     pub async fn within<T>(&self, what: &str, future: impl Future<Output = T> + Send) -> T {
         let future = std::pin::pin!(future);
         match futures_util::future::select(future, self.timer.sleep(DEADLINE)).await {
             futures_util::future::Either::Left((value, _)) => value,
-            futures_util::future::Either::Right(_) => panic!("waited in vain: {what}"),
+            futures_util::future::Either::Right(_) => panic!("timed out waiting for {what}"),
         }
     }
 
-    /// All replies of a call.
+    /// Sends a call and collects all replies.
     pub async fn ask(&self, session: usize, call: Call) -> Vec<Reply> {
         self.within("the end of a call", async {
             let mut replies = self.sessions[session].call(call).expect("the call is sent");
@@ -140,7 +139,7 @@ impl Mesh {
         .await
     }
 
-    /// Asks again until there are so many replies: declarations take their time to travel.
+    /// Repeats a call until it gets `count` replies, because declarations take time to propagate.
     pub async fn ask_until(&self, session: usize, call: Call, count: usize) -> Vec<Reply> {
         let start = self.timer.now();
         loop {
@@ -154,7 +153,7 @@ impl Mesh {
     }
 }
 
-/// A key.
+/// Parses a key.
 pub(crate) fn key(text: &str) -> KeyExpr<'static> {
     KeyExpr::try_from(text.to_owned()).expect("the suite's keys are valid")
 }
@@ -170,7 +169,7 @@ pub(crate) fn sample(at: &str, payload: &'static [u8]) -> Sample {
     }
 }
 
-/// A call that ends late.
+/// Creates a call with a long timeout.
 pub(crate) fn call(at: &str) -> Call {
     Call::new(key(at), DEADLINE)
 }
@@ -180,7 +179,7 @@ pub(crate) fn answer(with: Sample) -> QueryHandler {
     Arc::new(move |query| query.respond(Ok(with.clone())))
 }
 
-/// What a handler has seen.
+/// The values that a handler has received.
 #[derive(Debug)]
 pub(crate) struct Seen<T>(Arc<Mutex<Vec<T>>>);
 
@@ -218,12 +217,12 @@ pub(crate) fn collect(seen: &Seen<Sample>) -> SampleHandler {
     Arc::new(move |sample| seen.push(sample))
 }
 
-/// The samples among replies.
+/// Unwraps replies into samples.
 pub(crate) fn samples(replies: Vec<Reply>) -> Vec<Sample> {
-    replies.into_iter().map(|reply| reply.expect("a sample and no error")).collect()
+    replies.into_iter().map(|reply| reply.expect("the reply is not an error")).collect()
 }
 
-/// What must succeed in the suite.
+/// Unwraps a result that must be `Ok`.
 pub(crate) fn ok<T>(result: Result<T>) -> T {
-    result.expect("the transport does what it is asked")
+    result.expect("the transport operation succeeds")
 }

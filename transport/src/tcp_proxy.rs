@@ -1,7 +1,7 @@
-//! A TCP port that leads to another one, for tests: each direction can be blocked, delayed, made slow and broken.
+//! A TCP proxy for tests. Each direction can be blocked, delayed, throttled and broken.
 //!
-//! Bytes are never dropped, damaged or reordered: below is TCP, which would not do that either. What a lossy network does
-//! to TCP is that it stalls, and that connections break.
+//! Bytes are never dropped, corrupted or reordered, because TCP does not do that either. On a lossy network,
+//! TCP connections stall and break.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -14,66 +14,66 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Pieces of a direction that are under way; more wait in the sender's socket.
+/// Maximum number of chunks in flight per direction; further data waits in the sender's socket.
 const UNDER_WAY: usize = 64;
-/// The largest piece.
+/// Maximum chunk size.
 const PIECE: usize = 64 << 10;
-/// A slow direction carries so many pieces a second: small ones, so that something urgent can pass between them.
+/// Chunks per second in a throttled direction. Small chunks let urgent data pass between them.
 const PIECES_PER_SECOND: u64 = 250;
 
-/// One direction between two ends. Clones are the same direction, which several proxies can share.
+/// One direction between two ends. Clones refer to the same direction, so several proxies can share it.
 #[derive(Debug, Clone, Default)]
 pub struct Way(watch::Sender<Condition>);
 
-/// How a direction is.
+/// The state of a direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Condition {
-    /// Nothing passes; what was sent waits.
+    /// Whether traffic is held back until the direction is restored.
     blocked: bool,
-    /// How long every piece takes.
+    /// Latency added to every chunk.
     delay: Duration,
-    /// Bytes that pass in a second; any number when `None`.
+    /// Bandwidth in bytes per second; `None` is unlimited.
     rate: Option<u64>,
-    /// New connections are refused.
+    /// Whether new connections are refused.
     closed: bool,
-    /// How often connections were broken: one that was made before ends.
+    /// Number of times connections were broken. An increment closes all earlier connections.
     broken: u64,
-    /// How often they were broken for the end that was dialed alone.
+    /// Number of times connections were broken at the dialed end only.
     half_broken: u64,
 }
 
 impl Way {
-    /// Lets nothing pass; what is sent waits.
+    /// Blocks all traffic; data that is sent waits.
     pub fn block(&self) {
         self.0.send_modify(|way| way.blocked = true);
     }
 
-    /// Lets everything arrive so much later.
+    /// Delays all traffic by `delay`.
     pub fn delay(&self, delay: Duration) {
         self.0.send_modify(|way| way.delay = delay);
     }
 
-    /// Lets so many bytes pass in a second.
+    /// Limits the bandwidth.
     pub fn limit(&self, bytes_per_second: u64) {
         self.0.send_modify(|way| way.rate = Some(bytes_per_second));
     }
 
-    /// Breaks the connections that go this way. New ones can be made.
+    /// Breaks the connections that use this direction. New connections are still accepted.
     pub fn break_connections(&self) {
         self.0.send_modify(|way| way.broken += 1);
     }
 
-    /// Breaks the connections that go this way, and refuses new ones.
+    /// Breaks the connections that use this direction, and refuses new ones.
     pub fn close(&self) {
         self.0.send_modify(|way| (way.closed, way.broken) = (true, way.broken + 1));
     }
 
-    /// As [`Way::close`], but the end that dialed does not notice until the next time that connections are broken.
+    /// Like [`Way::close`], but the dialing end does not notice until connections are next broken.
     pub fn half_close(&self) {
         self.0.send_modify(|way| (way.closed, way.half_broken) = (true, way.half_broken + 1));
     }
 
-    /// Lets everything pass again. Connections that were broken stay so.
+    /// Removes all faults. Broken connections stay closed.
     pub fn restore(&self) {
         self.0.send_if_modified(|way| {
             let was = *way;
@@ -88,12 +88,12 @@ impl Way {
 
     async fn until(&self, holds: impl FnMut(&Condition) -> bool) {
         let mut conditions = self.0.subscribe();
-        // The sender is borrowed, so this ends only when it holds.
+        // The sender is borrowed, so this returns only when the condition holds.
         let _ = conditions.wait_for(holds).await;
     }
 }
 
-/// A port that leads to an endpoint. It ends with this, and so do the connections through it.
+/// A port that forwards to an endpoint. Dropping the proxy closes the port and its connections.
 #[derive(Debug)]
 pub struct TcpProxy {
     endpoint: String,
@@ -104,15 +104,15 @@ pub struct TcpProxy {
 }
 
 impl TcpProxy {
-    /// Leads to an endpoint such as `tcp/127.0.0.1:7447`, by two directions of its own.
+    /// Creates a proxy to an endpoint such as `tcp/127.0.0.1:7447`, with its own two directions.
     ///
     /// # Panics
-    /// Outside of a runtime, and when the machine has no port left.
+    /// Panics outside a runtime, or if no port is available.
     pub fn to(endpoint: &str) -> Self {
         Self::over(endpoint, Way::default(), Way::default())
     }
 
-    /// As [`TcpProxy::to`], over a network that carries so many bytes a second in each direction.
+    /// Like [`TcpProxy::to`], with a bandwidth limit in each direction.
     ///
     /// # Panics
     /// As [`TcpProxy::to`].
@@ -122,15 +122,15 @@ impl TcpProxy {
         proxy
     }
 
-    /// As [`TcpProxy::to`], by these directions: `there` begins at the end that dials.
+    /// Like [`TcpProxy::to`], with the given directions. `there` starts at the dialing end.
     ///
     /// # Panics
     /// As [`TcpProxy::to`].
     pub fn over(endpoint: &str, there: Way, back: Way) -> Self {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = listener.local_addr().expect("a bound socket has an address").port();
-        listener.set_nonblocking(true).expect("any socket can be made so");
-        let listener = TcpListener::from_std(listener).expect("a runtime with input and output");
+        listener.set_nonblocking(true).expect("the socket supports non-blocking mode");
+        let listener = TcpListener::from_std(listener).expect("a runtime with I/O enabled");
         let bytes = Arc::<AtomicU64>::default();
         let to = endpoint.trim_start_matches("tcp/").to_owned();
         let link = Link { to, there: there.clone(), back: back.clone(), bytes: bytes.clone() };
@@ -139,22 +139,22 @@ impl TcpProxy {
         TcpProxy { endpoint: format!("tcp/127.0.0.1:{port}"), there, back, bytes, _accepting: accepting }
     }
 
-    /// Where it is dialed, such as `tcp/127.0.0.1:40001`.
+    /// Returns the endpoint to dial, such as `tcp/127.0.0.1:40001`.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// The direction from the end that dials.
+    /// Returns the direction from the dialing end.
     pub fn there(&self) -> &Way {
         &self.there
     }
 
-    /// The direction to the end that dials.
+    /// Returns the direction to the dialing end.
     pub fn back(&self) -> &Way {
         &self.back
     }
 
-    /// Bytes that passed, in both directions.
+    /// Returns the number of bytes forwarded in both directions.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -180,15 +180,15 @@ impl Link {
         }
     }
 
-    /// Carries a connection to its end. `made` is how the directions were when it was made.
+    /// Forwards a connection until it closes. `made` is the state of the directions when it was accepted.
     async fn carry(self, mut dialer: TcpStream, made: [Condition; 2]) {
-        // When nobody listens there, the dialer is refused here too.
+        // If the target is not listening, the dialer is also disconnected.
         let Ok(mut dialed) = TcpStream::connect(&self.to).await else { return };
-        // Without it there is more delay, and nothing else.
+        // A failure only adds latency.
         let _ = dialer.set_nodelay(true).and_then(|()| dialed.set_nodelay(true));
         let half_broken = {
             let ((from_dialer, to_dialer), (from_dialed, to_dialed)) = (dialer.split(), dialed.split());
-            // The end of one direction ends the other.
+            // Closing one direction closes the other.
             tokio::select! {
                 () = pump(from_dialer, to_dialed, &self.there, &self.bytes) => false,
                 () = pump(from_dialed, to_dialer, &self.back, &self.bytes) => false,
@@ -202,7 +202,7 @@ impl Link {
         }
     }
 
-    /// Waits until connections of that time are broken.
+    /// Waits until the connections accepted in the given state are broken.
     async fn broken(&self, [there, back]: [Condition; 2]) {
         tokio::select! {
             () = self.there.until(|way| way.broken != there.broken) => {}
@@ -211,7 +211,7 @@ impl Link {
     }
 }
 
-/// Carries one direction of a connection to its end.
+/// Forwards one direction of a connection until it closes.
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -227,7 +227,7 @@ async fn pump(
             let Ok(count @ 1..) = from.read(&mut piece).await else { return };
             piece.truncate(count);
             if let Some(rate) = way.condition().rate {
-                // Before the next piece is read: what does not fit waits in the sender's socket.
+                // Throttle before reading the next chunk, so that excess data waits in the sender's socket.
                 free = free.max(Instant::now()) + Duration::from_secs_f64(count as f64 / rate as f64);
                 tokio::time::sleep_until(free).await;
             }
@@ -248,7 +248,7 @@ async fn pump(
     };
     tokio::select! {
         () = writing => {}
-        // What was read is still to be written.
+        // Data already read must still be written.
         () = async { reading.await; std::future::pending().await } => {}
     }
 }

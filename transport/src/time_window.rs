@@ -1,16 +1,16 @@
-//! The times that zenoh's parameter `_time` asks for, such as `[now(-1h)..]`.
+//! Time ranges in zenoh's `_time` parameter, such as `[now(-1h)..]`.
 
 use std::time::{Duration, SystemTime};
 
 use zenoh::query::TimeRange;
 use zenoh::time::NTP64;
 
-/// From a moment to a moment, either may be open.
+/// A time range; either end may be open.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TimeWindow(TimeRange<SystemTime>);
 
 impl TimeWindow {
-    /// Reads zenoh's form of a range; `now` is NTP64. `None` when it is none.
+    /// Parses a range in zenoh's syntax; `now` is in NTP64. Returns `None` if the text is invalid.
     pub fn parse(text: &str, now: u64) -> Option<Self> {
         let range: TimeRange = text.parse().ok()?;
         let now = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(now >> 32))?
@@ -18,7 +18,7 @@ impl TimeWindow {
         Some(TimeWindow(range.resolve_at(now)))
     }
 
-    /// Whether a moment, NTP64, is within.
+    /// Returns whether the range contains an NTP64 time.
     pub fn contains(&self, time: u64) -> bool {
         self.0.contains(NTP64(time).to_system_time())
     }

@@ -1,28 +1,28 @@
-//! Time and tasks as the transport needs them: the real runtime's, or a simulation's virtual ones.
+//! Time and task abstractions for the transport, backed by the real runtime or by a simulation.
 
 use std::fmt::Debug;
 use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// A boxed future, as object-safe traits hand them out.
+/// A boxed future, as returned by object-safe traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A monotone clock, sleeping, and spawning.
+/// A monotonic clock that can also sleep and spawn tasks.
 pub trait Timer: Send + Sync + Debug {
-    /// Time since an arbitrary fixed point; never goes back.
+    /// Returns the time since an arbitrary fixed point. Never decreases.
     fn now(&self) -> Duration;
     /// Completes once `duration` has passed.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
-    /// Runs a task to its end.
+    /// Runs a task to completion.
     fn spawn(&self, task: BoxFuture<'static, ()>);
-    /// Whether the other tasks go on while one of them blocks.
+    /// Returns whether other tasks keep running while one task blocks.
     fn tasks_may_block(&self) -> bool {
         false
     }
 }
 
-/// The real clock, and the tasks of the tokio runtime in which it was made.
+/// A timer that uses the real clock and spawns on the tokio runtime in which it was created.
 #[derive(Debug, Clone)]
 pub struct TokioTimer {
     start: tokio::time::Instant,
@@ -30,7 +30,7 @@ pub struct TokioTimer {
 }
 
 impl TokioTimer {
-    /// On the current tokio runtime.
+    /// Creates a timer on the current tokio runtime.
     ///
     /// # Errors
     /// [`crate::Error::Session`] outside of a runtime.
@@ -54,7 +54,7 @@ impl Timer for TokioTimer {
     }
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        // A task owns what it needs and ends by itself, as the trait says.
+        // Detached: as the trait specifies, a task owns its state and runs to completion.
         drop(self.runtime.spawn(task));
     }
 }

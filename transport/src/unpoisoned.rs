@@ -1,11 +1,11 @@
-//! Locks whose last holder panicked are taken all the same: a node ends with its first panic. The storage crate has the same
-//! for itself and the crates above; this one does not know it.
+//! Ignores lock poisoning, because a node exits on its first panic. The storage crate has the same helper for
+//! itself and its dependents, but this crate does not depend on it.
 
 use std::sync::{LockResult, PoisonError};
 
-/// The one policy of this crate for poisoned locks.
+/// This crate's policy for poisoned locks.
 pub(crate) trait Unpoisoned<T> {
-    /// The guard, whatever the last holder of the lock did.
+    /// Returns the guard, even if the lock is poisoned.
     fn unpoisoned(self) -> T;
 }
 

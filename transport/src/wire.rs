@@ -1,10 +1,10 @@
-//! What zenoh can carry, and encodings as text.
+//! Size limits of zenoh's wire format, and the text form of encodings.
 //!
-//! zenoh writes the length of an encoding's schema in one byte and that of a key in two (zenoh-codec 1.10.2,
-//! `core/encoding.rs` and `core/wire_expr.rs`). What is longer makes the thread that sends it panic while it holds the
-//! link, which is then of no use to anybody. All other lengths have 32 bits or more, far above the largest message. So
-//! what comes from outside is held against the limits here before it is kept, and nothing is given to zenoh that is
-//! beyond them.
+//! zenoh writes the length of an encoding's schema in one byte and the length of a key in two (zenoh-codec
+//! 1.10.2, `core/encoding.rs` and `core/wire_expr.rs`). A longer value makes the sending thread panic while
+//! it holds the link, which leaves the link unusable. All other lengths have 32 bits or more, far above the
+//! largest message. External input is therefore checked against these limits before it is stored, and nothing
+//! that exceeds them is passed to zenoh.
 
 use std::fmt::Write as _;
 
@@ -12,23 +12,23 @@ use zenoh::bytes::Encoding;
 
 use crate::{Error, KeyExpr, Result};
 
-/// The longest schema of an encoding.
+/// Maximum length of an encoding's schema.
 pub const SCHEMA_BYTES: usize = u8::MAX as usize;
-/// The longest key.
+/// Maximum length of a key.
 pub const KEY_BYTES: usize = u16::MAX as usize;
 
-/// The id of encodings that zenoh has no number for: their name is the first part of the schema.
+/// The id of encodings that zenoh has no number for. Their name is the first part of the schema.
 const CUSTOM: u16 = u16::MAX;
-/// Stands before the bytes of a schema that is no text, in hexadecimal, and [`NOT_TEXT_END`] behind them.
+/// Prefix of a non-UTF-8 schema in hexadecimal form; [`NOT_TEXT_END`] is the suffix.
 const NOT_TEXT: &str = "non-utf8(";
 const NOT_TEXT_END: &str = ")";
 
-/// Holds an encoding against what zenoh carries.
+/// Checks an encoding against zenoh's limit.
 ///
 /// # Errors
 /// [`Error::NotCarried`], with the length and the limit.
 pub fn check_encoding(text: &str) -> Result<()> {
-    // No text is shorter than its schema.
+    // A schema is never longer than the text.
     if text.len() <= SCHEMA_BYTES {
         return Ok(());
     }
@@ -36,7 +36,7 @@ pub fn check_encoding(text: &str) -> Result<()> {
     within("the schema of the encoding", encoding.schema().map_or(0, |schema| schema.len()), SCHEMA_BYTES)
 }
 
-/// Holds a key against what zenoh carries.
+/// Checks a key against zenoh's limit.
 ///
 /// # Errors
 /// As [`check_encoding`].
@@ -44,7 +44,7 @@ pub fn check_key(key: &str) -> Result<()> {
     within("the key", key.len(), KEY_BYTES)
 }
 
-/// What a receiver gets of an encoding: of one that zenoh does not carry, the first bytes of its schema.
+/// Returns the encoding as a receiver sees it, with a schema that exceeds zenoh's limit truncated.
 pub fn fitting_encoding(text: String) -> String {
     if text.len() <= SCHEMA_BYTES { text } else { encoding_text(&sent_encoding(&text)) }
 }
@@ -53,14 +53,14 @@ fn within(what: &'static str, found: usize, limit: usize) -> Result<()> {
     if found <= limit { Ok(()) } else { Err(Error::NotCarried { what, found, limit }) }
 }
 
-/// A key, if zenoh carries it.
+/// Returns a clone of the key if it is within zenoh's limit.
 pub(crate) fn carried(key: &KeyExpr<'static>) -> Result<KeyExpr<'static>> {
     check_key(key.as_str())?;
     Ok(key.clone())
 }
 
-/// An encoding as text, from which [`to_encoding`] makes the same one again: as zenoh shows it, but for a schema that
-/// is no UTF-8. Empty is zenoh's default, which a message without an encoding has.
+/// Converts an encoding to text that [`to_encoding`] converts back. The format is zenoh's, except for
+/// non-UTF-8 schemas. zenoh's default, used by messages without an encoding, becomes the empty string.
 pub(crate) fn encoding_text(encoding: &Encoding) -> String {
     if *encoding == Encoding::ZENOH_BYTES {
         return String::new();
@@ -74,12 +74,12 @@ pub(crate) fn encoding_text(encoding: &Encoding) -> String {
     }
     text.push_str(NOT_TEXT);
     for byte in bytes.iter() {
-        write!(text, "{byte:02x}").expect("a string takes all");
+        write!(text, "{byte:02x}").expect("writing to a string cannot fail");
     }
     text + NOT_TEXT_END
 }
 
-/// The encoding that is sent for a text, see [`fitting_encoding`].
+/// Returns the encoding to send for a text; see [`fitting_encoding`].
 pub(crate) fn sent_encoding(text: &str) -> Encoding {
     let encoding = to_encoding(text);
     let Some(schema) = encoding.schema().filter(|schema| schema.len() > SCHEMA_BYTES) else {
@@ -89,7 +89,7 @@ pub(crate) fn sent_encoding(text: &str) -> Encoding {
     Encoding::new(encoding.id(), schema.subslice(..end))
 }
 
-/// The encoding that a text stands for.
+/// Parses the text form of an encoding.
 fn to_encoding(text: &str) -> Encoding {
     if text.is_empty() {
         return Encoding::ZENOH_BYTES;
@@ -103,7 +103,8 @@ fn to_encoding(text: &str) -> Encoding {
     Encoding::new(id, bytes.map(Into::into))
 }
 
-/// The number of a name: one that zenoh has, or `unknown(N)`, which is how it shows the numbers of later versions.
+/// Returns the id for a name that zenoh knows, or for `unknown(N)`, which is how zenoh displays the ids of
+/// later versions.
 fn id(name: &str) -> Option<u16> {
     let known = Encoding::from(name).id();
     if known != CUSTOM && !name.is_empty() {
@@ -117,7 +118,7 @@ fn not_text(schema: &str) -> Option<Vec<u8>> {
     let digits = schema.strip_prefix(NOT_TEXT)?.strip_suffix(NOT_TEXT_END)?;
     let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let bytes: Vec<u8> = digits.as_bytes().chunks(2).map(byte).collect::<Option<_>>()?;
-    // Else it is a text that looks like it.
+    // Valid UTF-8 means that the schema is literal text that only resembles the hexadecimal form.
     std::str::from_utf8(&bytes).is_err().then_some(bytes)
 }
 
@@ -131,11 +132,11 @@ mod tests {
 
     use super::*;
 
-    /// What zenoh's codec makes of an encoding; `None` where it can't write it.
+    /// Round-trips an encoding through zenoh's codec. Returns `None` if it cannot be written.
     fn over_the_wire(encoding: &Encoding) -> Option<Encoding> {
         let mut bytes = Vec::new();
         Zenoh080::new().write(&mut bytes.writer(), &Wire::from(encoding.clone())).ok()?;
-        let read: Wire = Zenoh080::new().read(&mut bytes.reader()).expect("what it wrote");
+        let read: Wire = Zenoh080::new().read(&mut bytes.reader()).expect("the codec reads its own output");
         Some(read.into())
     }
 
@@ -160,12 +161,12 @@ mod tests {
 
         #[test]
         fn what_is_admitted_arrives_as_it_was_and_all_else_is_cut(text in text()) {
-            let arrived = over_the_wire(&sent_encoding(&text)).expect("what is sent can be written");
+            let arrived = over_the_wire(&sent_encoding(&text)).expect("a sent encoding is writable");
             let arrived = encoding_text(&arrived);
             match check_encoding(&text) {
                 Ok(()) => prop_assert_eq!(&arrived, &text),
                 Err(error) => {
-                    prop_assert!(over_the_wire(&to_encoding(&text)).is_none(), "{} for nothing", error);
+                    prop_assert!(over_the_wire(&to_encoding(&text)).is_none(), "rejected needlessly: {}", error);
                     prop_assert!(text.starts_with(&arrived));
                     prop_assert!(check_encoding(&arrived).is_ok());
                 }
@@ -178,7 +179,7 @@ mod tests {
             id in prop_oneof![0..60_u16, any::<u16>()],
             schema in prop::option::of(prop::collection::vec(any::<u8>(), 1..256)),
         ) {
-            // Without a name and a schema it is none.
+            // An encoding needs a name or a schema.
             prop_assume!(id != CUSTOM || schema.is_some());
             let encoding = Encoding::new(id, schema.map(Into::into));
             let text = encoding_text(&encoding);

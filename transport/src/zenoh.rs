@@ -1,9 +1,9 @@
-//! The session on zenoh.
+//! The zenoh implementation of a session.
 //!
-//! Handlers run on zenoh's receiving threads. Replies go through a small pool of threads with a
-//! queue bounded in bytes, since zenoh blocks a sender whose receiver takes nothing; the end of a
-//! query is sent from there too. Payloads above 16 KiB are shared with zenoh's buffers, smaller ones
-//! copied, so that a small value held for long does not hold a whole receive buffer.
+//! Handlers run on zenoh's receiving threads. Because zenoh blocks a sender whose receiver is not reading,
+//! replies and the end of each query are sent by a small thread pool with a queue bounded in bytes. Payloads
+//! above 16 KiB share zenoh's buffers; smaller ones are copied, so that a long-lived small value does not pin
+//! a whole receive buffer.
 
 mod clients;
 mod convert;
@@ -48,29 +48,29 @@ use crate::session::{
 };
 use crate::{Error, KeyExpr, Result, wire};
 
-/// The session's own count, and one call.
+/// Reference count with a single call in flight: one for the session and one for the call.
 ///
-/// A message that zenoh may batch can wait for a whole tick of its timer, a millisecond, when the sending task
-/// finds the batch still locked by the writer (zenoh-transport, pipeline.rs). A message that has no company to be
-/// batched with is sent at once.
+/// A message that zenoh may batch can wait for a full timer tick, one millisecond, if the sending task finds
+/// the batch still locked by the writer (zenoh-transport, pipeline.rs). A message with nothing to be batched
+/// with is therefore sent immediately.
 const ALONE: usize = 2;
 
-/// Replies that are handed to the caller at once, when it expects many.
+/// Number of replies delivered together to a caller that expects many.
 const GROUP: usize = 64;
 
-/// A zenoh session. Needs a tokio runtime of several threads. Close it before its process ends.
+/// A zenoh session. Requires a multi-threaded tokio runtime. Close it before the process exits.
 pub struct ZenohSession {
     name: String,
     runtime: Runtime,
     session: zenoh::Session,
     replies: Arc<ReplyPool>,
-    /// One for each call that is not over.
+    /// Cloned for each call in flight.
     calls: Arc<()>,
     large: LargeSamples,
     links: Arc<AllOrNone>,
     has_login: bool,
     tunnels: Tunnels,
-    /// Where a gateway reaches this session.
+    /// The socket through which a gateway reaches this session.
     socket: Option<Arc<LocalSocket>>,
     /// The gateway, if it closes with this session.
     gateway: Option<Gateway>,
@@ -82,9 +82,9 @@ impl ZenohSession {
     /// Opens a session; `name` is for logs and thread names.
     ///
     /// # Errors
-    /// [`Error::Configuration`] for options that zenoh does not take; [`Error::Session`] when it
-    /// cannot listen, or nothing answered within `connect_timeout`; [`Error::Credentials`] for an unusable
-    /// certificate file; [`Error::Rejected`] when a client's login or a certificate is not accepted.
+    /// [`Error::Configuration`] for options that zenoh rejects; [`Error::Session`] if it cannot listen, or no
+    /// endpoint responds within `connect_timeout`; [`Error::Credentials`] for an unusable certificate file;
+    /// [`Error::Rejected`] if a client's login or a certificate is not accepted.
     pub async fn open(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
         options.validate()?;
         let gateway = Gateway::bind(options).await?;
@@ -95,8 +95,8 @@ impl ZenohSession {
         Ok(session)
     }
 
-    /// Opens a session for a [`Gateway`] that was bound with the same endpoints, and outlives it. Connections arrive after
-    /// [`ZenohSession::attach`].
+    /// Opens a session behind a [`Gateway`] that was bound with the same endpoints and outlives the session.
+    /// Connections arrive after [`ZenohSession::attach`].
     ///
     /// # Errors
     /// As [`ZenohSession::open`].
@@ -104,7 +104,7 @@ impl ZenohSession {
         ZenohSession::start(options, name, None).await
     }
 
-    /// Has a gateway pass its new connections to this session.
+    /// Makes a gateway forward its new connections to this session.
     pub fn attach(&self, gateway: &Gateway, aliases: Aliases) {
         if let Some(socket) = &self.socket {
             gateway.forward_to(socket.clone(), aliases);
@@ -148,29 +148,30 @@ impl ZenohSession {
         }))
     }
 
-    /// Where the session listens, with the ports that the system chose.
+    /// Returns the bound endpoints, with the ports that the system assigned.
     pub fn locators(&self) -> Vec<String> {
         let own = self.session.info().locators().wait().into_iter().map(|locator| locator.to_string());
         let relayed = self.gateway.iter().flat_map(|gateway| gateway.locators().iter().cloned());
         relayed.chain(own.filter(|locator| !locator.starts_with(LOCAL_PROTOCOL))).collect()
     }
 
-    /// zenoh's id of this session, in hexadecimal.
+    /// Returns the zenoh id of this session, in hexadecimal.
     pub fn id(&self) -> String {
         self.session.zid().to_string()
     }
 
-    /// zenoh's own session, for what this crate does not wrap.
+    /// Returns the underlying zenoh session, for features that this crate does not wrap.
     pub fn zenoh(&self) -> &zenoh::Session {
         &self.session
     }
 
-    /// What the `id` of another session of this process must be for [`ZenohSession::lead`].
+    /// Returns the `id` that another session of this process must have to be passed to
+    /// [`ZenohSession::lead`].
     pub fn follower_id(&self) -> String {
         self.id_of(Follower::Clients)
     }
 
-    /// The same for the second session that [`ZenohSession::lead_both`] takes.
+    /// Returns the `id` that the second session passed to [`ZenohSession::lead_both`] must have.
     pub fn dialer_id(&self) -> String {
         self.id_of(Follower::Dialer)
     }
@@ -180,14 +181,15 @@ impl ZenohSession {
         format!("{:x}", follower.of(id))
     }
 
-    /// From now on a peer that is lost to this session is lost to `follower` at once. So that one may have a longer
-    /// lease: with a short one a client that reads nothing for a moment would lose its connection.
+    /// Links `follower` to this session: when this session loses a peer, `follower` drops that peer
+    /// immediately. `follower` can therefore use a longer lease; with a short one, a client that briefly
+    /// stops reading would lose its connection.
     pub fn lead(&self, follower: &ZenohSession) {
         self.links.lead(follower.links.clone(), Follower::Clients);
     }
 
-    /// The same for the two sessions of a process whose `clients` connect to nobody: `dialer` connects to those of the other
-    /// processes.
+    /// Links both sessions of a process whose `clients` session makes no outbound connections; `dialer`
+    /// connects to the client sessions of the other processes.
     pub fn lead_both(&self, clients: &ZenohSession, dialer: Option<&ZenohSession>) {
         self.links.lead(clients.links.clone(), Follower::Dialer);
         if let Some(dialer) = dialer {
@@ -195,7 +197,8 @@ impl ZenohSession {
         }
     }
 
-    /// Connects to one more endpoint as soon as somebody listens there, and again whenever the connection is lost.
+    /// Connects to an additional endpoint as soon as it is listening, and reconnects whenever the connection
+    /// is lost.
     pub async fn dial(&self, endpoint: String) {
         match self.tunnels.endpoint(&endpoint) {
             Ok(dialed) => dialing::dial(&self.runtime, dialed).await,
@@ -203,7 +206,7 @@ impl ZenohSession {
         }
     }
 
-    /// What became of the replies.
+    /// Returns the reply statistics.
     pub fn stats(&self) -> ReplyStats {
         self.replies.stats()
     }
@@ -214,7 +217,7 @@ impl Drop for ZenohSession {
         if self.runtime.is_closed() {
             self.replies.close();
         } else if let Err(error) = self.close() {
-            tracing::warn!(%error, session = self.name, "a session was left open, and could not be closed");
+            tracing::warn!(%error, session = self.name, "failed to close a session that was dropped while open");
         }
     }
 }
@@ -234,7 +237,7 @@ impl Session for ZenohSession {
         wire::check_encoding(&call.encoding)?;
         let (delivery, groups) = Delivery::new(if call.many { GROUP } else { 1 });
         let under_way = self.calls.clone();
-        // The replies take it from the query.
+        // The replies inherit the express flag from the query.
         let alone = Arc::strong_count(&self.calls) <= ALONE && !call.many;
         let mut get = self
             .session
@@ -335,7 +338,7 @@ impl Session for ZenohSession {
             .declare_publisher(wire::carried(key)?)
             .priority(convert::priority(priority))
             .congestion_control(convert::congestion(congestion))
-            // Whoever declares a publisher sends frames that are batches already: see [`ALONE`].
+            // Users of a publisher send frames that are already batched; see [`ALONE`].
             .express(true)
             .allowed_destination(Locality::Remote)
             .wait()
@@ -370,7 +373,7 @@ impl Session for ZenohSession {
 
     fn close(&self) -> Result<()> {
         self.tunnels.stop_dialing();
-        // On a thread of its own: zenoh waits in place, which some runtimes do not allow.
+        // Use a separate thread: zenoh blocks in place, which some runtimes do not allow.
         let (session, runtime) = (self.session.clone(), self.runtime.clone());
         let close = move || session.close().wait().and_then(|()| runtime.close().wait());
         let closed = std::thread::spawn(close).join();
@@ -379,12 +382,12 @@ impl Session for ZenohSession {
         self.gateway.iter().for_each(Gateway::close);
         match closed {
             Ok(result) => result.map_err(session_error),
-            Err(_) => Err(Error::Session("closing panicked".into())),
+            Err(_) => Err(Error::Session("panicked while closing the session".into())),
         }
     }
 }
 
-/// Something that zenoh undeclares when it is dropped.
+/// An entity that zenoh undeclares when it is dropped.
 struct Declared<T>(#[allow(dead_code, reason = "held for its drop")] T);
 
 impl<T> fmt::Debug for Declared<T> {

@@ -1,4 +1,4 @@
-//! `odgm-sim`: runs simulated clusters from seeds, and says what did not hold.
+//! `odgm-sim`: runs simulated clusters from seeds and reports violations.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -20,34 +20,34 @@ use odgm_storage::unpoisoned::Unpoisoned;
 #[derive(Debug, Parser)]
 #[command(name = "odgm-sim")]
 struct Arguments {
-    /// Run this seed only, and print its trace when something does not hold.
+    /// Run only this seed, and print its trace if there is a violation.
     #[arg(long)]
     seed: Option<u64>,
-    /// How many seeds.
+    /// Number of seeds to run.
     #[arg(long, default_value_t = 200)]
     seeds: u64,
-    /// The first of them.
+    /// First seed to run.
     #[arg(long, default_value_t = 1)]
     first: u64,
-    /// Threads; each runs clusters of its own.
+    /// Number of threads; each runs its own clusters.
     #[arg(long, default_value_t = 1)]
     threads: u64,
-    /// The kind of the shards: raft, mst, eventual or none.
+    /// Replication kind of the shards: raft, mst, eventual or none.
     #[arg(long, default_value = "raft", value_parser = kind)]
     kind: Replication,
-    /// Plant a bug, by its name, and stop at the first seed that finds it.
+    /// Inject the named bug, and stop at the first seed that detects it.
     #[arg(long)]
     bug: Option<String>,
-    /// Print the trace of a seed that holds, too.
+    /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
-    /// Check histories of clients in files of JSON lines, and run nothing.
+    /// Check client histories in JSON Lines files instead of running simulations.
     #[arg(long, num_args = 1..)]
     check: Vec<PathBuf>,
 }
 
 fn kind(text: &str) -> Result<Replication, String> {
-    serde_json::from_value(text.into()).map_err(|_| "allowed are raft, mst, eventual, none".to_owned())
+    serde_json::from_value(text.into()).map_err(|_| "expected one of raft, mst, eventual, none".to_owned())
 }
 
 fn plan(kind: Replication, seed: u64, bug: Option<Bug>) -> Plan {
@@ -59,12 +59,13 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A panic ends a release build before it can be reported as a violation.
+/// Prints the seed on a panic, because a panic aborts a release build before it can be reported as a
+/// violation.
 fn name_seed_at_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        eprintln!("odgm-sim: the panic is of seed {}", SEED.get());
+        eprintln!("odgm-sim: panicked in seed {}", SEED.get());
     }));
 }
 
@@ -78,7 +79,7 @@ fn main() -> ExitCode {
         Some((_, Some(bug))) => Some(bug),
         Some((name, None)) => {
             let names: Vec<&str> = Bug::ALL.iter().map(|bug| bug.name()).collect();
-            eprintln!("odgm-sim: no bug {name:?}; there are {}", names.join(", "));
+            eprintln!("odgm-sim: unknown bug {name:?}; expected one of {}", names.join(", "));
             return ExitCode::from(2);
         }
     };
@@ -88,7 +89,7 @@ fn main() -> ExitCode {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the results of a program")]
+#[expect(clippy::print_stdout, reason = "program output")]
 fn check_files(files: &[PathBuf]) -> ExitCode {
     let mut worst = ExitCode::SUCCESS;
     for file in files {
@@ -115,7 +116,7 @@ fn check_files(files: &[PathBuf]) -> ExitCode {
     worst
 }
 
-#[expect(clippy::print_stdout, reason = "the results of a program")]
+#[expect(clippy::print_stdout, reason = "program output")]
 fn one(plan: &Plan, trace: bool) -> ExitCode {
     let (seed, report) = (plan.seed, run(plan, true));
     if trace || report.violation.is_some() {
@@ -132,7 +133,7 @@ fn one(plan: &Plan, trace: bool) -> ExitCode {
     }
 }
 
-#[expect(clippy::print_stdout, reason = "the results of a program")]
+#[expect(clippy::print_stdout, reason = "program output")]
 fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
     let (next, found) = (AtomicU64::new(arguments.first), AtomicU64::new(0));
     let totals = Mutex::new(Totals::default());
@@ -168,7 +169,7 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
         println!("never struck: {silent:?}");
         return ExitCode::from(1);
     }
-    // With a bug the run is good when it was found.
+    // With an injected bug, the run succeeds if the bug was detected.
     let good = totals.failures.is_empty() == bug.is_none();
     if good { ExitCode::SUCCESS } else { ExitCode::from(1) }
 }

@@ -1,4 +1,4 @@
-//! One request, repeated until its outcome is known.
+//! Retries a request until its outcome is known.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -12,42 +12,42 @@ use crate::object::CollectionName;
 use crate::protocol::reply::{Answer, decode};
 use crate::protocol::{Code, Effect, Refusal};
 
-/// Between the first repeats.
+/// Initial delay between retries.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Between later ones.
+/// Maximum delay between retries.
 const LONGEST_PAUSE: Duration = Duration::from_millis(400);
-/// How often a refusal that is "final only after a repeat" is asked for again.
+/// Number of retries for a refusal that is "final only after a repeat".
 const REPEATS: u32 = 3;
 
-/// What a repeat does when the nodes have forgotten the request id.
+/// The effect of a retry after the nodes have forgotten the request id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeats {
-    /// Nothing that matters.
+    /// The retry has no harmful effect.
     Harmless,
     /// The change runs again.
     Once,
 }
 
-/// What is asked.
+/// A request and its retry policy.
 #[derive(Debug, Clone)]
 pub(super) struct Question {
     pub(super) call: Call,
-    /// Whose `@meta` is asked when nobody answers.
+    /// The collection whose `@meta` is queried if there is no reply.
     pub(super) collection: Option<CollectionName>,
     pub(super) rid: Option<String>,
-    /// Without an answer it may have changed something.
+    /// Whether the request may have changed something even if there is no reply.
     pub(super) changes: bool,
     pub(super) repeats: Repeats,
 }
 
-/// What `@meta` says beside the collection.
+/// The fields of `@meta` that do not describe the collection.
 #[derive(Deserialize)]
 struct Remembers {
-    /// How long request ids are remembered; nodes of the first version do not say it.
+    /// How long request ids are remembered. Nodes of the first version do not report it.
     rid_window_ms: Option<u64>,
 }
 
-/// How one attempt ended.
+/// The outcome of one attempt.
 enum Attempt {
     Answered(Box<Sample>),
     Refused(Refusal),
@@ -55,7 +55,8 @@ enum Attempt {
 }
 
 impl GridClient {
-    /// Repeats a request until its outcome is known, until the deadline, or until the nodes may have forgotten its id.
+    /// Retries a request until its outcome is known, the deadline passes, or the nodes may have forgotten its
+    /// id.
     pub(super) async fn ask(&self, question: &Question) -> Result<Sample> {
         let key = &question.call.key;
         if let Some(forbidden) = self.permissions.refusal(Action::Query, key).await {
@@ -125,14 +126,14 @@ impl GridClient {
             pause = (pause * 2).min(LONGEST_PAUSE);
         }
         match last {
-            // Every answer said that nothing happened, and no attempt went without one.
+            // Every attempt got a reply, and every reply said that nothing was applied.
             Some(refused) if !unknown && question.changes => Err(ClientError::Refused(refused)),
             last => Err(ClientError::Unknown { waited: start.elapsed(), last, rid: question.rid.clone() }),
         }
     }
 
-    /// For how long a request may be repeated with its id. The last repeat may be under way for a while, so a quarter of the
-    /// nodes' window is left for it.
+    /// Returns how long a request may be retried with the same id. A quarter of the nodes' window is reserved
+    /// for the last retry, which may be in flight for a while.
     fn remembered(&self) -> Duration {
         Duration::from_millis(self.rid_window_ms.load(Ordering::Relaxed)).mul_f64(0.75)
     }
@@ -145,7 +146,7 @@ impl GridClient {
             match decode(reply) {
                 Answer::Sample(sample) => return Ok(Attempt::Answered(Box::new(sample))),
                 Answer::Refused(refused) if !refused.answers(&parameters) => {
-                    tracing::debug!(%refused, "a refusal of another request");
+                    tracing::debug!(%refused, "ignoring a refusal meant for another request");
                 }
                 Answer::Refused(refused)
                     if worst.as_ref().is_none_or(|worst| weight(worst) < weight(&refused)) =>
@@ -158,7 +159,7 @@ impl GridClient {
         Ok(worst.map_or(Attempt::Nothing, Attempt::Refused))
     }
 
-    /// The refusal `NO_COLLECTION`, if that is why there was no answer.
+    /// Returns the `NO_COLLECTION` refusal if a missing collection explains the lack of a reply.
     async fn is_gone(&self, question: &Question, deadline: Instant) -> Option<Refusal> {
         let collection = question.collection.as_ref()?;
         let left = deadline.saturating_duration_since(Instant::now());
@@ -190,7 +191,7 @@ impl GridClient {
     }
 }
 
-/// Which of several refusals counts: one of the state machine, then one with an unknown outcome.
+/// Ranks refusals: one from the state machine ranks highest, then one with an unknown outcome.
 fn weight(refused: &Refusal) -> u8 {
     match refused.code {
         Code::NotLeader => 0,

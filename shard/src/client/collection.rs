@@ -1,4 +1,5 @@
-//! The short way to a collection: keys are text such as `alice/email`, and what may be left out may be left out.
+//! A convenience API for collections. Keys are strings such as `alice/email`, and options are builder
+//! methods.
 
 use std::fmt;
 use std::future::IntoFuture;
@@ -19,40 +20,42 @@ use crate::object::id::NameError;
 use crate::object::{CollectionName, ObjectKey};
 use crate::protocol::parameters::duration_text;
 
-/// Keys a page of a list.
+/// Number of keys per page of a list.
 const PAGE: usize = 1000;
 
 impl GridClient {
-    /// Connects to a node, `localhost:7447` for example. Close the [session](GridClient::session) before the program ends.
+    /// Connects to a node, for example `localhost:7447`. Close the [session](GridClient::session) before the
+    /// program exits.
     ///
     /// # Errors
-    /// When nothing answers there within 5 s.
+    /// Fails if the endpoint does not respond within 5 s.
     pub async fn connect(endpoint: &str) -> Result<Self> {
         GridClient::connect_as(endpoint, &Login::default()).await
     }
 
-    /// The same to nodes with access control, or over TLS.
+    /// Connects with credentials, for nodes that use access control or TLS.
     ///
     /// # Errors
-    /// When nothing answers there within 5 s, or at once when a certificate or the login is not accepted.
+    /// Fails if the endpoint does not respond within 5 s, or immediately if a certificate or the login is
+    /// rejected.
     pub async fn connect_as(endpoint: &str, login: &Login) -> Result<Self> {
         let endpoint = odgm_transport::endpoint::complete(endpoint)
-            .map_err(|allowed| ClientError::Invalid(format!("{endpoint:?} is no endpoint: {allowed}")))?;
+            .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))?;
         let session =
             ZenohSession::open(&SessionOptions::client(vec![endpoint]).login(login), "client").await?;
         Ok(GridClient::new(session, ClientOptions::default()))
     }
 
-    /// A collection by its name. Nothing is asked yet.
+    /// Returns a handle to the named collection. Sends no request.
     ///
     /// # Errors
-    /// When the name can't be one.
+    /// Fails if the name is invalid.
     pub fn collection(&self, name: &str) -> Result<Collection<'_>> {
         Ok(Collection { client: self, name: CollectionName::parse(name).map_err(invalid)? })
     }
 }
 
-/// A collection, through a client.
+/// A client's handle to a collection.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -74,12 +77,12 @@ pub struct Collection<'a> {
 }
 
 impl<'a> Collection<'a> {
-    /// Its name.
+    /// Returns the name of the collection.
     pub fn name(&self) -> &CollectionName {
         &self.name
     }
 
-    /// The value of a key; `None` when it has none.
+    /// Returns the value of a key, or `None` if the key has no value.
     ///
     /// # Errors
     /// As [`GridClient::find`].
@@ -87,29 +90,29 @@ impl<'a> Collection<'a> {
         self.client.find(&self.name, &parse(key)?, Consistency::Strongest).await
     }
 
-    /// Sets a value, once this is awaited.
+    /// Sets a value when awaited.
     pub fn put(&self, key: &str, value: impl Into<Bytes>) -> Change<'a, Put> {
         self.change(key, Put::value(value))
     }
 
-    /// Deletes an object with its entries, or one entry, once this is awaited. What is absent is deleted already.
+    /// Deletes an object with its entries, or a single entry, when awaited. Deleting an absent key succeeds.
     pub fn delete(&self, key: &str) -> Change<'a, Delete> {
         self.change(key, Delete { if_revision: None })
     }
 
-    /// Adds to a decimal integer, once this is awaited; the new value is in the answer. What is absent counts as 0.
+    /// Adds to a decimal integer when awaited; the reply contains the new value. An absent value counts as 0.
     pub fn increment(&self, key: &str, by: i64) -> Change<'a, Increment> {
         self.change(key, Increment { by })
     }
 
-    /// Sets a new time to live, once this is awaited; `None` is for ever.
+    /// Sets a new time to live when awaited. With `None`, the key never expires.
     pub fn touch(&self, key: &str, ttl: Option<Duration>) -> Change<'a, Touch> {
         let ttl = ttl.map_or_else(|| "none".to_owned(), duration_text);
         self.change(key, Touch { ttl })
     }
 
-    /// The objects and entries that match a pattern as zenoh has it, such as `**` or `alice/*`, with their values, page by
-    /// page.
+    /// Lists the objects and entries that match a zenoh pattern such as `**` or `alice/*`, with their values,
+    /// page by page.
     pub fn list(&self, pattern: &str) -> Lister<'a> {
         self.client.list(Selected {
             collection: self.name.clone(),
@@ -122,7 +125,7 @@ impl<'a> Collection<'a> {
         })
     }
 
-    /// Changes of what matches a pattern, from now on.
+    /// Watches future changes of the keys that match a pattern.
     ///
     /// # Errors
     /// As [`GridClient::watch`].
@@ -135,8 +138,8 @@ impl<'a> Collection<'a> {
     }
 }
 
-/// A change that happens when it is awaited.
-#[must_use = "nothing changes before this is awaited"]
+/// A change that is sent when it is awaited.
+#[must_use = "a change does nothing unless awaited"]
 pub struct Change<'a, W> {
     collection: Collection<'a>,
     key: Result<ObjectKey>,
@@ -150,27 +153,28 @@ impl<W: fmt::Debug> fmt::Debug for Change<'_, W> {
     }
 }
 
-/// What [`Collection::delete`] does.
+/// The operation of [`Collection::delete`].
 #[derive(Debug, Clone, Copy)]
 pub struct Delete {
     if_revision: Option<u64>,
 }
 
-/// What [`Collection::increment`] does.
+/// The operation of [`Collection::increment`].
 #[derive(Debug, Clone, Copy)]
 pub struct Increment {
     by: i64,
 }
 
-/// What [`Collection::touch`] does.
+/// The operation of [`Collection::touch`].
 #[derive(Debug, Clone)]
 pub struct Touch {
     ttl: String,
 }
 
 impl<W> Change<'_, W> {
-    /// The request id, 1 to 64 bytes. Another change with the same one within a minute gets this one's answer and does
-    /// nothing: so a program that does not know whether it had asked may ask again. Without this, one is made up.
+    /// Sets the request id, 1 to 64 bytes. Another change with the same id within a minute has no effect and
+    /// receives this change's reply, so a program that is unsure whether it sent a request can safely send it
+    /// again. By default an id is generated.
     pub fn rid(mut self, rid: impl Into<String>) -> Self {
         self.rid = Some(rid.into());
         self
@@ -178,35 +182,35 @@ impl<W> Change<'_, W> {
 }
 
 impl Change<'_, Put> {
-    /// The key ends after this time.
+    /// Makes the key expire after `ttl`.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.what.ttl = Some(duration_text(ttl));
         self
     }
 
-    /// What the value is, as zenoh names it: `application/json`.
+    /// Sets the zenoh encoding of the value, such as `application/json`.
     pub fn encoding(mut self, encoding: impl Into<String>) -> Self {
         self.what.encoding = encoding.into();
         self
     }
 
-    /// What is kept beside the value.
+    /// Sets an attachment, which is stored with the value.
     pub fn attachment(mut self, attachment: impl Into<Bytes>) -> Self {
         self.what.attachment = Some(attachment.into());
         self
     }
 
-    /// Only while the object has this revision; else `CONFLICT`.
+    /// Applies the put only if the object has this revision; otherwise it fails with `CONFLICT`.
     pub fn if_revision(self, revision: u64) -> Self {
         self.only_if(PutCondition::Revision(revision))
     }
 
-    /// Only while the key has no value; else `EXISTS`.
+    /// Applies the put only if the key has no value; otherwise it fails with `EXISTS`.
     pub fn if_absent(self) -> Self {
         self.only_if(PutCondition::Absent)
     }
 
-    /// Only while the key has a value; else `NOT_FOUND`.
+    /// Applies the put only if the key has a value; otherwise it fails with `NOT_FOUND`.
     pub fn if_present(self) -> Self {
         self.only_if(PutCondition::Present)
     }
@@ -215,7 +219,7 @@ impl Change<'_, Put> {
 impl Change<'_, Put> {
     fn only_if(mut self, condition: PutCondition) -> Self {
         if self.what.condition != PutCondition::None {
-            self.key = Err(ClientError::Invalid("a put takes one condition".to_owned()));
+            self.key = Err(ClientError::Invalid("a put accepts only one condition".to_owned()));
         }
         self.what.condition = condition;
         self
@@ -223,14 +227,14 @@ impl Change<'_, Put> {
 }
 
 impl Change<'_, Delete> {
-    /// Only while the object has this revision; else `CONFLICT`.
+    /// Applies the delete only if the object has this revision; otherwise it fails with `CONFLICT`.
     pub fn if_revision(mut self, revision: u64) -> Self {
         self.what.if_revision = Some(revision);
         self
     }
 }
 
-/// The key that a change is for, and who asks.
+/// The key of a change, and the client that sends it.
 struct Target<'a> {
     client: &'a GridClient,
     collection: &'a CollectionName,
@@ -238,7 +242,7 @@ struct Target<'a> {
     rid: Option<&'a str>,
 }
 
-/// What a change asks of the client.
+/// The client call that performs a change.
 trait Command: Send {
     fn ask(self, of: Target<'_>) -> impl Future<Output = Result<Acknowledged>> + Send;
 }

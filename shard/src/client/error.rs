@@ -1,33 +1,33 @@
-//! What a client could not do.
+//! Client errors.
 
 use crate::protocol::{Code, Refusal};
 
-/// What a client could not do.
+/// An error from a client operation.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The grid refused; a change did not happen.
+    /// The grid refused the request; no change was applied.
     #[error(transparent)]
     Refused(Refusal),
-    /// No decisive answer before the deadline. A change may have happened; a repeat with the same
-    /// request id finds out, within `limits.rid_window` of the first attempt.
+    /// No decisive reply arrived before the deadline. A change may have been applied; to find out, retry with
+    /// the same request id within `limits.rid_window` of the first attempt.
     #[error("{}", unknown(waited, last.as_ref(), rid.as_deref()))]
     Unknown {
-        /// How long was waited.
+        /// The time spent waiting.
         waited: std::time::Duration,
-        /// The last refusal, when one came.
+        /// The last refusal, if any.
         last: Option<Refusal>,
         /// The request id of the change.
         rid: Option<String>,
     },
-    /// What was asked can't be: nothing was sent.
+    /// The request is invalid; nothing was sent.
     #[error("{0}")]
     Invalid(String),
-    /// A reply that can't be read.
-    #[error("a reply that is not understood: {0}")]
+    /// A reply could not be decoded.
+    #[error("malformed reply: {0}")]
     Malformed(String),
-    /// Events came faster than they were taken, some are lost.
-    #[error("events were lost: they came faster than they were taken")]
+    /// Events arrived faster than they were consumed, and some were lost.
+    #[error("events were lost: they arrived faster than they were consumed")]
     Lagged,
     /// The session failed.
     #[error(transparent)]
@@ -35,7 +35,7 @@ pub enum ClientError {
 }
 
 impl ClientError {
-    /// The grid's code, when it refused.
+    /// Returns the error code if the grid refused the request.
     pub fn code(&self) -> Option<Code> {
         match self {
             ClientError::Refused(refused) => Some(refused.code),
@@ -47,13 +47,13 @@ impl ClientError {
 fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&str>) -> String {
     let mut text = format!("no decisive answer within {waited:?}");
     match last {
-        Some(last) => text.push_str(&format!(", the last was {last}")),
-        None => text.push_str(": nobody serves it now, or the nodes have another root"),
+        Some(last) => text.push_str(&format!("; last refusal: {last}")),
+        None => text.push_str(": no node is currently serving the request, or the nodes use another root"),
     }
     if let Some(rid) = rid {
         text.push_str(&format!(
-            "; whether it happened is unknown, repeat it with rid {rid} within a minute of the first attempt \
-             (limits.rid_window), later look first"
+            "; the outcome is unknown: retry with rid {rid} within a minute of the first attempt \
+             (limits.rid_window); after that, read the key before retrying"
         ));
     }
     text

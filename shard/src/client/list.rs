@@ -1,4 +1,5 @@
-//! Listing page by page: each page is one consistent view of one partition, complete by its END.
+//! Paginated listing. Each page is a consistent view of one partition, and its END marker confirms that it is
+//! complete.
 
 use std::time::Instant;
 
@@ -10,53 +11,53 @@ use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::reply::{Answer, End, decode};
 use crate::protocol::{Effect, Plane, Refusal};
 
-/// What is listed.
+/// The selection of keys to list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selected {
     /// The collection.
     pub collection: CollectionName,
-    /// The object and entry chunks as zenoh takes them, such as `*` or `alice/**`.
+    /// The object and entry chunks in zenoh's syntax, such as `*` or `alice/**`.
     pub pattern: String,
-    /// The one partition that is asked; else all, one after the other.
+    /// The partition to list; with `None`, all partitions in turn.
     pub partition: Option<Partition>,
-    /// Values too, or keys alone.
+    /// Whether to return values as well as keys.
     pub values: bool,
-    /// How fresh.
+    /// The read consistency.
     pub consistency: Consistency,
-    /// Keys a page.
+    /// Number of keys per page.
     pub page: usize,
-    /// Only the objects that an index finds, in its order.
+    /// An index query, which restricts the list to the matching objects, in index order.
     pub find: Option<Find>,
 }
 
-/// What an index is asked for: a value, or a range. Values are JSON scalars, or text as it is.
+/// An index query for a value or a range. Values are JSON scalars or plain text.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Find {
-    /// The index.
+    /// The name of the index.
     pub index: String,
-    /// This value.
+    /// The exact value to match.
     pub eq: Option<String>,
-    /// From this value on.
+    /// The inclusive lower bound.
     pub ge: Option<String>,
-    /// Below this value.
+    /// The exclusive upper bound.
     pub lt: Option<String>,
 }
 
-/// A key of a page.
+/// A key in a page.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
     /// The key.
     pub key: ObjectKey,
-    /// Its value (empty when only keys were asked) and numbers.
+    /// The value (empty if only keys were requested) and its metadata.
     pub found: Found,
 }
 
 /// A page, in key order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Page {
-    /// The partition it is of.
+    /// The partition that the page belongs to.
     pub partition: Partition,
-    /// The partition's revision that it shows.
+    /// The partition revision that the page reflects.
     pub revision: u64,
     /// The collection's incarnation, in hexadecimal.
     pub incarnation: String,
@@ -64,7 +65,7 @@ pub struct Page {
     pub objects: Vec<Listed>,
 }
 
-/// A list under way.
+/// A list in progress.
 #[derive(Debug)]
 pub struct Lister<'a> {
     client: &'a GridClient,
@@ -75,14 +76,14 @@ pub struct Lister<'a> {
 }
 
 impl GridClient {
-    /// Lists what is selected; nothing is asked before the first page is.
+    /// Lists the selected keys. No request is sent until the first page is fetched.
     pub fn list(&self, selected: Selected) -> Lister<'_> {
         let partition = selected.partition.map_or(0, |partition| partition.0);
         let last_partition = selected.partition.map(|partition| partition.0);
         Lister { client: self, selected, partition, last_partition, cursor: None }
     }
 
-    /// How many keys are selected.
+    /// Returns the number of selected keys.
     ///
     /// # Errors
     /// As [`Lister::next_page`].
@@ -99,10 +100,11 @@ impl GridClient {
 }
 
 impl Lister<'_> {
-    /// The next page; `None` at the end. A page may be empty.
+    /// Returns the next page, or `None` at the end. A page may be empty.
     ///
     /// # Errors
-    /// What the grid refuses; [`ClientError::Unknown`] when a page did not come whole in time.
+    /// Fails if the grid refuses the request, or with [`ClientError::Unknown`] if no complete page arrives in
+    /// time.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
         let last = self.last().await?;
         if self.partition > last {
@@ -134,7 +136,7 @@ impl Lister<'_> {
         Ok(last)
     }
 
-    /// Repeats the request until a page is complete.
+    /// Retries the request until a complete page arrives.
     async fn page(&self, parameters: &[(&str, &str)]) -> Result<(Vec<Listed>, End)> {
         let client = self.client;
         let Selected { collection, pattern, consistency, find, .. } = &self.selected;
@@ -159,7 +161,7 @@ impl Lister<'_> {
                 return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
             }
             let mut call = call.clone();
-            // A page may take until the deadline: only silence is worth another attempt.
+            // A page may take until the deadline; only a query that ends without a result is worth retrying.
             call.timeout = left;
             let key = call.key.clone();
             match self.attempt(call).await? {
@@ -198,7 +200,7 @@ impl Lister<'_> {
                     return Ok(Ok((objects, end)));
                 }
                 Answer::End(end) => {
-                    let message = format!("{} keys came, END counts {}", objects.len(), end.count);
+                    let message = format!("received {} keys, but END counts {}", objects.len(), end.count);
                     return Err(ClientError::Malformed(message));
                 }
                 Answer::Refused(refused) => refusal = Some(refused),

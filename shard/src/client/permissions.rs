@@ -1,5 +1,5 @@
-//! What a login may do. A node drops a forbidden request without an answer, so a client with a login asks for its roles,
-//! and refuses such a request itself.
+//! The permissions of a login. A node drops a forbidden request without replying, so a client with a login
+//! fetches its roles and rejects such a request itself.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::{Code, Keys, Refusal};
 
-/// How long the node may take to list the roles. It answers from memory.
+/// Timeout for fetching the roles. The node replies from memory.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a role allows: the reply on `ROOT/@access/role-NAME`.
+/// The permissions of a role: the reply on `ROOT/@access/role-NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Role {
-    /// Its grants, as in the configuration.
+    /// The role's grants, as in the configuration.
     pub grants: Vec<serde_json::Value>,
     /// The key expressions that may be queried.
     pub query: Vec<String>,
@@ -30,14 +30,14 @@ pub struct Role {
 /// The roles of a login, by name.
 pub type Roles = BTreeMap<String, Role>;
 
-/// What a client is about to do with a key.
+/// An action on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Query,
     Subscribe,
 }
 
-/// The roles of a session's login, as far as they are known.
+/// The cached roles of a session's login.
 #[derive(Debug)]
 pub(super) struct Permissions {
     session: Arc<dyn Session>,
@@ -48,7 +48,7 @@ pub(super) struct Permissions {
 #[derive(Debug, Clone)]
 enum Known {
     NotAsked,
-    /// The node is of an earlier version, or was not connected.
+    /// The node runs an earlier version, or was not connected.
     NotAnswered,
     Roles(Arc<Roles>),
 }
@@ -58,7 +58,8 @@ impl Permissions {
         Arc::new(Permissions { session, keys, known: Mutex::new(Known::NotAsked) })
     }
 
-    /// Why the action is forbidden, before it is taken. Asks the node the first time, and before it refuses.
+    /// Checks an action in advance and returns the refusal if it is forbidden. Queries the node on first use,
+    /// and again before refusing.
     pub(super) async fn refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
         if !self.session.has_login() {
             return None;
@@ -71,7 +72,8 @@ impl Permissions {
         }
     }
 
-    /// The same after a request got no answer: the roles may have changed.
+    /// Checks an action against freshly fetched roles. Used after a request got no reply, because the roles
+    /// may have changed.
     pub(super) async fn current_refusal(&self, action: Action, key: &KeyExpr<'_>) -> Option<Refusal> {
         if !self.session.has_login() {
             return None;
@@ -85,7 +87,7 @@ impl Permissions {
         Some(Refusal::new(Code::Forbidden, format!("this login may not {verb} {key}: {reason}")))
     }
 
-    /// Asks the node. Its rules let only the replies for the login's own roles through.
+    /// Fetches the roles from the node, whose rules pass only the replies for the login's own roles.
     pub(super) async fn fetch(&self, timeout: Duration) -> Option<Arc<Roles>> {
         let roles = self.ask(timeout).await.map(Arc::new);
         *self.known.lock().unpoisoned() = roles.clone().map_or(Known::NotAnswered, Known::Roles);
@@ -107,7 +109,7 @@ impl Permissions {
     }
 }
 
-/// As zenoh's rules decide: one key expression of one role must include the key as a whole.
+/// Applies zenoh's rule: a single key expression of a single role must include the entire key.
 fn allows(roles: &Roles, action: Action, key: &keyexpr) -> bool {
     let mut granted = roles.values().flat_map(|role| match action {
         Action::Query => &role.query,

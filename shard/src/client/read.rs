@@ -8,15 +8,15 @@ use super::{ClientError, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Value};
 use crate::protocol::{Code, Plane};
 
-/// How fresh a read is.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Consistency {
-    /// The strongest that the collection offers.
+    /// The strongest level that the collection offers.
     #[default]
     Strongest,
-    /// Sees every write that was acknowledged before it.
+    /// Sees every write that was acknowledged before the read began.
     Linearizable,
-    /// What the serving replica has applied.
+    /// Sees the writes that the serving replica has applied.
     Local,
 }
 
@@ -30,31 +30,31 @@ impl Consistency {
     }
 }
 
-/// A value with its revisions and version. An entry has those of its object.
+/// A value with its revisions and version. An entry shares the revisions and version of its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     /// The value.
     pub value: Bytes,
-    /// Its zenoh encoding; empty when none was given.
+    /// The zenoh encoding; empty if none was given.
     pub encoding: String,
-    /// Its attachment; empty when none was given.
+    /// The attachment; empty if none was given.
     pub attachment: Bytes,
     /// The revision of the object's last change.
     pub revision: u64,
-    /// Of its first.
+    /// The revision of the object's first change.
     pub created_revision: u64,
-    /// How many changes it has seen.
+    /// The number of changes to the object.
     pub version: u64,
-    /// When the key ends, Unix milliseconds; 0 is never.
+    /// The expiry time of the key in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
     /// The collection's incarnation.
     pub incarnation: [u8; 16],
-    /// When it was committed.
+    /// The commit time.
     pub timestamp: Option<Timestamp>,
 }
 
 impl Found {
-    /// Whether there is a value: a list also shows objects that have entries only.
+    /// Returns whether there is a value. A list also includes objects that have only entries.
     pub fn has_value(&self) -> bool {
         self.encoding != Value::NONE_ENCODING
     }
@@ -76,10 +76,10 @@ impl Found {
 }
 
 impl GridClient {
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
-    /// `NOT_FOUND` when the key has no value; [`ClientError::Unknown`] when nobody could say.
+    /// `NOT_FOUND` if the key has no value; [`ClientError::Unknown`] if no decisive reply arrives.
     pub async fn get(
         &self,
         collection: &CollectionName,
@@ -94,7 +94,7 @@ impl GridClient {
         Found::read(self.ask(&question).await?)
     }
 
-    /// As [`GridClient::get`], with `None` for a key without value.
+    /// Like [`GridClient::get`], but returns `None` for a key without a value.
     ///
     /// # Errors
     /// As [`GridClient::get`], without `NOT_FOUND`.

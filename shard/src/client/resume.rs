@@ -1,6 +1,6 @@
-//! A watch that misses nothing. It begins with the retained changes from a revision on, and replays the missing ones
-//! whenever the revision jumps. Where the history does not reach back, the collection was created again, or the
-//! partition went back in time, it lists all keys and continues from there.
+//! A watch that misses no changes. It starts with the retained changes from a given revision, and replays
+//! missing ones whenever there is a gap in the revisions. If the history does not reach back far enough, the
+//! collection was recreated, or the partition went back in time, it lists all keys and continues from there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -16,35 +16,35 @@ use crate::object::{CollectionName, Partition};
 use crate::protocol::reply::{Answer, End, decode};
 use crate::protocol::{Code, Plane, Refusal};
 
-/// Changes of the first page of a replay, and of a page of a list.
+/// Number of changes in the first page of a replay, and in each page of a list.
 const PAGE: usize = 1000;
-/// Pages of a replay are about as large as this, by the changes of the one before: large enough that asking costs
-/// little, and small enough to be held twice.
+/// Target size of a replay page, estimated from the previous page: large enough to amortize the request, and
+/// small enough to hold two pages in memory.
 const PAGE_BYTES: usize = 8 << 20;
-/// The fewest and the most changes of a page.
+/// Minimum and maximum number of changes per page.
 const PAGES: RangeInclusive<usize> = 16..=20_000;
-/// What a change takes beside its value.
+/// Size of a change, excluding its value.
 const CHANGE_BYTES: usize = 256;
-/// After so long without an event a watch asks for missed ones: a lost connection is not reported.
+/// Idle time after which a watch queries for missed events, because a lost connection is not reported.
 const QUIET: Duration = Duration::from_secs(5);
 
-/// How a change became known.
+/// The source of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
-    /// As it was published.
+    /// Received live, as it was published.
     Live,
-    /// From the history.
+    /// Replayed from the history.
     Replayed,
-    /// By a list of the present values: the changes before are not known.
+    /// Taken from a list of the current values; earlier changes are unknown.
     Listed,
 }
 
 /// The position of a watch in a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The next revision that it takes.
+    /// The next expected revision.
     pub next: u64,
-    /// Of this incarnation, in hexadecimal; `None` before it saw one.
+    /// The incarnation that the revision belongs to, in hexadecimal; `None` until one is known.
     pub incarnation: Option<String>,
 }
 
@@ -56,22 +56,22 @@ pub struct Resumed<'a> {
     pattern: String,
     live: Watch,
     places: BTreeMap<Partition, Place>,
-    /// Partitions that may have more in their history.
+    /// Partitions whose history may contain more changes.
     behind: BTreeSet<Partition>,
     listing: Option<(Partition, Lister<'a>)>,
-    /// Changes that were taken off the network together, and how they became known.
+    /// Buffered changes that were received together, and their source.
     ready: (Seen, std::vec::IntoIter<Event>),
-    /// Changes that the next page of a replay may have.
+    /// Maximum number of changes in the next page of a replay.
     page: usize,
-    /// The next page, requested while the present one is read.
+    /// The next page, prefetched while the current one is consumed.
     ahead: Option<(Partition, Place, Replies)>,
 }
 
 impl GridClient {
-    /// Watches what matches `pattern` from revision `from` of each partition on.
+    /// Watches the keys that match `pattern`, starting at revision `from` in each partition.
     ///
     /// # Errors
-    /// When the pattern is none, the session fails, or `@meta` does not answer.
+    /// Fails if the pattern is invalid, the session fails, or `@meta` does not reply.
     pub async fn resume(
         &self,
         collection: &CollectionName,
@@ -80,7 +80,7 @@ impl GridClient {
         from: u64,
     ) -> Result<Resumed<'_>> {
         let live = self.watch(collection, pattern)?;
-        // After the subscription: changes that are not in a replay come as events.
+        // Subscribe first, so that changes that a replay misses arrive as events.
         let meta = self.meta(collection).await?;
         let partitions: Vec<Partition> = match partition {
             Some(partition) => vec![partition],
@@ -103,16 +103,18 @@ impl GridClient {
 }
 
 impl Resumed<'_> {
-    /// Its positions: enough to resume it later.
+    /// Returns the positions of the watch, which suffice to resume it later.
     pub fn places(&self) -> &BTreeMap<Partition, Place> {
         &self.places
     }
 
-    /// The next change, each once and in the order of its partition; `None` when the session is closed.
-    /// Replayed values share the memory of the pack that they came in, some 64 KiB: copy those that you keep.
+    /// Returns the next change, or `None` when the session is closed. Each change is returned once, in order
+    /// within its partition. Replayed values share the memory of the pack that they arrived in, about 64 KiB,
+    /// so copy any that you keep.
     ///
     /// # Errors
-    /// What the grid refuses, or no answer within the client's deadline; it can be called again.
+    /// Fails if the grid refuses a request or does not reply before the client's deadline. The call can be
+    /// retried.
     pub async fn next(&mut self) -> Result<Option<(Seen, Event)>> {
         loop {
             if let (seen, Some(event)) = (self.ready.0, self.ready.1.next()) {
@@ -147,7 +149,8 @@ impl Resumed<'_> {
         }
     }
 
-    /// The event, if it is the next one; after a jump the missing ones are replayed.
+    /// Returns the event if it is the next in sequence. After a gap, schedules a replay of the missing
+    /// changes.
     fn take(&mut self, event: Event) -> Option<Event> {
         let place = self.places.get_mut(&event.partition)?;
         let same = place.incarnation.as_deref() == Some(hex(&event.found).as_str());
@@ -158,7 +161,8 @@ impl Resumed<'_> {
             place.next += 1;
             return Some(event);
         }
-        // A jump: changes that were lost, or of keys that do not match. The history has this one too.
+        // A gap means that changes were lost or belong to keys that do not match. The replay also includes
+        // this event.
         self.behind.insert(event.partition);
         None
     }
@@ -178,7 +182,7 @@ impl Resumed<'_> {
                 if whole {
                     self.behind.remove(&partition);
                 } else {
-                    // What fails here is asked again when it is due.
+                    // A failed prefetch is retried when the page is needed.
                     let replies = self.page(partition, &place).ok();
                     let replies = replies.and_then(|call| self.client.session.call(call).ok());
                     self.ahead = replies.map(|replies| (partition, place.clone(), replies));
@@ -194,7 +198,7 @@ impl Resumed<'_> {
         }
     }
 
-    /// Starts again in a partition, with a list of its keys.
+    /// Restarts a partition by listing its keys.
     fn list(&mut self, partition: Partition) {
         let selected = Selected {
             collection: self.collection.clone(),
@@ -211,7 +215,7 @@ impl Resumed<'_> {
         self.listing = Some((partition, self.client.list(selected)));
     }
 
-    /// Asks for the page that begins at a place.
+    /// Builds the request for the page that begins at `place`.
     fn page(&self, partition: Partition, place: &Place) -> Result<Call> {
         let (from, limit) = (place.next.to_string(), self.page.to_string());
         let mut given = vec![("from", from.as_str()), ("limit", limit.as_str()), ("pack", "1"), ("end", "1")];
@@ -219,11 +223,11 @@ impl Resumed<'_> {
         let keys = &self.client.options.keys;
         let key = keys.matching(Plane::Event, &self.collection, partition, &self.pattern).map_err(invalid)?;
         let call = self.client.call(key, &given);
-        // A page may take until the deadline: only silence is worth another attempt.
+        // A page may take until the deadline; only a query that ends without a result is worth retrying.
         Ok(Call { timeout: self.client.options.deadline, ..call })
     }
 
-    /// Takes a page of the list; what changed since its first page is replayed from there.
+    /// Buffers a page of the list. Changes made since the first page are replayed afterwards.
     fn listed(&mut self, page: super::Page, partition: Partition) {
         if self.places[&partition].incarnation.is_none() {
             let place = Place { next: page.revision + 1, incarnation: Some(page.incarnation) };
@@ -231,13 +235,13 @@ impl Resumed<'_> {
         }
         let event =
             |listed: super::Listed| Event { partition, key: listed.key, deleted: false, found: listed.found };
-        // An object without a value is no change of a key.
+        // An object without a value produces no event.
         let keys = page.objects.into_iter().filter(|listed| listed.found.has_value());
         let events: Vec<_> = keys.map(event).collect();
         self.ready = (Seen::Listed, events.into_iter());
     }
 
-    /// Asks until a replay comes whole; `asked` are the answers to a first attempt.
+    /// Retries until a complete replay page arrives. `asked` holds the replies to a first attempt.
     async fn ask(&self, call: Call, mut asked: Option<Replies>) -> Result<(Vec<Event>, End)> {
         let start = Instant::now();
         let deadline = self.client.options.deadline;
@@ -273,7 +277,7 @@ impl Resumed<'_> {
     }
 }
 
-/// How many changes the next page has, by the size of those of the last one.
+/// Returns the number of changes to request in the next page, based on the sizes in the previous one.
 fn next_page(changes: usize, bytes: usize) -> usize {
     let mean = bytes / changes.max(1) + CHANGE_BYTES;
     (PAGE_BYTES / mean).clamp(*PAGES.start(), *PAGES.end())

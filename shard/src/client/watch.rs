@@ -1,4 +1,4 @@
-//! Committed changes as they come: each once, in order of its partition.
+//! A live stream of committed changes. Each is delivered once, in order within its partition.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::{ClientError, Found, GridClient, Result, invalid, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal};
 
-/// Events that wait to be taken; more are lost, and the watch says so.
+/// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
 const QUEUE: usize = 65_536;
 
 /// A committed change of a key.
@@ -23,9 +23,9 @@ pub struct Event {
     pub partition: Partition,
     /// The key.
     pub key: ObjectKey,
-    /// A delete; else a put.
+    /// Whether the change is a delete rather than a put.
     pub deleted: bool,
-    /// The value of a put, and the change's numbers.
+    /// The value of a put, and the metadata of the change.
     pub found: Found,
 }
 
@@ -37,7 +37,7 @@ pub struct Watch {
     lost: Arc<AtomicBool>,
     /// The revision and the commit time of the last event of each partition and incarnation.
     seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
-    /// The first event after a partition went back in time, which follows the error that says so.
+    /// The first event after a partition went back in time. It is returned after the error that reports this.
     held: Option<Event>,
     /// The subscribed key, until it is known that the login may subscribe to it.
     unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
@@ -45,10 +45,10 @@ pub struct Watch {
 }
 
 impl GridClient {
-    /// Watches what matches `pattern`, the object and entry chunks as zenoh takes them, such as `**`.
+    /// Watches the keys that match `pattern`: the object and entry chunks in zenoh's syntax, such as `**`.
     ///
     /// # Errors
-    /// When the pattern is none, or the session fails.
+    /// Fails if the pattern is invalid or the session fails.
     pub fn watch(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
         let key = self
             .options
@@ -79,13 +79,13 @@ impl GridClient {
 }
 
 impl Watch {
-    /// The next change; `None` when the session is closed. Cancel-safe. What a new server of a
-    /// partition publishes again is dropped.
+    /// Returns the next change, or `None` when the session is closed. Cancel-safe. Events that a partition's
+    /// new server republishes are dropped.
     ///
     /// # Errors
-    /// [`ClientError::Lagged`] once for events that were lost here. `COMPACTED` once when the watch is ahead of a
-    /// partition, whose data were restored from an earlier copy: list it again. The watch continues after both.
-    /// `FORBIDDEN` when no role of the login covers the pattern.
+    /// [`ClientError::Lagged`] once after events were dropped locally. `COMPACTED` once if the watch is ahead
+    /// of a partition whose data was restored from an earlier copy; list that partition again. The watch
+    /// continues after both. `FORBIDDEN` if no role of the login covers the pattern.
     pub async fn next(&mut self) -> Result<Option<Event>> {
         if let Some(event) = self.held.take() {
             return Ok(Some(event));
@@ -111,7 +111,7 @@ impl Watch {
                 *seen = (revision, time);
                 return Ok(Some(event));
             }
-            // An event that is published again has its first commit time. A later time means another change.
+            // A republished event keeps its original commit time, so a later time means a different change.
             if time > seen.1 {
                 let message =
                     format!("partition {partition} went back from revision {} to {revision}", seen.0);
@@ -122,12 +122,12 @@ impl Watch {
         }
     }
 
-    /// The partition that went back in time, after [`Watch::next`] has returned `COMPACTED`.
+    /// Returns the partition that went back in time, after [`Watch::next`] has returned `COMPACTED`.
     pub(super) fn went_back(&self) -> Option<Partition> {
         self.held.as_ref().map(|event| event.partition)
     }
 
-    /// Forgets the position in a partition, which is listed again.
+    /// Clears the position in a partition that is being listed again.
     pub(super) fn reset(&mut self, partition: Partition) {
         self.seen.retain(|(of, _), _| *of != partition);
     }

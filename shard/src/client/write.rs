@@ -10,32 +10,32 @@ use crate::protocol::Plane;
 use crate::protocol::limits::check_encoding;
 use crate::protocol::refusal::JSON;
 
-/// A value to be put.
+/// A value to write, with its options.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Put {
     /// The value.
     pub value: Bytes,
-    /// Its zenoh encoding; empty for none.
+    /// The zenoh encoding; empty for none.
     pub encoding: String,
-    /// Its attachment.
+    /// The attachment.
     pub attachment: Option<Bytes>,
-    /// When it ends, as the parameter `ttl` has it: `30s`.
+    /// The time to live, in the syntax of the `ttl` parameter, such as `30s`.
     pub ttl: Option<String>,
-    /// What must hold.
+    /// The precondition.
     pub condition: PutCondition,
 }
 
 impl Put {
-    /// A value and nothing else.
+    /// Creates a put with a value and no options.
     pub fn value(value: impl Into<Bytes>) -> Self {
         Put { value: value.into(), ..Put::default() }
     }
 }
 
-/// What must hold for a put.
+/// The precondition of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum PutCondition {
-    /// Nothing.
+    /// No precondition.
     #[default]
     None,
     /// The object has this revision.
@@ -49,25 +49,25 @@ pub enum PutCondition {
 /// An acknowledged change: durable on a quorum and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledged {
-    /// The request id it was sent with.
+    /// The request id that the change was sent with.
     pub rid: String,
-    /// The object's revision after it.
+    /// The object's revision after the change.
     pub revision: u64,
-    /// Of the object's first change.
+    /// The revision of the object's first change.
     pub created_revision: u64,
-    /// How many changes the object has seen.
+    /// The number of changes to the object.
     pub version: u64,
-    /// When the key ends, Unix milliseconds; 0 is never.
+    /// The expiry time of the key in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
-    /// The new value of an increment; else empty.
+    /// The new value after an increment; otherwise empty.
     pub value: Bytes,
 }
 
 impl GridClient {
-    /// Sets a value. Without `rid` one is generated, the same for all repeats.
+    /// Sets a value. If `rid` is `None`, one is generated and used for all retries.
     ///
     /// # Errors
-    /// What the grid refuses, such as `CONFLICT`; [`ClientError::Unknown`] when nobody could say.
+    /// A refusal by the grid, such as `CONFLICT`; [`ClientError::Unknown`] if no decisive reply arrives.
     pub async fn put(
         &self,
         collection: &CollectionName,
@@ -91,7 +91,7 @@ impl GridClient {
         self.command(collection, key, parameters, Some((put.value, put.encoding, put.attachment)), rid).await
     }
 
-    /// Deletes an object with its entries, or one entry. What is absent is deleted already.
+    /// Deletes an object with its entries, or a single entry. Deleting an absent key succeeds.
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -108,7 +108,7 @@ impl GridClient {
         self.command(collection, key, parameters, None, rid).await
     }
 
-    /// Adds to a decimal integer kept as text; the new value is in the answer.
+    /// Adds to a decimal integer stored as text. The reply contains the new value.
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -123,7 +123,7 @@ impl GridClient {
         self.command(collection, key, vec![("op", "increment"), ("by", &by)], None, rid).await
     }
 
-    /// Sets a new time to live (`30s`), or none (`none`).
+    /// Sets a new time to live (`30s`), or removes it (`none`).
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -137,7 +137,8 @@ impl GridClient {
         self.command(collection, key, vec![("op", "touch"), ("ttl", ttl)], None, rid).await
     }
 
-    /// Runs a transaction over objects of one partition; the JSON of docs/protocol.md, Transactions, in and out.
+    /// Runs a transaction on objects of one partition. The body and the result are JSON as described in
+    /// docs/protocol.md, Transactions.
     ///
     /// # Errors
     /// As [`GridClient::put`].
@@ -158,7 +159,8 @@ impl GridClient {
         wire::json(&self.ask(&question).await?)
     }
 
-    /// How long an attempt waits. A busy node then knows what nobody waits for any more, and need not do it beside its repeat.
+    /// Returns the timeout of an attempt as a request parameter. It lets a busy node skip a request that the
+    /// client no longer waits for, instead of processing both the request and its retry.
     fn patience(&self) -> String {
         format!("{}ms", self.options.attempt.as_millis().max(1))
     }
@@ -172,7 +174,7 @@ impl GridClient {
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
         if rid.is_some_and(|rid| rid.is_empty() || rid.len() > 64) {
-            return Err(ClientError::Invalid("a rid has 1 to 64 bytes".into()));
+            return Err(ClientError::Invalid("invalid rid: must be 1 to 64 bytes".into()));
         }
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
         let patience = self.patience();

@@ -1,5 +1,6 @@
-//! The last answers of the administration, by request id. They are a record of their own, changed in the same transaction
-//! as the records that the request changes. So a repeated request gets the first answer, on every node.
+//! Recent replies to administrative requests, by request id. They are stored in their own record, which is
+//! updated in the same transaction as the records that the request changes. A retried request therefore gets
+//! the original reply on every node.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -7,10 +8,10 @@ use serde_json::Value;
 use crate::cluster::records::{self, Revised};
 use crate::state::Operation;
 
-/// Answers that are kept at most; the oldest go first.
+/// Maximum number of stored replies; the oldest are evicted first.
 const MOST: usize = 128;
 
-/// The record: the oldest first.
+/// The record of replies, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Answers {
     given: Vec<Answered>,
@@ -19,40 +20,41 @@ pub struct Answers {
 /// A request that was answered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered {
-    /// Its id.
+    /// The request id.
     pub rid: String,
-    /// What it asked for: two requests are the same when this is.
+    /// The requested command. Two requests are the same if their commands are equal.
     pub command: String,
-    /// When, Unix milliseconds.
+    /// The time of the reply, in Unix milliseconds.
     pub unix_ms: u64,
-    /// What was answered.
+    /// The reply.
     pub answer: FirstAnswer,
 }
 
-/// An answer that is kept.
+/// A stored reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FirstAnswer {
-    /// It is done, with this result.
+    /// The request succeeded with this result.
     Done(Value),
-    /// It was refused for what the records held.
+    /// The request was refused because of the state of the records.
     Refused {
-        /// The code on the wire.
+        /// The error code on the wire.
         code: String,
-        /// In words.
+        /// The error message.
         message: String,
     },
 }
 
 impl Answers {
-    /// The answer to a request id within the window before now.
+    /// Returns the reply to a request id, if it was given within the last `window_ms`.
     pub fn first(&self, rid: &str, now_ms: u64, window_ms: u64) -> Option<&Answered> {
         let since = now_ms.saturating_sub(window_ms);
         self.given.iter().rev().find(|answered| answered.rid == rid && answered.unix_ms >= since)
     }
 }
 
-/// The transaction that also remembers an answer after those `before` it, and forgets what is older than the window.
+/// Extends a transaction so that it also appends a reply to those in `before` and drops replies older than
+/// the window.
 #[must_use]
 pub fn remember(
     before: Option<&Revised<Answers>>,

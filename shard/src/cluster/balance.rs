@@ -1,18 +1,18 @@
-//! Balance: nodes hold as many replicas as each other, and are first in the records of as many partitions. The first replica
-//! is the one that is to serve.
+//! Balancing: every node holds the same number of replicas, and is the first replica of the same number of
+//! partitions. The first replica is the preferred server.
 //!
-//! Even means that the counts of any two nodes differ by one at most, within each collection, and over all collections as
-//! far as that allows. Only what makes them more even moves.
+//! Balanced means that the counts of any two nodes differ by at most one within each collection, and across
+//! all collections as far as that allows. Only moves that improve the balance are made.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::cluster::{NodeRecord, ShardRecord};
 use crate::object::NodeId;
 
-/// For how many pairs of nodes a way through other nodes is looked for, when nothing can move directly.
+/// Maximum number of node pairs for which a chain through other nodes is searched when no direct move exists.
 const MOST_CHAINS: usize = 8;
 
-/// How many replicas, or partitions to serve, each node has: in one collection, and in all.
+/// The number of replicas, or of partitions to serve, per node: in one collection and in total.
 #[derive(Debug, Clone, Default)]
 pub struct Load {
     collection: BTreeMap<NodeId, usize>,
@@ -20,7 +20,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Counts what the nodes have in all collections.
+    /// Counts the load of each node across all collections.
     pub(super) fn of_all(nodes: impl IntoIterator<Item = NodeId>) -> Self {
         let mut load = Load::default();
         nodes.into_iter().for_each(|node| load.add(node));
@@ -28,7 +28,7 @@ impl Load {
         load
     }
 
-    /// Turns to another collection, of which the nodes have this.
+    /// Switches to another collection, whose load is given by `nodes`.
     pub(super) fn begin_collection(&mut self, nodes: impl IntoIterator<Item = NodeId>) {
         self.collection.clear();
         nodes.into_iter().for_each(|node| *self.collection.entry(node).or_default() += 1);
@@ -45,19 +45,19 @@ impl Load {
         }
     }
 
-    /// Sorts a node with less to do before one with more.
+    /// Returns a key that sorts less loaded nodes first.
     pub(super) fn of(&self, node: NodeId) -> (usize, usize) {
         let count = |counts: &BTreeMap<NodeId, usize>| counts.get(&node).copied().unwrap_or(0);
         (count(&self.collection), count(&self.all))
     }
 
-    /// Whether it is more even when one of `from` goes to `to`.
+    /// Returns whether moving one unit of load from `from` to `to` improves the balance.
     fn gains(&self, from: NodeId, to: NodeId) -> bool {
         let ((from, all_from), (to, all_to)) = (self.of(from), self.of(to));
         from >= to + 2 || (from == to + 1 && all_from >= all_to + 2)
     }
 
-    /// Every pair of nodes between which something should move, the most uneven first.
+    /// Returns every pair of nodes between which load should move, the most unbalanced first.
     fn uneven(&self, nodes: &[NodeId]) -> Vec<(NodeId, NodeId)> {
         let mut most = nodes.to_vec();
         most.sort_by_key(|node| std::cmp::Reverse(self.of(*node)));
@@ -71,7 +71,7 @@ impl Load {
     }
 }
 
-/// One replica of a partition goes to another node.
+/// A move of one replica of a partition to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Move {
     pub(super) partition: usize,
@@ -79,7 +79,8 @@ pub(super) struct Move {
     pub(super) to: NodeId,
 }
 
-/// The moves that make a collection's replicas even, at most one of each partition, and only such as `may` happen.
+/// Returns the moves that balance a collection's replicas: at most one per partition, and only moves that
+/// `may` allows.
 pub(super) fn even_out(
     shards: &[ShardRecord],
     nodes: &[NodeRecord],
@@ -119,8 +120,8 @@ pub(super) fn even_out(
     moves
 }
 
-/// The shortest chain of moves after which `from` holds one replica less and `to` one more, where no partition can go from the
-/// one to the other.
+/// Returns the shortest chain of moves after which `from` holds one replica fewer and `to` one more. Used
+/// when no partition can move directly between them.
 fn chain(
     from: NodeId,
     to: NodeId,
@@ -151,7 +152,7 @@ fn chain(
     chains.remove(&to)
 }
 
-/// In how many zones these nodes are; one without a zone is in one of its own.
+/// Returns the number of zones that these nodes span. A node without a zone counts as its own zone.
 fn zones_of(zones: &BTreeMap<NodeId, &str>, nodes: impl Iterator<Item = NodeId>) -> usize {
     let (mut known, mut alone) = (BTreeSet::new(), 0);
     for node in nodes {
@@ -163,8 +164,9 @@ fn zones_of(zones: &BTreeMap<NodeId, &str>, nodes: impl Iterator<Item = NodeId>)
     known.len() + alone
 }
 
-/// Has the nodes serve equally many partitions of a collection. The first replica of a partition is the one that is to
-/// serve it. `load` counts the first replicas of all collections, this one with them; `may` says which nodes should serve.
+/// Reorders replicas so that the nodes serve equally many partitions of a collection. The first replica of a
+/// partition is its preferred server. `load` counts the first replicas of all collections, including this
+/// one; `may` selects the nodes that should serve.
 pub(super) fn even_serving(shards: &mut [ShardRecord], load: &mut Load, may: impl Fn(NodeId) -> bool) {
     load.begin_collection(Vec::new());
     shards.iter().filter_map(|shard| shard.replicas.first()).for_each(|first| load.remove(first.node));
@@ -192,8 +194,9 @@ pub(super) fn even_serving(shards: &mut [ShardRecord], load: &mut Load, may: imp
     }
 }
 
-/// The fewest transfers of leadership, each a partition and its new leader, after which `from` serves one less and `to` one
-/// more. They may pass through a third node, which gains one partition and loses another.
+/// Returns the fewest leadership transfers, each a partition and its new leader, after which `from` serves
+/// one partition fewer and `to` one more. They may pass through a third node, which gains one partition and
+/// loses another.
 fn leader_transfers(
     shards: &[ShardRecord],
     from: NodeId,
@@ -234,7 +237,7 @@ mod tests {
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
-    /// How far apart the nodes in service are in what they hold, and in what they serve.
+    /// Returns the largest differences between nodes in service, in replicas held and in partitions served.
     fn spread<'a>(map: &ClusterMap, shards: impl Iterator<Item = &'a ShardRecord>) -> (usize, usize) {
         let (mut holds, mut serves) = (BTreeMap::new(), BTreeMap::new());
         for shard in shards {

@@ -1,4 +1,4 @@
-//! A collection as its creator describes it.
+//! The specification of a collection.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use crate::object::{CollectionName, EntryName};
 use crate::quantity::{Period, Size};
 use crate::state::{IndexSource, IndexSpec, Retain, Settings};
 
-/// Whether changes are published, and how many are kept to be replayed.
+/// Whether changes are published, and how many are retained for replay.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct EventsSpec {
-    /// Publish every committed change, and keep it.
+    /// Whether to publish and retain every committed change.
     pub enabled: bool,
-    /// For how long.
+    /// The retention limits.
     pub retain: RetainSpec,
 }
 
@@ -29,15 +29,15 @@ impl Default for EventsSpec {
     }
 }
 
-/// How much history each partition keeps: the newest changes that are within all three.
+/// History retention of each partition: the newest changes within all three limits are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetainSpec {
-    /// Changes, at least 1.
+    /// Maximum number of changes, at least 1.
     pub count: u64,
-    /// Bytes, at least 1; the last change is kept however large.
+    /// Maximum size in bytes, at least 1. The last change is kept regardless of its size.
     pub bytes: Size,
-    /// Age, at least 1s.
+    /// Maximum age, at least 1s.
     pub age: Period,
 }
 
@@ -65,25 +65,25 @@ impl RetainSpec {
     }
 }
 
-/// Partitions of a collection when its creator names no number.
+/// Default number of partitions of a collection.
 pub const DEFAULT_PARTITIONS: u32 = 4;
-/// The most partitions a collection can have.
+/// Maximum number of partitions of a collection.
 pub const MAX_PARTITIONS: u32 = 1024;
-/// The most indexes a collection can have.
+/// Maximum number of indexes of a collection.
 pub const MAX_INDEXES: usize = 16;
-/// The most replicas a partition can have.
+/// Maximum number of replicas of a partition.
 pub const MAX_REPLICAS: u32 = 7;
 
 /// A secondary index: `{name, path}` or `{name, entry}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct IndexRecord {
-    /// What queries call it: `[a-z0-9][a-z0-9_-]{0,62}`.
+    /// The name used in queries: `[a-z0-9][a-z0-9_-]{0,62}`.
     pub name: String,
     /// A JSON pointer (RFC 6901) into the object's own value, such as `/age`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// The entry whose value the object is found by.
+    /// The entry whose value is indexed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entry: Option<String>,
 }
@@ -106,38 +106,39 @@ impl IndexRecord {
     }
 }
 
-/// RFC 6901: empty, or behind each `/` a name, in which `~` begins `~0` or `~1`.
+/// Checks RFC 6901 syntax: empty, or a sequence of names that each follow a `/` and in which `~` occurs only
+/// as `~0` or `~1`.
 fn is_pointer(path: &str) -> bool {
     let escapes = path.split('~').skip(1).all(|behind| behind.starts_with(['0', '1']));
     escapes && (path.is_empty() || path.starts_with('/'))
 }
 
-/// A collection as described at its creation. Partitions never change.
+/// The specification of a collection, given at its creation. The number of partitions never changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CollectionSpec {
     /// The name.
     pub name: String,
-    /// How many partitions, 1..=1024.
+    /// Number of partitions, 1..=1024.
     #[serde(default = "default_partitions")]
     pub partitions: u32,
-    /// How many replicas a partition has, 1..=7 and no more than there are nodes. Absent: 3, or as
-    /// many as there are nodes; 1 for replication `none`.
+    /// Number of replicas per partition, 1..=7 and at most the number of nodes. Defaults to 3, or the number
+    /// of nodes if there are fewer; 1 for replication `none`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
-    /// How they are replicated.
+    /// The replication kind.
     #[serde(default)]
     pub replication: Replication,
-    /// Events of changes.
+    /// Change event settings.
     #[serde(default)]
     pub events: EventsSpec,
     /// Secondary indexes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexRecord>,
-    /// What is remembered of deletions; for replication `eventual` alone.
+    /// Retention of deletions; only for replication `eventual`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstones: Option<TombstonesSpec>,
-    /// What it takes.
+    /// The limits of the collection.
     #[serde(default, skip_serializing_if = "LimitsSpec::is_empty")]
     pub limits: LimitsSpec,
 }
@@ -146,40 +147,40 @@ fn default_partitions() -> u32 {
     DEFAULT_PARTITIONS
 }
 
-/// What of a collection is to change; what is not given stays.
+/// An update of a collection. Omitted fields are unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CollectionUpdate {
-    /// Its name, if given at all.
+    /// The name. If given, it must equal the current name.
     pub name: Option<String>,
-    /// Fixed at creation: only what it is may be given.
+    /// Fixed at creation. If given, it must equal the current value.
     pub partitions: Option<u32>,
-    /// How many replicas a partition has.
+    /// Number of replicas per partition.
     pub replicas: Option<u32>,
-    /// Fixed at creation: only what it is may be given.
+    /// Fixed at creation. If given, it must equal the current value.
     pub replication: Option<Replication>,
-    /// Events, whole.
+    /// Event settings, replaced as a whole.
     pub events: Option<EventsSpec>,
-    /// Indexes, all of them: what is not among them is dropped.
+    /// The complete list of indexes. Indexes that are not listed are dropped.
     pub indexes: Option<Vec<IndexRecord>>,
-    /// What is remembered of deletions, whole.
+    /// Retention of deletions, replaced as a whole.
     pub tombstones: Option<TombstonesSpec>,
-    /// What it takes, whole: a limit that is not among them is the node's again.
+    /// Limits, replaced as a whole. An omitted limit reverts to the node's limit.
     pub limits: Option<LimitsSpec>,
 }
 
 impl CollectionUpdate {
-    /// The description of a collection after it.
+    /// Returns the specification of the collection after this update.
     ///
     /// # Errors
-    /// Says what can't change, or which value is wrong.
+    /// Names the field that cannot change, or the invalid value.
     pub fn apply(self, to: &CollectionSpec) -> Result<CollectionSpec, SpecError> {
         if self.name.as_ref().is_some_and(|name| *name != to.name) {
             return Err(SpecError::Invalid(format!("the name of collection {} can't change", to.name)));
         }
         if self.partitions.is_some_and(|partitions| partitions != to.partitions) {
             return Err(SpecError::Invalid(format!(
-                "partitions are fixed at creation, to {}",
+                "partitions are fixed at creation; this collection has {}",
                 to.partitions
             )));
         }
@@ -200,10 +201,10 @@ impl CollectionUpdate {
 }
 
 impl CollectionSpec {
-    /// Checks everything that does not depend on the cluster; gives the parsed name.
+    /// Validates everything that does not depend on the cluster, and returns the parsed name.
     ///
     /// # Errors
-    /// Says which value is wrong and what is allowed.
+    /// Names the invalid value and the allowed values.
     pub fn validate(&self) -> Result<CollectionName, SpecError> {
         let name =
             CollectionName::parse(&self.name).map_err(|refused| SpecError::Invalid(refused.to_string()))?;
@@ -220,7 +221,7 @@ impl CollectionSpec {
         }
         if let (Replication::None, Some(replicas @ 2..)) = (self.replication, self.replicas) {
             return Err(SpecError::Invalid(format!(
-                "replicas is {replicas}, a collection of replication none has 1"
+                "replicas is {replicas}, must be 1 for replication none"
             )));
         }
         self.events.retain.validate()?;
@@ -229,7 +230,9 @@ impl CollectionSpec {
         }
         if self.indexes.len() > MAX_INDEXES {
             let count = self.indexes.len();
-            return Err(SpecError::Invalid(format!("indexes are {count}, must be at most {MAX_INDEXES}")));
+            return Err(SpecError::Invalid(format!(
+                "{count} indexes are given, but at most {MAX_INDEXES} are allowed"
+            )));
         }
         let mut names = HashSet::new();
         for index in &self.indexes {
@@ -242,7 +245,7 @@ impl CollectionSpec {
         Ok(name)
     }
 
-    /// What it means for the state of each partition.
+    /// Returns the settings for the state of each partition.
     pub fn settings(&self) -> Settings {
         let RetainSpec { count, bytes, age } = &self.events.retain;
         let age_ms = u64::try_from(age.duration().as_millis()).unwrap_or(u64::MAX);
@@ -251,16 +254,17 @@ impl CollectionSpec {
         Settings { history: self.events.enabled.then_some(retain), indexes }
     }
 
-    /// What is remembered of deletions, said or not; `None` where time does not decide it.
+    /// Returns the configured or default retention of deletions, or `None` if their retention is not
+    /// time-based.
     pub fn tombstones(&self) -> Option<TombstonesSpec> {
         let is_eventual = self.replication == Replication::Eventual;
         is_eventual.then(|| self.tombstones.clone().unwrap_or_default())
     }
 
-    /// The replicas a partition gets on so many nodes.
+    /// Returns the number of replicas per partition in a cluster of `nodes` nodes.
     ///
     /// # Errors
-    /// When more are asked for than there are nodes.
+    /// Fails if more replicas are requested than there are nodes.
     pub fn replicas_on(&self, nodes: usize) -> Result<usize, SpecError> {
         let usual = if self.replication == Replication::None { 1 } else { 3 };
         let replicas = self.replicas.map_or_else(|| nodes.min(usual), |asked| asked as usize);
@@ -294,7 +298,7 @@ mod tests {
             (r#"{"name":"u","partitions":0}"#, "partitions is 0"),
             (r#"{"name":"u","partitions":4096}"#, "1 to 1024"),
             (r#"{"name":"u","replicas":9}"#, "replicas is 9"),
-            (r#"{"name":"u","replication":"none","replicas":2}"#, "of replication none has 1"),
+            (r#"{"name":"u","replication":"none","replicas":2}"#, "must be 1 for replication none"),
             (r#"{"name":"u","events":{"retain":{"count":0}}}"#, "events.retain.count is 0"),
             (r#"{"name":"u","events":{"retain":{"age":"10ms"}}}"#, "events.retain.age is 10ms"),
             (

@@ -1,9 +1,9 @@
-//! Why a description of a collection, or a change of the cluster, is refused.
+//! Errors for invalid collection specifications and refused cluster changes.
 
-/// Why a description was refused.
+/// Why a collection specification was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// A value is impossible.
+    /// A value is invalid.
     #[error("{0}")]
     Invalid(String),
 }
@@ -11,25 +11,26 @@ pub enum SpecError {
 /// Why a change of the cluster was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The request is wrong.
+    /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// No collection of the name.
+    /// No collection has this name.
     #[error("no collection {0:?}")]
     NoCollection(String),
-    /// What was named does not exist.
+    /// The named item does not exist.
     #[error("{0} not found")]
     NotFound(String),
-    /// What is to be made exists.
-    #[error("{0} exists already")]
+    /// The item to create already exists.
+    #[error("{0} already exists")]
     Exists(String),
     /// A limit of the cluster is reached.
     #[error("{0}")]
     Quota(String),
-    /// A node is away, and a shard would be left without a majority; or a node runs a version that can't read it.
+    /// A node is down and a shard would lose its majority, or a node runs a version that cannot read the
+    /// change.
     #[error("{0}")]
     NotNow(String),
-    /// The cluster is not made, or not known here yet.
+    /// The cluster is not bootstrapped, or this node does not know of it yet.
     #[error("the cluster is not bootstrapped yet")]
     NotBootstrapped,
 }

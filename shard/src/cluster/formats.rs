@@ -1,48 +1,51 @@
-//! Which formats the members of a cluster read: messages, records, log and data. In a rolling upgrade the nodes run two
-//! versions of the program, and a format that only the newer one reads may be used when all members read it.
+//! Tracks which formats of messages, records, log and data the members of a cluster can read. During a
+//! rolling upgrade the nodes run two versions of the program, and a format that only the newer version reads
+//! may be used only once all members can read it.
 
 use super::error::Refused;
 use super::program::Program;
 use super::records::Counters;
 use crate::cluster::ClusterMap;
 
-/// The newest formats that all members read. A member that is away counts with what it said last.
+/// Returns the newest format version that all members read. An unreachable member counts with the version
+/// that it last reported.
 pub fn common_formats(map: &ClusterMap) -> u32 {
     formats(map).min().unwrap_or(1)
 }
 
-/// The names of the members that read older formats than others, and so keep the others from using newer ones.
+/// Returns the names of the members that read only older formats than the others, and so prevent the use of
+/// newer ones.
 pub fn held_back_by(map: &ClusterMap) -> Vec<&str> {
     without(map, formats(map).max().unwrap_or(1))
 }
 
-/// Checks that a node which is to become a member reads the formats that may be in use.
+/// Checks that a joining node can read the formats that may be in use.
 ///
 /// # Errors
-/// [`Refused::NotNow`] when its program is too old for them.
+/// [`Refused::NotNow`] if the node's version is too old.
 pub fn check_new_member(map: &ClusterMap, name: &str, program: &Program) -> Result<(), Refused> {
     let (read, used) = (program.formats, formats_in_use(map));
     if read >= used {
         return Ok(());
     }
     Err(Refused::NotNow(format!(
-        "node {name} reads formats up to {read}, and the cluster uses {used}: give it the version of the other nodes"
+        "node {name} reads formats up to {read}, but the cluster uses {used}: upgrade it to the version of the other nodes"
     )))
 }
 
-/// The counters with the formats in use. A change that may lower the common formats writes them: a member goes back to an
-/// older program, or a new one has not said yet what it runs.
+/// Returns the counters updated with the formats in use. They are written by any change that may lower the
+/// common formats: a member is downgraded, or a new member has not yet reported its version.
 pub(super) fn remember(map: &ClusterMap, counters: &Counters) -> Counters {
     Counters { formats: Some(formats_in_use(map)), ..counters.clone() }
 }
 
-/// The newest formats that data may have.
+/// Returns the newest format version that data may have.
 fn formats_in_use(map: &ClusterMap) -> u32 {
     let earlier = map.counters.as_ref().and_then(|counters| counters.record.formats);
     common_formats(map).max(earlier.unwrap_or(1))
 }
 
-/// The names of the members that do not read these formats.
+/// Returns the names of the members that cannot read format version `wanted`.
 pub(super) fn without(map: &ClusterMap, wanted: u32) -> Vec<&str> {
     let nodes = map.nodes.values().map(|node| &node.record);
     nodes.filter(|node| node.program.formats < wanted).map(|node| node.name.as_str()).collect()

@@ -1,4 +1,4 @@
-//! The certificate of a listener: what it says, and whether a renewed one may replace it.
+//! Inspects the certificate of a listener, and decides whether a renewed one may replace it.
 
 use std::time::{Duration, SystemTime};
 
@@ -29,8 +29,8 @@ impl ServerTls {
         problems.into_iter().next().map_or(Ok(tls), Err)
     }
 
-    /// Reads the files again. The authorities and the certificate are replaced independently; one that cannot be used stays
-    /// as it is, and the reason is returned.
+    /// Reads the files again. The authorities and the certificate are replaced independently; if a
+    /// replacement is unusable, the current value is kept and the reason is returned.
     pub fn reload(&self, options: &SessionOptions, now: SystemTime) -> (ServerTls, Vec<Error>) {
         let (mut next, mut problems) = (self.clone(), Vec::new());
         if !options
@@ -52,7 +52,7 @@ impl ServerTls {
         (next, problems)
     }
 
-    /// Refuses a certificate that clients would reject, as far as the node can know what they accept.
+    /// Rejects a certificate that clients would reject, as far as the node can determine.
     fn check(
         &self,
         candidate: Option<KeyPair>,
@@ -67,7 +67,8 @@ impl ServerTls {
         else {
             return Ok(candidate);
         };
-        // Clients may trust an authority that the node does not know. The installed certificate tells.
+        // Clients may trust an authority that the node does not know. The installed certificate shows whether
+        // that is the case.
         let knows_authority = self.verify_chain(&installed).is_ok();
         let was_named = |name: &ServerName<'_>| covers(&chain, name);
         let problem = validity_problem(&chain, now).or_else(|| {
@@ -75,7 +76,7 @@ impl ServerTls {
             if new.is_empty() {
                 Some("has no subject alternative name".to_owned())
             } else if !old.is_empty() && !old.iter().any(was_named) {
-                Some("is valid for none of the names of the installed certificate".to_owned())
+                Some("is not valid for any name of the installed certificate".to_owned())
             } else {
                 let error = next.verify_chain(&chain).err()?;
                 let is_unknown = error == rustls::CertificateError::UnknownIssuer.into();
@@ -93,7 +94,7 @@ impl ServerTls {
         }
     }
 
-    /// Verifies a chain as a client would when the certificate was issued.
+    /// Verifies a chain as a client would have at the time the certificate was issued.
     fn verify_chain(&self, chain: &[CertificateDer<'_>]) -> std::result::Result<(), rustls::Error> {
         let (first, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         let roots = tls::trusted_roots(self.authorities.as_ref());
@@ -106,12 +107,12 @@ impl ServerTls {
         verify_server_cert_signed_by_trust_anchor(&first, &roots, intermediates, issued, algorithms)
     }
 
-    /// When the first certificate of the chain expires.
+    /// Returns the earliest expiry time in the certificate chain.
     pub fn expires(&self) -> Option<SystemTime> {
         expiry(&self.certificate.as_ref()?.chain.certificates().ok()?)
     }
 
-    /// Why clients reject the certificate at this time.
+    /// Returns the reason why clients would reject the certificate at `now`, if any.
     pub fn validity_problem(&self, now: SystemTime) -> Option<Error> {
         let chain = &self.certificate.as_ref()?.chain;
         validity_problem(&chain.certificates().ok()?, now).map(|problem| invalid(&chain.source, &problem))
@@ -122,7 +123,7 @@ impl ServerTls {
         self.authorities == other.authorities
     }
 
-    /// Makes the options use these contents, whatever the files hold by now.
+    /// Makes the options use these contents, regardless of later changes to the files.
     pub fn apply_to(&self, options: &mut SessionOptions) {
         let pair = self.certificate.iter().flat_map(|pair| [&pair.chain, &pair.key]);
         pair.chain(&self.authorities).for_each(|pem| pem.write(options));
@@ -183,7 +184,8 @@ pub(super) fn expiry(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     SystemTime::UNIX_EPOCH.checked_add(seconds(earliest))
 }
 
-/// Completes when a chain expires, if `close_link_on_expiration` asks for that. The wall clock may be set meanwhile.
+/// Completes when a chain expires, if `close_link_on_expiration` is enabled. Allows for steps of the wall
+/// clock while waiting.
 #[expect(
     clippy::disallowed_methods,
     reason = "certificates expire by the real clock, and the relay is not simulated"

@@ -11,11 +11,12 @@ use tokio::time::timeout;
 
 use super::stream::Stream;
 
-/// How long one side may take to read the rest after the other side has closed. zenoh's own links linger as long.
+/// Time allowed for one side to read the remaining data after the other has closed. zenoh's own links linger
+/// equally long.
 const LINGER: Duration = Duration::from_secs(10);
-/// The buffer of an idle connection. It doubles whenever a read fills it.
+/// Buffer size of an idle connection. The buffer doubles whenever a read fills it.
 const MIN_BUFFER_BYTES: usize = 2 << 10;
-/// One batch of zenoh.
+/// The size of one zenoh batch.
 const MAX_BUFFER_BYTES: usize = 64 << 10;
 
 /// Delivers everything that either side wrote before it closed, unless the other side stops reading.
@@ -24,7 +25,7 @@ pub(super) async fn both_ways(remote: Stream, mut local: UnixStream) {
     let (from_local, to_local) = local.split();
     let mut inward = pin!(copy_inward(from_remote, to_local));
     let mut outward = pin!(copy_outward(from_local, to_remote));
-    // An error of either direction means that the connection is lost, which zenoh learns when its socket closes.
+    // An error in either direction means that the connection is lost; zenoh notices when its socket closes.
     let _ = tokio::select! {
         _ = &mut inward => timeout(LINGER, outward).await,
         _ = &mut outward => timeout(LINGER, inward).await,
@@ -34,8 +35,8 @@ pub(super) async fn both_ways(remote: Stream, mut local: UnixStream) {
 async fn copy_inward(mut remote: impl AsyncRead + Unpin, mut local: WriteHalf<'_>) -> io::Result<()> {
     let mut buffer = Vec::new();
     while read(&mut remote, &mut buffer).await.is_ok_and(|bytes| bytes > 0) {
-        // After zenoh has closed, the rest is discarded: unread bytes would reset the connection, and with it what is
-        // still on its way out.
+        // After zenoh has closed, read and discard the rest: unread bytes would reset the connection and lose
+        // the outgoing data still in flight.
         let _ = local.write_all(&buffer).await;
     }
     local.shutdown().await

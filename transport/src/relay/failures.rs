@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use crate::unpoisoned::Unpoisoned;
 
-/// Within this time the same failure from the same host is logged once.
+/// Interval within which the same failure from the same host is logged only once.
 const WINDOW: Duration = Duration::from_secs(60);
-/// The most failures that are logged in a window.
+/// Maximum number of failures logged per window.
 const MAX_LINES: usize = 20;
-/// Longer names are truncated in the log. No user has one.
+/// Longer names are truncated in the log. No valid user name is longer.
 const MAX_NAME_CHARS: usize = 64;
 
-/// How many connections a gateway has refused.
+/// Numbers of connections that a gateway has refused.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FailureCounts {
-    /// With a wrong login, or without one.
+    /// Connections with a wrong or missing login.
     pub logins: u64,
-    /// In the TLS handshake, by either side.
+    /// TLS handshakes that either side rejected.
     pub handshakes: u64,
 }
 
@@ -37,7 +37,7 @@ struct State {
 }
 
 impl Failures {
-    /// `user` is `None` for a client without a login.
+    /// Records a failed login. `user` is `None` for a client without a login.
     pub(super) fn login(&self, address: SocketAddr, user: Option<&str>) {
         let user: Option<String> = user.map(|user| user.chars().take(MAX_NAME_CHARS).collect());
         let mut state = self.0.lock().unpoisoned();
@@ -45,7 +45,7 @@ impl Failures {
         let Some(suppressed) = state.admit(address, format!("{user:?}")) else { return };
         drop(state);
         match user {
-            // Quoted and escaped: anybody can send any name.
+            // Quoted and escaped, because the name is untrusted input.
             Some(user) => {
                 tracing::warn!(?user, %address, suppressed, "login failed: unknown user or wrong password");
             }
@@ -67,7 +67,8 @@ impl Failures {
 }
 
 impl State {
-    /// Whether to log a failure; if so, how many were not logged since the last line.
+    /// Decides whether to log a failure. If so, returns the number of failures suppressed since the last
+    /// line.
     fn admit(&mut self, address: SocketAddr, what: String) -> Option<u64> {
         if self.window_began.is_none_or(|began| began.elapsed() >= WINDOW) {
             self.window_began = Some(Instant::now());

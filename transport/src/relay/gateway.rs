@@ -25,13 +25,14 @@ use crate::options::SessionOptions;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// The pause after a failed accept, such as at the limit of open files.
+/// Delay after a failed accept, for example at the open file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long open connections may take to deliver their last bytes when the gateway closes.
 const DRAIN: Duration = Duration::from_millis(300);
 
-/// By the common name of a client's certificate: what is appended to the name with which it logs in. zenoh does not see the
-/// certificate, so its rules know such a client by the longer name. Clients must not be able to guess a suffix.
+/// Maps the common name of a client certificate to a suffix that is appended to the client's login name.
+/// zenoh does not see the certificate, so its rules identify such a client by the extended name. Clients must
+/// not be able to guess a suffix.
 pub type Aliases = HashMap<String, String>;
 
 /// The listeners of a session that go through the relay.
@@ -103,15 +104,15 @@ impl Gateway {
         Ok(Some(gateway))
     }
 
-    /// Where it listens, with the ports that the system chose.
+    /// Returns the bound endpoints, with the ports that the system assigned.
     pub fn locators(&self) -> &[String] {
         &self.locators
     }
 
-    /// Uses the certificates of these options for new connections. Open connections stay.
+    /// Uses the certificates of these options for new connections. Existing connections stay open.
     ///
     /// # Errors
-    /// [`Error::Credentials`]; nothing has changed then.
+    /// [`Error::Credentials`], in which case the configuration is unchanged.
     pub fn configure(&self, options: &SessionOptions) -> Result<()> {
         if self.shared.configs().is_ok() {
             let configs = Configs::of(options)?;
@@ -120,8 +121,8 @@ impl Gateway {
         Ok(())
     }
 
-    /// Makes new connections wait for the next session. Those in their handshake are closed: their certificates may have been
-    /// verified against an authority that is no longer trusted.
+    /// Makes new connections wait for the next session. Connections still in their handshake are closed,
+    /// because their certificates may have been verified against an authority that is no longer trusted.
     pub fn detach(&self) {
         self.shared.backend.send_replace(None);
         self.shared.pending.displace_all();
@@ -131,7 +132,7 @@ impl Gateway {
         self.shared.backend.send_replace(Some(Arc::new(Backend { socket, aliases })));
     }
 
-    /// How many connections were refused so far.
+    /// Returns the numbers of connections refused so far.
     pub fn failures(&self) -> FailureCounts {
         self.shared.failures.counts()
     }
@@ -267,7 +268,7 @@ impl Shared {
         Ok((stream::quic_stream(streams), chain.map_or_else(Vec::new, |chain| *chain)))
     }
 
-    /// Serves one connection in a task of its own.
+    /// Serves one connection in its own task.
     fn spawn(
         self: &Arc<Self>,
         slot: Slot,
@@ -288,15 +289,16 @@ impl Shared {
                 },
                 Some(Err(error)) => match TlsFailure::of(&error) {
                     Some(failure) => shared.failures.handshake(address, failure.for_server()),
-                    None => tracing::debug!(%address, %error, "a connection closed during its handshake"),
+                    None => tracing::debug!(%address, %error, "connection closed during handshake"),
                 },
-                None => tracing::debug!(%address, "a handshake timed out"),
+                None => tracing::debug!(%address, "handshake timed out"),
             }
         };
         self.connections.spawn(self.closed.clone().run_until_cancelled_owned(serving));
     }
 
-    /// Passes zenoh's handshake to the session. The session sees no connection that stays silent.
+    /// Forwards the zenoh handshake to the session. A connection that sends nothing never reaches the
+    /// session.
     async fn open(
         &self,
         remote: &mut Stream,

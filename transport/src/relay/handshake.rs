@@ -1,7 +1,8 @@
-//! Passes the four messages that open a zenoh transport, and reads from them who logs in and whether that succeeds.
+//! Forwards the four messages that open a zenoh transport, and inspects them for the user name and the result
+//! of the login.
 //!
-//! The opener sends `InitSyn` and `OpenSyn`; the acceptor answers each, or sends `Close`. On a byte stream each message has
-//! a length of 16 bits, little-endian, and is never compressed.
+//! The opener sends `InitSyn` and `OpenSyn`; the acceptor replies to each, or sends `Close`. On a byte stream
+//! each message has a 16-bit little-endian length prefix and is never compressed.
 
 use std::io;
 
@@ -11,9 +12,9 @@ use zenoh_codec::{RCodec, WCodec, Zenoh080};
 use zenoh_protocol::common::{ZExtBody, ZExtUnknown, iext};
 use zenoh_protocol::transport::{OpenSyn, TransportBody, TransportMessage, close};
 
-/// zenoh's login by user and password among the authentication extensions.
+/// ID of zenoh's user/password authentication extension.
 const USER_PASSWORD: u8 = 0x2;
-/// The first bytes of a TLS alert, which a TLS server sends to a client that speaks no TLS.
+/// The first bytes of a TLS alert, which a TLS server sends to a plaintext client.
 const TLS_ALERT: [u8; 2] = [0x15, 0x03];
 
 /// How a handshake ended.
@@ -34,7 +35,7 @@ pub(super) enum Outcome {
     Closed,
 }
 
-/// One message with its length.
+/// One message, including its length prefix.
 #[derive(Debug)]
 pub(super) struct Frame(Vec<u8>);
 
@@ -43,7 +44,7 @@ impl Frame {
         let mut header = [0; 2];
         from.read_exact(&mut header).await?;
         let mut frame = header.to_vec();
-        // A truncated frame is passed on too: the receiver notices.
+        // A truncated frame is also forwarded; the receiver detects it.
         from.take(u16::from_le_bytes(header).into())
             .read_to_end(&mut frame)
             .await
@@ -68,8 +69,8 @@ impl Frame {
     }
 }
 
-/// Relays the handshake that begins with `init`. `suffix` is appended to the name of the user, which the proof of the
-/// password does not depend on.
+/// Relays the handshake that begins with `init`. `suffix` is appended to the user name; the password proof
+/// does not depend on that name.
 pub(super) async fn relay(
     init: Frame,
     opener: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -97,7 +98,7 @@ pub(super) async fn relay(
         _ if answer.0.starts_with(&TLS_ALERT) => Outcome::TlsExpected,
         _ => Outcome::Closed,
     };
-    // Before the opener learns of it, and asks why.
+    // Report first, so that the reason is available when the opener sees the failure.
     report(&outcome);
     answer.write(opener).await?;
     Ok(outcome)
@@ -108,7 +109,7 @@ fn is_rejection(body: &TransportBody) -> bool {
     matches!(body, TransportBody::Close(closed) if closed.reason == close::reason::GENERIC)
 }
 
-/// The frame with the suffix in its user's name, and the name without it.
+/// Returns the frame with the suffix appended to its user name, and the original name.
 fn with_suffix(frame: Frame, suffix: Option<&str>) -> (Frame, Option<String>) {
     let Some(TransportBody::OpenSyn(mut open)) = frame.decode() else { return (frame, None) };
     let Some((user, proof)) = login(&open) else { return (frame, None) };
@@ -124,14 +125,14 @@ fn with_suffix(frame: Frame, suffix: Option<&str>) -> (Frame, Option<String>) {
     (renamed.unwrap_or(frame), Some(String::from_utf8_lossy(&user).into_owned()))
 }
 
-/// The name of the user, and the proof of the password.
+/// Returns the user name and the password proof.
 fn login(open: &OpenSyn) -> Option<(Vec<u8>, Vec<u8>)> {
     let codec = Zenoh080::new();
     let extensions: Vec<ZExtUnknown> = codec.read(&mut open.ext_auth.as_ref()?.value.reader()).ok()?;
     let login = extensions.iter().find(|extension| iext::mid(extension.id) == USER_PASSWORD)?;
     let ZExtBody::ZBuf(body) = &login.body else { return None };
     let mut reader = body.reader();
-    // As `ZBuf`, a field is no longer than the message, whatever length it claims.
+    // Reading a field as `ZBuf` bounds it by the message size, whatever length it claims.
     let mut field = || {
         let field: ZBuf = codec.read(&mut reader).ok()?;
         Some(field.zslices().flat_map(|slice| slice.iter().copied()).collect())

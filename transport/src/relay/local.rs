@@ -73,7 +73,7 @@ impl LocalSocket {
     }
 }
 
-/// Sandboxes may lack `/proc`, or refuse the path.
+/// Checks that an unlinked socket is reachable. Sandboxes may lack `/proc` or deny access to the path.
 fn connect_to_unlinked() -> io::Result<()> {
     let directory = SocketDirectory::create()?;
     let _listener = UnixListener::bind(directory.path())?;

@@ -1,7 +1,7 @@
-//! How nodes recognize each other in a TLS handshake: by the public keys that they derive from the cluster secret.
+//! Authenticates nodes in a TLS handshake by the public keys that they derive from the cluster secret.
 //!
-//! Neither a clock, a host name nor an authority is involved, so a node that boots in 1970 joins its cluster. Everybody
-//! else is left to the usual verifier, if the port has one.
+//! No clock, host name or authority is involved, so a node that boots in 1970 can still join its cluster. All
+//! other peers are checked by the regular verifier, if the port has one.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use crate::node_identity::NodeIdentity;
 
-/// A node offers this application protocol to ask for the node certificate at a client port. It is never selected.
+/// ALPN protocol that a node offers to request the node certificate at a client port. It is never selected.
 pub(super) const NODE_PROTOCOL: &[u8] = b"odgm-node";
 
 /// The certificates of the nodes. Empty without access control.
@@ -24,12 +24,12 @@ pub(super) const NODE_PROTOCOL: &[u8] = b"odgm-node";
 pub(super) struct NodeKeys {
     own: Option<Arc<CertifiedKey>>,
     public_keys: Vec<SubjectPublicKeyInfoDer<'static>>,
-    /// Those of the certificates, the own one first.
+    /// Subjects of the certificates, this node's first.
     subjects: Vec<DistinguishedName>,
 }
 
 impl NodeKeys {
-    /// The first identity is the own one.
+    /// The first identity is this node's own.
     pub(super) fn of(identities: &[NodeIdentity]) -> Result<Self, Error> {
         let mut keys = NodeKeys::default();
         for identity in identities {
@@ -85,12 +85,12 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// Accepts the nodes, and whom `others` accepts.
+/// Accepts the nodes, and any peer that `others` accepts.
 #[derive(Debug)]
 pub(super) struct Verifier<V: ?Sized> {
     nodes: NodeKeys,
     others: Option<Arc<V>>,
-    /// Named to clients that must choose a certificate.
+    /// Issuer hints for clients that must choose a certificate.
     issuers: Vec<DistinguishedName>,
     /// Whether the certificate of another server must contain the name that was dialed.
     checks_name: bool,
@@ -116,7 +116,7 @@ impl Verifier<dyn ClientCertVerifier> {
 }
 
 impl<V: ?Sized> Verifier<V> {
-    /// The verifier that must accept this certificate; `None` for that of a node.
+    /// Returns the verifier that must accept this certificate, or `None` for a node certificate.
     fn delegate(&self, certificate: &CertificateDer<'_>) -> Result<Option<&V>, Error> {
         if self.nodes.contains(certificate) {
             return Ok(None);
@@ -129,7 +129,8 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     rustls::crypto::ring::default_provider().signature_verification_algorithms
 }
 
-/// The methods that both of rustls's traits have. They prove that the peer holds the private key of its certificate.
+/// The methods common to both rustls verifier traits. They verify that the peer holds the private key of its
+/// certificate.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(

@@ -1,4 +1,4 @@
-//! Bounds the handshakes in progress, in such a way that clients which vanish cannot keep others out.
+//! Limits the number of handshakes in progress, so that clients that disappear cannot lock others out.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::unpoisoned::Unpoisoned;
 
-/// How long a handshake may take, of TLS and zenoh together.
+/// Timeout of the TLS and zenoh handshakes combined.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// After this time a handshake gives way to a new one when no slot is free. Before, the new one waits: in a burst of
-/// connections they would otherwise displace each other, and none would finish.
+/// Age at which a handshake can be evicted by a new one when no slot is free. Until then the new one waits;
+/// otherwise a burst of connections would evict each other and none would finish.
 const GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -26,11 +26,11 @@ pub(super) struct Pending {
 #[derive(Debug, Default)]
 struct Slots {
     next: u64,
-    /// The oldest first.
+    /// Oldest first.
     taken: BTreeMap<u64, (Instant, CancellationToken)>,
 }
 
-/// The permission for one handshake.
+/// A permit for one handshake.
 #[derive(Debug)]
 pub(super) struct Slot {
     pending: Arc<Pending>,
@@ -43,7 +43,7 @@ impl Pending {
         Arc::new(Pending { limit, slots: Mutex::default(), freed: Notify::new() })
     }
 
-    /// Waits for at most [`GRACE`], if there is one caller.
+    /// Acquires a slot. With a single caller, waits for at most [`GRACE`].
     pub(super) async fn admit(self: &Arc<Self>) -> Slot {
         loop {
             match self.try_admit() {
@@ -76,7 +76,7 @@ impl Pending {
 }
 
 impl Slot {
-    /// Runs a handshake; `None` when it takes too long, or is displaced.
+    /// Runs a handshake. Returns `None` if it times out or is evicted.
     pub(super) async fn run<T>(self, handshake: impl Future<Output = T>) -> Option<T> {
         self.displaced.run_until_cancelled(tokio::time::timeout(DEADLINE, handshake)).await?.ok()
     }

@@ -1,4 +1,4 @@
-//! Tells a refusal, which a retry cannot change, from a connection that failed, and names its cause.
+//! Distinguishes a refusal, which a retry cannot fix, from a failed connection, and describes its cause.
 
 use std::io;
 
@@ -7,20 +7,20 @@ use rustls::AlertDescription;
 
 use super::handshake::Outcome;
 
-/// QUIC carries a TLS alert as this error code plus that of the alert (RFC 9001, section 4.8).
+/// QUIC encodes a TLS alert as this error code plus the alert code (RFC 9001, section 4.8).
 const CRYPTO_ERROR: u64 = 0x100;
 
 /// Why a TLS handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TlsFailure {
-    /// This side gave up, with rustls's reason.
+    /// This side aborted the handshake, with rustls's reason.
     Local(String),
-    /// The other side did.
+    /// The peer aborted the handshake with this alert.
     Alert(AlertDescription),
 }
 
 impl TlsFailure {
-    /// `None` for an error of the network.
+    /// Classifies an error. Returns `None` for a network error.
     pub(super) fn of(error: &io::Error) -> Option<TlsFailure> {
         let inner = error.get_ref()?;
         if let Some(error) = inner.downcast_ref::<rustls::Error>() {
@@ -44,7 +44,7 @@ impl TlsFailure {
         }
     }
 
-    /// The cause, for the side that dialed.
+    /// Describes the cause for the dialing side.
     pub(super) fn for_client(&self) -> String {
         match self {
             TlsFailure::Local(reason) if reason.contains("UnknownIssuer") || reason.contains("BadSignature") => {
@@ -70,7 +70,7 @@ impl TlsFailure {
         }
     }
 
-    /// The cause, for the side that listens.
+    /// Describes the cause for the listening side.
     pub(super) fn for_server(&self) -> String {
         match self {
             TlsFailure::Local(reason) => reason.clone(),
@@ -79,7 +79,7 @@ impl TlsFailure {
     }
 }
 
-/// The cause of a refused zenoh handshake, for the side that dialed.
+/// Describes the cause of a refused zenoh handshake for the dialing side.
 pub(super) fn of_login(outcome: &Outcome) -> Option<String> {
     match outcome {
         Outcome::Opened | Outcome::Closed => None,

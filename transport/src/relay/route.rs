@@ -1,15 +1,16 @@
-//! Decides which endpoints of a session go through the relay. zenoh keeps those for which it needs to see the real link.
+//! Decides which endpoints of a session go through the relay. zenoh keeps the endpoints for which it must see
+//! the real link.
 
 use serde_json::Value;
 
 use crate::options::{Mode, SessionOptions};
 
-/// What the relay does anyway.
+/// The endpoint option that matches the relay's own behavior.
 const SINGLE_STREAM: &str = "multistream=0";
-/// Keys by which zenoh's rules select links. Behind the relay all links look alike.
+/// Keys by which zenoh's rules select links. Behind the relay all links are indistinguishable.
 const LINK_SELECTORS: [&str; 3] = ["cert_common_names", "interfaces", "link_protocols"];
 
-/// How a connection is carried.
+/// The transport protocol of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Tcp,
@@ -21,13 +22,13 @@ pub(crate) enum Protocol {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) protocol: Protocol,
-    /// A name or an IP address, without brackets.
+    /// A host name or an IP address, without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
 impl Route {
-    /// `None` for another protocol, and for an endpoint with options of zenoh's links.
+    /// Parses an endpoint. Returns `None` for other protocols and for endpoints with zenoh link options.
     pub(crate) fn parse(endpoint: &str) -> Option<Route> {
         let plain = endpoint.strip_suffix(SINGLE_STREAM).and_then(|rest| rest.strip_suffix('?'));
         let (protocol, address) = plain.unwrap_or(endpoint).split_once('/')?;
@@ -41,14 +42,15 @@ impl Route {
         Some(Route { protocol, host: host.trim_matches(['[', ']']).to_owned(), port: port.parse().ok()? })
     }
 
-    /// The route of an endpoint to listen on, if the relay serves it. With access control it serves plain TCP too.
+    /// Returns the route of a listen endpoint, if the relay serves it. With access control, the relay also
+    /// serves plain TCP.
     pub(crate) fn listened(options: &SessionOptions, endpoint: &str) -> Option<Route> {
         let has_access_control = !options.identities.is_empty();
         let route = Route::parse(endpoint).filter(|_| is_relayed(options))?;
         (route.protocol != Protocol::Tcp || has_access_control).then_some(route)
     }
 
-    /// The route of an endpoint to connect to, if the relay dials it.
+    /// Returns the route of a connect endpoint, if the relay dials it.
     pub(crate) fn dialed(options: &SessionOptions, endpoint: &str) -> Option<Route> {
         Route::parse(endpoint).filter(|route| route.protocol != Protocol::Tcp && is_relayed(options))
     }
@@ -69,8 +71,8 @@ impl std::fmt::Display for Route {
     }
 }
 
-/// Whether a session can do without zenoh's view of its links. Gossip announces only zenoh's own listeners; nodes with
-/// access control never dial by gossip, and their rules name users.
+/// Returns whether a session works without zenoh seeing its real links. Gossip announces only zenoh's own
+/// listeners; nodes with access control never dial through gossip, and their rules match on users.
 fn is_relayed(options: &SessionOptions) -> bool {
     let has_access_control = !options.identities.is_empty();
     let mut sections =
@@ -90,7 +92,7 @@ fn selects_links(value: &Value) -> bool {
     }
 }
 
-/// An endpoint that zenoh handles itself, with one QUIC stream unless it asks for something else.
+/// Limits a QUIC endpoint that zenoh handles itself to one stream, unless the endpoint specifies otherwise.
 pub(crate) fn single_stream(endpoint: &str) -> String {
     let (locator, config) = endpoint.split_at(endpoint.find('#').unwrap_or(endpoint.len()));
     let metadata = locator.split_once('?').map(|(_, metadata)| metadata);

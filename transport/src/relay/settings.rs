@@ -14,14 +14,14 @@ use crate::{Error, Result};
 pub(super) const AUTHORITIES: &str = "root_ca_certificate";
 /// The keys of the certificate that a listener presents, and of its private key.
 pub(super) const LISTEN: [&str; 2] = ["listen_certificate", "listen_private_key"];
-/// The same for a client.
+/// The keys of the certificate that a client presents, and of its private key.
 pub(super) const CONNECT: [&str; 2] = ["connect_certificate", "connect_private_key"];
 
-/// The content of a PEM file, or of the same key with `_base64`.
+/// The content of a PEM file, or of the corresponding `_base64` key.
 #[derive(Clone)]
 pub(super) struct Pem {
     key: &'static str,
-    /// For messages. Never the content.
+    /// The origin, for messages. Never includes the content.
     pub(super) source: String,
     bytes: Vec<u8>,
 }
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Pem {
 }
 
 impl Pem {
-    /// `None` when the key is not set. Waits for the disk.
+    /// Reads the PEM data, blocking on disk I/O. Returns `None` if the key is not set.
     pub(super) fn read(options: &SessionOptions, key: &'static str) -> Result<Option<Pem>> {
         let text = |key: &str| setting(options, key).and_then(Value::as_str);
         let (source, bytes) = match (text(key), text(&format!("{key}_base64"))) {
@@ -51,7 +51,7 @@ impl Pem {
             (Some(path), None) => {
                 (format!("{} {path}", kind(key)), std::fs::read(path).map_err(|e| e.to_string()))
             }
-            // The decoder's message quotes the input.
+            // The decoder's error is omitted because it quotes the input.
             (None, Some(text)) => {
                 (format!("{key}_base64"), STANDARD.decode(text).map_err(|_| "invalid base64".into()))
             }
@@ -60,20 +60,21 @@ impl Pem {
         Ok(Some(Pem { key, source, bytes }))
     }
 
-    /// Puts the content in place of the file, which may have changed since it was read.
+    /// Replaces the file path in the options with this content, because the file may have changed since it
+    /// was read.
     pub(super) fn write(&self, options: &mut SessionOptions) {
         options.set(&format!("transport/link/tls/{}", self.key), Value::Null);
         options.set(&format!("transport/link/tls/{}_base64", self.key), STANDARD.encode(&self.bytes).into());
     }
 
-    /// At least one certificate.
+    /// Parses the certificates. Fails if there are none.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
         let parsed: std::result::Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
         let found = parsed.ok().filter(|certificates| !certificates.is_empty());
         found.ok_or_else(|| invalid(&self.source, "contains no certificate in PEM format"))
     }
 
-    /// The certificates as trusted authorities.
+    /// Returns the certificates as trusted authorities.
     pub(super) fn roots(&self) -> Result<rustls::RootCertStore> {
         let mut roots = rustls::RootCertStore::empty();
         for certificate in self.certificates()? {
@@ -91,7 +92,7 @@ pub(super) struct KeyPair {
 }
 
 impl KeyPair {
-    /// Reads [`LISTEN`] or [`CONNECT`]; `None` when neither key is set.
+    /// Reads [`LISTEN`] or [`CONNECT`]. Returns `None` if neither key is set.
     pub(super) fn read(options: &SessionOptions, keys: [&'static str; 2]) -> Result<Option<KeyPair>> {
         match (Pem::read(options, keys[0])?, Pem::read(options, keys[1])?) {
             (Some(chain), Some(key)) => Ok(Some(KeyPair { chain, key })),
@@ -101,7 +102,7 @@ impl KeyPair {
         }
     }
 
-    /// Fails unless the key belongs to the first certificate.
+    /// Parses the pair. Fails unless the key belongs to the first certificate.
     pub(super) fn parse(&self) -> Result<CertifiedKey> {
         let key = PrivateKeyDer::from_pem_slice(&self.key.bytes)
             .map_err(|_| invalid(&self.key.source, "contains no unencrypted private key in PEM format"))?;
@@ -118,12 +119,12 @@ impl KeyPair {
     }
 }
 
-/// A boolean key. Templates pass these in quotes.
+/// Reads a boolean key, which templates may pass in quotes.
 pub(super) fn flag(options: &SessionOptions, key: &str) -> Option<bool> {
     setting(options, key).map(|value| *value == true || value == "true")
 }
 
-/// `so_sndbuf` and `so_rcvbuf` of `tcp` or `tls`.
+/// Reads `so_sndbuf` and `so_rcvbuf` for `tcp` or `tls`.
 pub(super) fn socket_buffers(options: &SessionOptions, protocol: &str) -> SocketBuffers {
     let bytes = |key: &str| {
         let value = options.get(&format!("transport/link/{protocol}/{key}"))?;

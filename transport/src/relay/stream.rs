@@ -10,9 +10,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::route::Route;
 
-/// The application protocols of zenoh over a single QUIC stream: since version 1.9, and before.
+/// zenoh's ALPN protocols for a single QUIC stream: the one since version 1.9, and the earlier one.
 pub(super) const QUIC_PROTOCOLS: [&[u8]; 2] = [b"zenoh", b"hq-29"];
-/// Connections that wait to be accepted.
+/// Maximum number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
 
 /// A connection to another process.
@@ -22,7 +22,7 @@ pub(super) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for T {}
 
-/// The sizes of the kernel's buffers; `None` leaves one to the kernel.
+/// Socket buffer sizes; `None` keeps the kernel's default.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SocketBuffers {
     pub(super) send_bytes: Option<u32>,
@@ -34,18 +34,18 @@ impl SocketBuffers {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         self.send_bytes.map_or(Ok(()), |bytes| socket.set_send_buffer_size(bytes))?;
         self.receive_bytes.map_or(Ok(()), |bytes| socket.set_recv_buffer_size(bytes))?;
-        // Accepted connections inherit it.
+        // Accepted connections inherit this option.
         socket.set_nodelay(true)?;
         Ok(socket)
     }
 }
 
-/// The first success at one of the addresses of a route, or the last failure.
+/// Tries each address of a route in turn. Returns the first success or the last failure.
 pub(super) async fn at_any_address<T, F: Future<Output = io::Result<T>>>(
     route: &Route,
     attempt: impl Fn(SocketAddr) -> F,
 ) -> io::Result<T> {
-    let mut last = Err(io::Error::other("the name has no address"));
+    let mut last = Err(io::Error::other("the host name resolves to no address"));
     for address in resolve(route).await? {
         last = attempt(address).await;
         if last.is_ok() {
@@ -70,7 +70,7 @@ pub(super) async fn connect_tcp(route: &Route, buffers: SocketBuffers) -> io::Re
     at_any_address(route, |address| async move { buffers.socket(address)?.connect(address).await }).await
 }
 
-/// One stream, which the client opens.
+/// Returns a transport configuration with one stream, which the client opens.
 fn one_stream() -> Arc<quinn::TransportConfig> {
     let mut transport = quinn::TransportConfig::default();
     transport.max_concurrent_bidi_streams(1_u8.into()).max_concurrent_uni_streams(0_u8.into());
@@ -86,7 +86,7 @@ pub(super) fn quic_server(mut tls: rustls::ServerConfig) -> io::Result<quinn::Se
     Ok(config)
 }
 
-/// Tries all addresses at once: an address where nobody listens does not fail, but stays silent.
+/// Tries all addresses concurrently, because an address without a listener stays silent instead of failing.
 pub(super) async fn connect_quic(
     route: &Route,
     mut tls: rustls::ClientConfig,
@@ -96,7 +96,7 @@ pub(super) async fn connect_quic(
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(one_stream());
     let mut attempts = Vec::new();
-    let mut last = io::Error::other("the name has no address");
+    let mut last = io::Error::other("the host name resolves to no address");
     for address in resolve(route).await? {
         match begin_quic(address, &route.host, config.clone()) {
             Ok(connecting) => attempts.push(connecting),

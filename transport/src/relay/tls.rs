@@ -1,4 +1,5 @@
-//! The rustls configurations of a session. They accept what zenoh's own links accept with the same keys, and the nodes.
+//! The rustls configurations of a session. They accept the nodes, and any peer that zenoh's own links would
+//! accept with the same keys.
 //!
 //! Both functions read files.
 
@@ -80,7 +81,7 @@ fn configured_client(options: &SessionOptions) -> Result<ConfiguredClient> {
     Ok((verifier.build().map_err(unusable)?, own.map(|pair| pair.parse()).transpose()?.map(Arc::new)))
 }
 
-/// Whom a client trusts: as in zenoh, the public authorities and the configured ones.
+/// Returns the authorities that a client trusts: as in zenoh, the public and the configured ones.
 pub(super) fn trusted_roots(authorities: Option<&Pem>) -> Result<RootCertStore> {
     let mut roots = authorities.map_or_else(|| Ok(RootCertStore::empty()), Pem::roots)?;
     roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());

@@ -1,4 +1,4 @@
-//! The dialing side of the relay: for each remote endpoint a local socket, which zenoh dials in its place.
+//! The dialing side of the relay. Each remote endpoint gets a local socket, which zenoh dials instead.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,11 +22,12 @@ use crate::options::SessionOptions;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// How long a node tries TLS alone before it also tries QUIC, which is all that earlier versions listen on.
+/// Delay before a node tries QUIC in addition to TLS. Earlier versions listen only on QUIC.
 const QUIC_DELAY: Duration = Duration::from_millis(500);
-/// After this time a node resolves the name of a silent peer again: a pod that was replaced has another address.
+/// Timeout after which a node resolves the name of an unresponsive peer again, because a replaced pod has a
+/// new address.
 const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Between the attempts of a node to connect by TLS, and after a failed accept.
+/// Delay between a node's TLS connection attempts, and after a failed accept.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long connections may take to deliver their last bytes when the session closes.
 const DRAIN: Duration = Duration::from_secs(1);
@@ -35,17 +36,17 @@ const DRAIN: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Tunnels {
     shared: Arc<Shared>,
-    /// By the remote endpoint.
+    /// Local sockets by remote endpoint.
     sockets: Mutex<BTreeMap<String, LocalSocket>>,
 }
 
 #[derive(Debug)]
 struct Shared {
     options: SessionOptions,
-    /// By the remote endpoint: why the last connection failed.
+    /// The cause of the last connection failure, by remote endpoint.
     failures: Mutex<BTreeMap<String, Failure>>,
     connections: TaskTracker,
-    /// Nothing is dialed any more.
+    /// Cancelled to stop dialing.
     closing: CancellationToken,
     closed: CancellationToken,
 }
@@ -76,7 +77,7 @@ impl Tunnels {
         Ok(Tunnels { shared: Arc::new(shared), sockets: Mutex::default() })
     }
 
-    /// What zenoh must dial to reach an endpoint.
+    /// Returns the endpoint that zenoh must dial to reach `remote`.
     pub(crate) fn endpoint(&self, remote: &str) -> Result<String> {
         match Route::dialed(&self.shared.options, remote) {
             Some(route) => self.open(route),
@@ -84,7 +85,7 @@ impl Tunnels {
         }
     }
 
-    /// The local endpoint of the tunnel for a route, which is opened if there is none yet.
+    /// Returns the local endpoint of the tunnel for a route, opening the tunnel if necessary.
     pub(crate) fn open(&self, route: Route) -> Result<String> {
         let (mut sockets, remote) = (self.sockets.lock().unpoisoned(), route.to_string());
         if !sockets.contains_key(&remote) {
@@ -102,7 +103,7 @@ impl Tunnels {
         Ok(format!("{LOCAL_PROTOCOL}/{}", sockets[&remote].path()))
     }
 
-    /// Why an endpoint refused the last connection, if one did.
+    /// Returns the reason why an endpoint refused its last connection, if any did.
     pub(crate) fn refusal(&self) -> Option<Error> {
         self.shared.failures.lock().unpoisoned().iter().find_map(|(remote, failure)| match failure {
             Failure::Refused(cause) => Some(Error::Rejected(format!("{remote}: {cause}"))),
@@ -110,7 +111,7 @@ impl Tunnels {
         })
     }
 
-    /// Why the last connection to an endpoint failed.
+    /// Returns the reason why the last connection to an endpoint failed.
     pub(crate) fn failure(&self, remote: &str) -> Option<String> {
         let failure =
             self.shared.failures.lock().unpoisoned().get(&Route::parse(remote)?.to_string())?.clone();
@@ -118,12 +119,12 @@ impl Tunnels {
         Some(cause)
     }
 
-    /// Aborts the connections that are being made, for which zenoh would wait before it closes.
+    /// Aborts connection attempts in progress, which zenoh would otherwise wait for before closing.
     pub(crate) fn stop_dialing(&self) {
         self.shared.closing.cancel();
     }
 
-    /// Blocks until what zenoh wrote before it closed has been delivered, or for [`DRAIN`].
+    /// Blocks until the data that zenoh wrote before closing is delivered, for at most [`DRAIN`].
     pub(crate) fn drain(&self) {
         let connections = self.shared.connections.clone();
         connections.close();
@@ -167,10 +168,10 @@ impl Shared {
         }
     }
 
-    /// Connects, and passes zenoh's handshake.
+    /// Connects and forwards the zenoh handshake.
     async fn open(&self, local: &mut UnixStream, route: &Route) -> io::Result<Connected> {
         let init = Frame::read(local).await?;
-        // zenoh sends nothing before it is answered, and closes its socket at its own timeout.
+        // zenoh sends nothing more until it gets a reply, and closes its socket when its own timeout expires.
         let (mut remote, expiry) = tokio::select! {
             connected = self.connect(route) => connected?,
             _ = local.read_u8() => return Err(io::ErrorKind::TimedOut.into()),
@@ -186,7 +187,7 @@ impl Shared {
             let buffers = settings::socket_buffers(&self.options, "tcp");
             return Ok((Box::new(stream::connect_tcp(route, buffers).await?), None));
         }
-        // For each connection, as zenoh does: the files may have been renewed.
+        // Read the files for each connection, as zenoh does, because they may have been renewed.
         let options = self.options.clone();
         let config =
             tokio::task::spawn_blocking(move || tls::client(&options)).await?.map_err(io::Error::other)?;

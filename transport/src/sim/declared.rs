@@ -1,4 +1,4 @@
-//! What a session has declared.
+//! The declarations of a session.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use crate::KeyExpr;
 use crate::session::Declaration;
 use crate::unpoisoned::Unpoisoned;
 
-/// Removes what was declared, when it is dropped.
+/// Removes a declaration when dropped.
 pub(super) struct Undeclare {
     pub(super) network: Arc<SimNetwork>,
     pub(super) node: usize,
@@ -25,7 +25,7 @@ impl fmt::Debug for Undeclare {
 
 impl Drop for Undeclare {
     fn drop(&mut self) {
-        // What is removed is dropped outside of the lock: it may end with a call of its own.
+        // Drop the removed values outside the lock: their destructors may call back into the network.
         let removed = {
             let mut state = self.network.lock();
             let declared = &mut state.nodes[self.node].declared;
@@ -43,7 +43,7 @@ impl Drop for Undeclare {
 }
 
 impl SimNetwork {
-    /// Tells every session that can see this one, when word has reached it.
+    /// Notifies every session that can see this one, after the link latency.
     pub(super) fn presence_changed(self: &Arc<Self>, node: usize) {
         let observers: Vec<_> = {
             let mut state = self.lock();
@@ -60,11 +60,11 @@ impl SimNetwork {
         }
     }
 
-    /// Tells the watchers of a session what has changed for them, in the order of the keys.
+    /// Reports presence changes to the watchers of a session, in key order.
     pub(super) fn refresh(&self, node: usize) {
         let watchers: Vec<_> = self.lock().nodes[node].declared.watchers.values().cloned().collect();
         for watcher in watchers {
-            // Held over the handler, so that it sees the changes in order.
+            // Held while the handler runs, so that it sees the changes in order.
             let mut known = watcher.known.lock().unpoisoned();
             let visible = self.lock().visible(node, &watcher.key);
             let without = |one: &Tokens, other: &Tokens| -> Vec<KeyExpr<'static>> {

@@ -1,43 +1,43 @@
-//! What goes wrong on the simulated network, and what it did.
+//! Fault settings and statistics of the simulated network.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// What [`Faults`] apply to. Presence is never lost: it is the link's own.
+/// The messages that [`Faults`] apply to. Presence belongs to the link itself and is never lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// What was published with [`crate::session::Congestion::Drop`].
+    /// Messages published with [`crate::session::Congestion::Drop`].
     Droppable,
-    /// All that is published, the links between nodes included.
+    /// All publications, including the links between nodes.
     Publications,
-    /// Queries and replies too.
+    /// Publications, queries and replies.
     Everything,
 }
 
-/// What goes wrong on every link.
+/// The faults injected on every link.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Faults {
-    /// How long a message is under way.
+    /// Time that a message spends in flight.
     pub latency: RangeInclusive<Duration>,
-    /// The part of messages that is lost, 0..=1.
+    /// Fraction of messages that are lost, 0..=1.
     pub loss: f64,
-    /// The part that arrives twice, 0..=1.
+    /// Fraction of messages that arrive twice, 0..=1.
     pub duplicate: f64,
-    /// The part that leaves its order and comes up to four times later, 0..=1.
+    /// Fraction of messages that arrive out of order, with up to four times the latency, 0..=1.
     pub reorder: f64,
-    /// Bytes of payloads per second that each direction of a link carries, one after the other whatever their priority;
-    /// `None` is any number.
+    /// Bandwidth of each direction of a link, in payload bytes per second, shared in send order regardless of
+    /// priority. `None` is unlimited.
     pub rate: Option<u64>,
-    /// To what loss, duplicates and reordering apply.
+    /// The messages subject to loss, duplication and reordering.
     pub scope: Scope,
     /// How long a link may be blocked before it closes.
     pub lease: Duration,
-    /// How long it takes to open again.
+    /// Time that a closed link takes to reopen.
     pub reconnect: RangeInclusive<Duration>,
 }
 
 impl Default for Faults {
-    /// A quiet local network with the lease and the retries of a node's sessions.
+    /// A fault-free local network with the lease and retry intervals of a node's sessions.
     fn default() -> Self {
         Faults {
             latency: Duration::from_micros(100)..=Duration::from_millis(1),
@@ -52,7 +52,7 @@ impl Default for Faults {
     }
 }
 
-/// What the network did.
+/// Message counters of the network.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SimStats {
     /// Messages handed to their receiver.
@@ -61,6 +61,6 @@ pub struct SimStats {
     pub lost: u64,
     /// Messages that were delivered a second time.
     pub duplicated: u64,
-    /// Messages that left their order.
+    /// Messages delivered out of order.
     pub reordered: u64,
 }

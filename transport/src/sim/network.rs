@@ -10,8 +10,8 @@ use super::state::{Arrival, Queue, SimNetwork, Way, ends};
 use crate::unpoisoned::Unpoisoned;
 
 impl SimNetwork {
-    /// Sends something with a payload of so many bytes over a link. `scope` is the narrowest scope of faults that it
-    /// falls under; `None` is never lost on its own.
+    /// Sends a message with a payload of `bytes` bytes over a link. `scope` is the narrowest fault scope that
+    /// includes the message; with `None` it is exempt from random faults.
     pub(super) fn send(self: &Arc<Self>, way: Way, bytes: usize, scope: Option<Scope>, arrival: Arrival) {
         let mut state = self.lock();
         if !state.linked(way.from, way.to) {
@@ -48,7 +48,7 @@ impl SimNetwork {
         }
     }
 
-    /// The first message of a way arrives, or waits for the way to open.
+    /// Delivers the first queued message of a way, or stalls it until the way is unblocked.
     fn arrive(self: &Arc<Self>, way: Way, id: u64) {
         let same = |queue: &&mut Queue| queue.id == id;
         let Some(order) = self.lock().queues.get_mut(&way).filter(same).map(|queue| queue.order.clone())
@@ -144,7 +144,7 @@ impl SimNetwork {
             state.stats.lost += lost.iter().map(|queue| queue.messages.len() as u64).sum::<u64>();
             lost
         };
-        // Outside of the lock: a message may end with a call of its own.
+        // Drop outside the lock: a message's destructor may call back into the network.
         drop(lost);
         self.end_queries(|caller, server| ends(caller, server) == pair && caller != server);
         self.refresh(pair.0);

@@ -1,4 +1,4 @@
-//! Queries: who is asked, and when they end.
+//! Routing and completion of queries.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -12,8 +12,9 @@ use crate::session::{Call, Priority, Query, Replies, Reply, Responder};
 use crate::{Error, KeyExpr, Result, wire};
 
 impl State {
-    /// zenoh's rule: the own servers that match; and of the others all that match, or, unless all
-    /// are wanted, the first that covers the whole query, when there is one.
+    /// Selects servers by zenoh's rule: all matching local servers, plus the first remote server that covers
+    /// the whole query. If there is no such server, or `call.all` is set, all matching remote servers are
+    /// selected.
     fn servers(&self, caller: usize, call: &Call) -> Vec<(usize, u64)> {
         let mut own = Vec::new();
         let mut others = Vec::new();
@@ -75,7 +76,7 @@ impl SimNetwork {
         Ok(Replies::new(receiver))
     }
 
-    /// A query arrives at a server.
+    /// Delivers a query to a server.
     fn serve(self: &Arc<Self>, id: u64, caller: usize, server: (usize, u64), call: &Call) {
         let responder = SimResponder {
             network: self.clone(),
@@ -87,7 +88,7 @@ impl SimNetwork {
         };
         let handler =
             self.lock().nodes[server.0].declared.servers.get(&server.1).map(|server| server.handler.clone());
-        // An undeclared server drops the query, and so ends it.
+        // If the server was undeclared, the query is dropped, which ends it.
         let Some(handler) = handler else { return };
         handler(Query {
             key: call.key.clone(),
@@ -99,12 +100,12 @@ impl SimNetwork {
         });
     }
 
-    /// The query ends for its caller; what it held is dropped by who calls this, outside of the lock.
+    /// Ends the query for the querying session. The returned state must be dropped outside the lock.
     fn forget(&self, id: u64) -> Option<PendingQuery> {
         self.lock().pending.remove(&id)
     }
 
-    /// One server has ended a query.
+    /// Records that one server has finished a query.
     fn ended(&self, id: u64, server: (usize, u64)) {
         let mut state = self.lock();
         let Some(asked) = state.pending.get_mut(&id) else { return };
@@ -114,7 +115,7 @@ impl SimNetwork {
         }
     }
 
-    /// Ends queries for the servers of a link or of a session that is gone.
+    /// Stops waiting for the servers behind a closed link or session.
     pub(super) fn end_queries(&self, gone: impl Fn(usize, usize) -> bool) {
         let mut state = self.lock();
         state.pending.retain(|_, asked| {
@@ -143,20 +144,23 @@ impl SimResponder {
 impl Responder for SimResponder {
     fn respond(self: Box<Self>, reply: Reply) {
         if let Err(error) = self.send(reply) {
-            tracing::debug!(key = %self.key, %error, "a reply was not sent");
+            tracing::debug!(key = %self.key, %error, "failed to send a reply");
         }
     }
 
     fn send(&self, mut reply: Reply) -> Result<()> {
         if let Ok(sample) = &mut reply {
             if !self.key.intersects(&sample.key) {
-                return Err(Error::Session(format!("a reply on {} to a query of {}", sample.key, self.key)));
+                return Err(Error::Session(format!(
+                    "reply key {} does not match query key {}",
+                    sample.key, self.key
+                )));
             }
             wire::check_key(&sample.key)?;
             sample.encoding = wire::fitting_encoding(std::mem::take(&mut sample.encoding));
         }
         if !self.network.lock().linked(self.server.0, self.caller) {
-            return Err(Error::Session("the caller has gone".into()));
+            return Err(Error::Session("the caller has disconnected".into()));
         }
         let id = self.id;
         let bytes = match &reply {
@@ -165,7 +169,7 @@ impl Responder for SimResponder {
         };
         let arrival = move |network: &Arc<SimNetwork>| {
             if let Some(asked) = network.lock().pending.get(&id) {
-                // The caller may have gone.
+                // The caller may have dropped its receiver.
                 let _ = asked.replies.send(vec![reply.clone()]);
             }
         };

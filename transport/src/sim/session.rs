@@ -110,7 +110,7 @@ impl Session for SimSession {
 }
 
 impl State {
-    /// Who gets what a node publishes on a key.
+    /// Returns the sessions that receive what a node publishes on a key.
     fn hearers(&self, from: usize, on: &KeyExpr<'static>) -> Vec<usize> {
         let hears =
             |node: usize| self.nodes[node].declared.subscribers.values().any(|(key, _)| key.intersects(on));

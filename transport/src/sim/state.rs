@@ -1,4 +1,4 @@
-//! What the simulated network holds: its sessions with what they declared, and what is under way between them.
+//! State of the simulated network: sessions, their declarations, and messages in flight.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -34,28 +34,28 @@ impl SimNetwork {
     }
 }
 
-/// Whatever is random is drawn under one lock; every table is ordered.
+/// For determinism, all random values are drawn under one lock and every table is ordered.
 pub(super) struct State {
     pub(super) rng: StdRng,
     pub(super) faults: Faults,
     pub(super) nodes: Vec<Node>,
     pub(super) next_id: u64,
     pub(super) blocked: BTreeSet<(usize, usize)>,
-    /// Since when a link is blocked, by its ends in order.
+    /// Time at which each link was blocked, keyed by its sorted ends.
     pub(super) blocked_since: BTreeMap<(usize, usize), Duration>,
-    /// Links that have closed, by their ends in order.
+    /// Closed links, keyed by their sorted ends.
     pub(super) closed: BTreeSet<(usize, usize)>,
     pub(super) queues: BTreeMap<Way, Queue>,
-    /// Until when a direction of a link is taken by what was sent before.
+    /// Time until which each direction of a link is busy with earlier messages.
     pub(super) busy: BTreeMap<(usize, usize), Duration>,
     pub(super) pending: BTreeMap<u64, PendingQuery>,
     pub(super) stats: SimStats,
 }
 
-/// What happens at the receiver; twice for a duplicate.
+/// The action that runs at the receiver; runs twice for a duplicate.
 pub(super) type Arrival = Arc<dyn Fn(&Arc<SimNetwork>) + Send + Sync>;
 
-/// A direction of a link and a priority: what is ordered.
+/// A direction of a link and a priority: the unit of ordering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Way {
     pub(super) from: usize,
@@ -69,15 +69,15 @@ impl Way {
     }
 }
 
-/// Messages under way, in order.
+/// Messages in flight, in order.
 pub(super) struct Queue {
-    /// Tells it from an earlier one of the same way, whose link has closed.
+    /// Distinguishes this queue from an earlier one of the same way whose link has closed.
     pub(super) id: u64,
     pub(super) messages: VecDeque<Arrival>,
     pub(super) last: Duration,
-    /// Arrivals that found the way blocked.
+    /// Number of deliveries stalled because the way was blocked.
     pub(super) stalled: usize,
-    /// Held while one arrives, so that the next does not overtake it on another thread.
+    /// Held during a delivery, so that the next one cannot overtake it on another thread.
     pub(super) order: Arc<Mutex<()>>,
 }
 
@@ -89,7 +89,7 @@ pub(super) struct Node {
     pub(super) declared: Declared,
 }
 
-/// By declaration id.
+/// Declarations by id.
 #[derive(Default)]
 pub(super) struct Declared {
     pub(super) servers: BTreeMap<u64, Server>,
@@ -105,10 +105,10 @@ pub(super) struct Server {
     pub(super) handler: QueryHandler,
 }
 
-/// Tokens in the order of their keys.
+/// Tokens in key order.
 pub(super) type Tokens = BTreeMap<String, KeyExpr<'static>>;
 
-/// Told the difference between what it knows and what is.
+/// A presence watcher, notified of differences between the tokens it knows and the visible ones.
 pub(super) struct Watcher {
     pub(super) key: KeyExpr<'static>,
     pub(super) handler: LivenessHandler,
@@ -121,11 +121,11 @@ impl Watcher {
     }
 }
 
-/// A query under way.
+/// A query in flight.
 pub(super) struct PendingQuery {
     pub(super) caller: usize,
     pub(super) replies: mpsc::UnboundedSender<Vec<Reply>>,
-    /// The servers that have not ended it, by session and declaration.
+    /// The servers that have not finished the query, by session and declaration.
     pub(super) waiting: BTreeSet<(usize, u64)>,
 }
 
@@ -164,12 +164,12 @@ impl State {
         self.nodes.iter().rposition(|node| node.name == name)
     }
 
-    /// Whether there is a link, or would be one.
+    /// Returns whether both sessions are open and the link between them is not closed.
     pub(super) fn linked(&self, one: usize, other: usize) -> bool {
         self.nodes[one].open && self.nodes[other].open && !self.closed.contains(&ends(one, other))
     }
 
-    /// The tokens that a session sees.
+    /// Returns the tokens visible to a session.
     pub(super) fn visible(&self, node: usize, key: &KeyExpr<'static>) -> Tokens {
         (0..self.nodes.len())
             .filter(|other| self.linked(node, *other))
@@ -189,13 +189,13 @@ impl State {
         if from == to { Duration::ZERO } else { self.delay() }
     }
 
-    /// How long something takes to travel.
+    /// Draws a random latency.
     pub(super) fn delay(&mut self) -> Duration {
         let range = self.faults.latency.clone();
         self.draw(&range)
     }
 
-    /// How long so many bytes wait for those before them, and take themselves.
+    /// Returns the queueing and transmission time of a message of `bytes` bytes.
     pub(super) fn passage(&mut self, way: Way, bytes: usize, now: Duration) -> Duration {
         let Some(rate) = self.faults.rate.filter(|_| way.from != way.to) else { return Duration::ZERO };
         let busy = self.busy.entry((way.from, way.to)).or_default();

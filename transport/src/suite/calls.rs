@@ -1,4 +1,4 @@
-//! Calls and who serves them.
+//! Calls and their routing to servers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::{DEADLINE, Mesh, Seen, answer, call, key, ok, sample, samples};
 use crate::Error;
 use crate::session::{Call, ErrorReply, Query, Sample, Timestamp};
 
-/// What a caller sends is what the server sees.
+/// The server receives exactly what the caller sent.
 pub async fn a_call_carries_parameters_payload_encoding_and_attachment(mesh: Mesh) {
     let seen = Seen::new();
     let log = seen.clone();
@@ -48,7 +48,7 @@ pub async fn a_call_carries_parameters_payload_encoding_and_attachment(mesh: Mes
     assert_eq!(seen.take(), [bare]);
 }
 
-/// What a server answers is what the caller sees.
+/// The caller receives exactly what the server sent.
 pub async fn a_reply_carries_key_payload_encoding_attachment_and_timestamp(mesh: Mesh) {
     let full = Sample {
         key: key("c/a"),
@@ -61,7 +61,7 @@ pub async fn a_reply_carries_key_payload_encoding_attachment_and_timestamp(mesh:
     assert_eq!(samples(mesh.ask_until(1, call("c/a"), 1).await), [full]);
 }
 
-/// The key of a reply is the server's choice among what was asked.
+/// The server chooses the key of a reply from those that match the query.
 pub async fn a_wildcard_is_answered_on_concrete_keys(mesh: Mesh) {
     let both = Arc::new(|query: Query| {
         let stream = query.stream();
@@ -74,7 +74,7 @@ pub async fn a_wildcard_is_answered_on_concrete_keys(mesh: Mesh) {
     assert_eq!(keys, ["c/1/a", "c/2/a"]);
 }
 
-/// A server may answer that something was deleted.
+/// A server may reply with a deletion.
 pub async fn a_delete_is_a_reply(mesh: Mesh) {
     let gone = Sample {
         payload: None,
@@ -86,7 +86,7 @@ pub async fn a_delete_is_a_reply(mesh: Mesh) {
     assert_eq!(samples(mesh.ask_until(1, call("c/a"), 1).await), [gone]);
 }
 
-/// An error is an answer too.
+/// An error is delivered as a reply.
 pub async fn an_error_reply_arrives_with_its_encoding(mesh: Mesh) {
     let error = ErrorReply {
         payload: Bytes::from_static(b"{\"code\":\"BUSY\"}"),
@@ -98,48 +98,48 @@ pub async fn an_error_reply_arrives_with_its_encoding(mesh: Mesh) {
     assert_eq!(mesh.ask_until(1, call("c/a"), 1).await, [Err(error)]);
 }
 
-/// A server that stays silent does not make its caller wait.
+/// A server that drops a query does not make its caller wait.
 pub async fn a_query_ends_when_it_is_dropped(mesh: Mesh) {
     let seen = Seen::new();
     let log = seen.clone();
     let silent = Arc::new(move |query: Query| log.push(query.key.to_string()));
     let _server = ok(mesh.sessions[0].serve(&key("c/a"), false, silent));
-    // The call would wait for longer than `ask` does.
+    // The call's timeout exceeds that of `ask`.
     let patient = Call { timeout: 3 * DEADLINE, ..call("c/a") };
     let start = mesh.timer.now();
     while seen.len() == 0 {
         assert_eq!(mesh.ask(1, patient.clone()).await, []);
-        assert!(mesh.timer.now() - start < DEADLINE, "the server was never asked");
+        assert!(mesh.timer.now() - start < DEADLINE, "the server never received the query");
     }
 }
 
-/// Nobody to wait for.
+/// A call without a matching server ends immediately.
 pub async fn a_call_that_nobody_serves_ends_at_once(mesh: Mesh) {
     let _other = ok(mesh.sessions[0].serve(&key("other"), false, answer(sample("other", b""))));
     let patient = Call { timeout: 3 * DEADLINE, ..call("c/a") };
     assert_eq!(mesh.ask(1, patient).await, []);
 }
 
-/// A server that holds its query does not hold its caller.
+/// A server that holds a query cannot delay its caller beyond the timeout.
 pub async fn a_call_ends_at_its_deadline(mesh: Mesh) {
     let held = Arc::new(std::sync::Mutex::new(Vec::new()));
     let hold = held.clone();
-    let handler = Arc::new(move |query: Query| hold.lock().expect("no test panics with it").push(query));
+    let handler = Arc::new(move |query: Query| hold.lock().expect("the lock is not poisoned").push(query));
     let _server = ok(mesh.sessions[0].serve(&key("c/a"), false, handler));
     let timeout = Duration::from_millis(200);
     let mut waited = Duration::ZERO;
     let start = mesh.timer.now();
-    while held.lock().expect("no test panics with it").is_empty() {
+    while held.lock().expect("the lock is not poisoned").is_empty() {
         let began = mesh.timer.now();
         assert_eq!(mesh.ask(1, Call { timeout, ..call("c/a") }).await, []);
         waited = mesh.timer.now() - began;
-        assert!(began - start < DEADLINE, "the server was never asked");
+        assert!(began - start < DEADLINE, "the server never received the query");
     }
     // zenoh's clock ticks in milliseconds.
     assert!(waited + Duration::from_millis(5) >= timeout, "{waited:?}");
 }
 
-/// Without a complete server, each that matches.
+/// Without a complete server, every matching server is queried.
 pub async fn all_servers_that_match_are_asked(mesh: Mesh) {
     let _one = ok(mesh.sessions[0].serve(&key("c/**"), false, answer(sample("c/a", b"0"))));
     let _two = ok(mesh.sessions[1].serve(&key("c/*"), false, answer(sample("c/a", b"1"))));
@@ -150,7 +150,7 @@ pub async fn all_servers_that_match_are_asked(mesh: Mesh) {
     assert_eq!(payloads, [Some(Bytes::from_static(b"0")), Some(Bytes::from_static(b"1"))]);
 }
 
-/// With complete servers one alone, the same each time; all of them only on demand.
+/// Only one complete server replies, the same one each time, unless the call requests all.
 pub async fn one_of_the_complete_servers_answers_alone(mesh: Mesh) {
     let _one = ok(mesh.sessions[0].serve(&key("c/**"), true, answer(sample("c/a", b"0"))));
     let _two = ok(mesh.sessions[1].serve(&key("c/**"), true, answer(sample("c/a", b"1"))));
@@ -162,7 +162,7 @@ pub async fn one_of_the_complete_servers_answers_alone(mesh: Mesh) {
     }
 }
 
-/// Complete means: for all of what was asked.
+/// A server is complete only if it covers the entire query.
 pub async fn a_server_that_covers_only_a_part_is_not_complete(mesh: Mesh) {
     let _one = ok(mesh.sessions[0].serve(&key("c/1/*"), true, answer(sample("c/1/a", b"0"))));
     let _two = ok(mesh.sessions[1].serve(&key("c/2/*"), true, answer(sample("c/2/a", b"1"))));
@@ -170,12 +170,12 @@ pub async fn a_server_that_covers_only_a_part_is_not_complete(mesh: Mesh) {
     mesh.ask_until(2, call("c/1/a"), 1).await;
 }
 
-/// Not even replies of one key are merged.
+/// Replies are not merged, even those with the same key.
 pub async fn streamed_replies_keep_their_order_and_are_not_consolidated(mesh: Mesh) {
     const COUNT: u32 = 2_000;
     let many = Arc::new(|query: Query| {
         let stream = query.stream();
-        // For a thread that may block, as the contract says.
+        // The contract requires a thread that may block.
         std::thread::spawn(move || {
             for number in 0..COUNT {
                 let payload = Some(Bytes::copy_from_slice(&number.to_le_bytes()));
@@ -192,7 +192,7 @@ pub async fn streamed_replies_keep_their_order_and_are_not_consolidated(mesh: Me
     }
 }
 
-/// As large as a value may be, both ways.
+/// Payloads up to the maximum value size arrive intact in both directions.
 pub async fn large_payloads_arrive_whole(mesh: Mesh) {
     let echo = Arc::new(|query: Query| {
         let payload = query.payload.clone();
@@ -203,11 +203,14 @@ pub async fn large_payloads_arrive_whole(mesh: Mesh) {
         let payload: Bytes = (0..size).map(|at: usize| (at % 251) as u8).collect();
         let request = Call { payload: Some(payload.clone()), ..call("c/a") };
         let replies = samples(mesh.ask_until(1, request, 1).await);
-        assert!(replies[0].payload.as_ref() == Some(&payload), "{size} bytes came back different");
+        assert!(
+            replies[0].payload.as_ref() == Some(&payload),
+            "the echo of {size} bytes differs from the request"
+        );
     }
 }
 
-/// A declaration ends with its value.
+/// Dropping a declaration undeclares it.
 pub async fn an_undeclared_server_is_asked_no_more(mesh: Mesh) {
     let server = ok(mesh.sessions[0].serve(&key("c/a"), false, answer(sample("c/a", b"0"))));
     mesh.ask_until(1, call("c/a"), 1).await;
@@ -215,7 +218,7 @@ pub async fn an_undeclared_server_is_asked_no_more(mesh: Mesh) {
     mesh.ask_until(1, call("c/a"), 0).await;
 }
 
-/// A call that zenoh does not carry is refused, and a reply is cut: neither harms the link.
+/// A call that exceeds zenoh's limits is rejected and a reply is truncated; neither harms the link.
 pub async fn what_is_too_long_for_the_wire_harms_nobody(mesh: Mesh) {
     let long = |schema: usize| format!("text/plain;{}", "s".repeat(schema));
     let reply = Sample { encoding: long(300), ..sample("c/a", b"value") };

@@ -21,7 +21,7 @@ fn open(mesh: &Mesh, node: usize, options: LinkOptions) -> Arc<Links> {
     ok(Links::open(mesh.sessions[node].clone(), mesh.timer.clone(), options))
 }
 
-/// The links of the first two nodes, which know each other.
+/// Opens the links of the first two nodes and waits until they discover each other.
 pub(super) async fn pair(mesh: &Mesh) -> (Arc<Links>, Arc<Links>) {
     let pair = (open(mesh, 0, options(0)), open(mesh, 1, options(1)));
     meet(mesh, &pair.0, &pair.1).await;
@@ -29,7 +29,7 @@ pub(super) async fn pair(mesh: &Mesh) -> (Arc<Links>, Arc<Links>) {
 }
 
 async fn meet(mesh: &Mesh, one: &Links, other: &Links) {
-    mesh.until("two nodes that know each other", || {
+    mesh.until("two nodes to discover each other", || {
         one.peers().contains_key(&other.me()) && other.peers().contains_key(&one.me())
     })
     .await;
@@ -45,10 +45,10 @@ fn echo() -> Arc<dyn Fn(Incoming) + Send + Sync> {
 
 fn hold(held: &Arc<Mutex<Vec<ReplyToken>>>) -> Arc<dyn Fn(Incoming) + Send + Sync> {
     let held = held.clone();
-    Arc::new(move |incoming| held.lock().expect("no test panics with it").extend(incoming.reply))
+    Arc::new(move |incoming| held.lock().expect("the lock is not poisoned").extend(incoming.reply))
 }
 
-/// Presence carries the name, and never this node itself.
+/// Presence includes the peer's name and never lists the node itself.
 pub async fn peers_know_each_other_by_name(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     assert_eq!(one.peers().into_iter().collect::<Vec<_>>(), [(PeerId(1), "node-1".to_owned())]);
@@ -59,7 +59,7 @@ pub async fn peers_know_each_other_by_name(mesh: Mesh) {
     assert!(one.peers().is_empty());
 }
 
-/// Per peer and class, whatever the other classes do.
+/// Order is preserved per peer and class, independently of the other classes.
 pub async fn messages_of_a_class_arrive_in_order(mesh: Mesh) {
     const COUNT: u32 = 3_000;
     let (one, other) = pair(&mesh).await;
@@ -84,13 +84,13 @@ pub async fn messages_of_a_class_arrive_in_order(mesh: Mesh) {
     assert!(stats.frames_sent < stats.messages_sent, "nothing was coalesced: {stats:?}");
 }
 
-/// A response finds its request.
+/// Each response is matched to its request.
 pub async fn many_requests_are_answered_in_any_order(mesh: Mesh) {
     const COUNT: u32 = 200;
     let (one, other) = pair(&mesh).await;
     let waiting = Arc::new(Mutex::new(Vec::new()));
     other.serve(Arc::new(move |incoming| {
-        let mut waiting = waiting.lock().expect("no test panics with it");
+        let mut waiting = waiting.lock().expect("the lock is not poisoned");
         waiting.push((incoming.payload, incoming.reply.expect("a request")));
         if waiting.len() == COUNT as usize {
             for (payload, reply) in waiting.drain(..).rev() {
@@ -108,7 +108,7 @@ pub async fn many_requests_are_answered_in_any_order(mesh: Mesh) {
     }
 }
 
-/// The requester learns why.
+/// The requester receives the reason for a refusal.
 pub async fn a_refusal_carries_its_reason(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.serve(Arc::new(|incoming| incoming.reply.expect("a request").refuse("no".into())));
@@ -116,7 +116,7 @@ pub async fn a_refusal_carries_its_reason(mesh: Mesh) {
     assert_eq!(answer, Err(Error::Refused("no".into())));
 }
 
-/// Nobody waits for what was thrown away.
+/// A discarded request does not leave its sender waiting.
 pub async fn a_dropped_request_is_refused(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.serve(Arc::new(drop));
@@ -124,7 +124,7 @@ pub async fn a_dropped_request_is_refused(mesh: Mesh) {
     assert!(matches!(mesh.within("the refusal", answer).await, Err(Error::Refused(_))));
 }
 
-/// An answer that does not come, and one that comes late, which changes nothing.
+/// A request without a response times out, and a late response has no effect.
 pub async fn a_request_ends_at_its_deadline(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     let held = Arc::default();
@@ -132,17 +132,20 @@ pub async fn a_request_ends_at_its_deadline(mesh: Mesh) {
     let timeout = Duration::from_millis(50);
     let answer = mesh.within("the deadline", one.request(PeerId(1), Class::Log, Bytes::new(), timeout)).await;
     assert_eq!(answer, Err(Error::Timeout(timeout)));
-    mesh.until("the request at the other", || !held.lock().expect("no test panics with it").is_empty()).await;
-    let late = held.lock().expect("no test panics with it").pop().expect("it is there");
+    mesh.until("the request to reach the peer", || {
+        !held.lock().expect("the lock is not poisoned").is_empty()
+    })
+    .await;
+    let late = held.lock().expect("the lock is not poisoned").pop().expect("a request is held");
     late.send(Bytes::from_static(b"late"));
     let next = one.request(PeerId(1), Class::Log, Bytes::new(), DEADLINE);
-    mesh.until("the next request", || !held.lock().expect("no test panics with it").is_empty()).await;
-    let token = held.lock().expect("no test panics with it").pop().expect("it is there");
+    mesh.until("the next request", || !held.lock().expect("the lock is not poisoned").is_empty()).await;
+    let token = held.lock().expect("the lock is not poisoned").pop().expect("a request is held");
     token.send(Bytes::from_static(b"next"));
     assert_eq!(mesh.within("the next answer", next).await, Ok(Bytes::from_static(b"next")));
 }
 
-/// Larger than a frame, both ways, with small ones around it.
+/// A message larger than a frame arrives intact in both directions, between small messages.
 pub async fn a_large_message_arrives_whole(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.serve(echo());
@@ -168,7 +171,8 @@ pub async fn a_small_message_passes_a_large_one_of_another_flow(mesh: Mesh) {
     assert_eq!(seen.all(), [2, 8 << 20, 1]);
 }
 
-/// A node of an earlier release, while the others are replaced: one that announces no frames of a later version.
+/// During a rolling upgrade, a node of an earlier release, which announces no support for newer frame
+/// versions, receives unsplit messages.
 pub async fn a_node_that_reads_no_parts_gets_whole_messages(mesh: Mesh) {
     const LENGTHS: [usize; 3] = [10, 1 << 20, 20];
     let one = open(&mesh, 0, options(0));
@@ -177,7 +181,7 @@ pub async fn a_node_that_reads_no_parts_gets_whole_messages(mesh: Mesh) {
     let inbox: SampleHandler = Arc::new(move |sample| {
         let frame = sample.payload.expect("a frame");
         assert_eq!(frame[0], 1, "the version");
-        let lengths = decode(frame, &Secrets::default()).expect("it is read").messages;
+        let lengths = decode(frame, &Secrets::default()).expect("the frame decodes").messages;
         lengths.into_iter().for_each(|message| log.push(message.body.len()));
     });
     let _inbox = ok(mesh.sessions[1].subscribe(&key("@odgm/test/link/1/log"), inbox));
@@ -190,7 +194,7 @@ pub async fn a_node_that_reads_no_parts_gets_whole_messages(mesh: Mesh) {
     assert_eq!(seen.all(), LENGTHS);
 }
 
-/// Before anything is sent.
+/// An oversized message is rejected before anything is sent.
 pub async fn a_message_over_the_limit_is_refused_at_once(mesh: Mesh) {
     let small = LinkOptions { max_message_bytes: 10, ..options(0) };
     let one = open(&mesh, 0, small);
@@ -200,7 +204,7 @@ pub async fn a_message_over_the_limit_is_refused_at_once(mesh: Mesh) {
     assert!(answer.await.is_err());
 }
 
-/// There is nobody to wait for.
+/// Sending to an unknown peer fails immediately.
 pub async fn an_unknown_peer_is_unreachable_at_once(mesh: Mesh) {
     let (one, _other) = pair(&mesh).await;
     assert_eq!(one.send(PeerId(9), Class::Log, Bytes::new()), Err(Error::Unreachable(9)));
@@ -208,19 +212,22 @@ pub async fn an_unknown_peer_is_unreachable_at_once(mesh: Mesh) {
     assert_eq!(mesh.within("the answer", answer).await, Err(Error::Unreachable(9)));
 }
 
-/// Without waiting for its deadline; what comes after fails too.
+/// Requests to a lost peer fail before their deadline, and later sends also fail.
 pub async fn a_peer_that_goes_fails_what_waits_for_it(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     let held = Arc::default();
     other.serve(hold(&held));
     let answer = one.request(PeerId(1), Class::Log, Bytes::new(), 3 * DEADLINE);
-    mesh.until("the request at the other", || !held.lock().expect("no test panics with it").is_empty()).await;
+    mesh.until("the request to reach the peer", || {
+        !held.lock().expect("the lock is not poisoned").is_empty()
+    })
+    .await;
     ok(mesh.sessions[1].close());
     assert_eq!(mesh.within("the failure", answer).await, Err(Error::Unreachable(1)));
     assert_eq!(one.send(PeerId(1), Class::Log, Bytes::new()), Err(Error::Unreachable(1)));
 }
 
-/// Nothing of another cluster is delivered; its requests fail at once.
+/// Messages from another cluster are not delivered, and its requests fail immediately.
 pub async fn another_cluster_is_refused(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     one.set_cluster(Uuid::from_u128(1));
@@ -235,7 +242,7 @@ pub async fn another_cluster_is_refused(mesh: Mesh) {
     assert!(other.stats().foreign >= 1);
 }
 
-/// Before the bootstrap, and by one who has no cluster yet.
+/// Messages from a node that has no cluster yet, as before bootstrap, are delivered.
 pub async fn a_node_without_a_cluster_is_heard(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.set_cluster(Uuid::from_u128(2));
@@ -256,7 +263,7 @@ fn with_secrets(node: usize, file: &str) -> LinkOptions {
     LinkOptions { secrets: Secrets::parse(file.as_bytes()).expect("secrets"), ..options(node) }
 }
 
-/// Another secret, or none, is nobody; the same one is heard.
+/// Frames with a different secret, or none, are rejected; frames with the same secret are accepted.
 pub async fn a_wrong_secret_is_refused(mesh: Mesh) {
     let one = open(&mesh, 0, with_secrets(0, "the right secret"));
     let other = open(&mesh, 1, with_secrets(1, "the wrong secret"));
@@ -274,7 +281,7 @@ pub async fn a_wrong_secret_is_refused(mesh: Mesh) {
 const EARLIER: &str = "base64:dGhlIGVhcmxpZXIgc2VjcmV0";
 const LATER: &str = "base64:dGhlIGxhdGVyIHNlY3JldCE=";
 
-/// Nodes of which one has a new secret already, and signs with it, and the other one knows it only.
+/// One node already signs with a new secret, while the other only accepts it.
 pub async fn a_second_secret_is_accepted(mesh: Mesh) {
     let one = open(&mesh, 0, with_secrets(0, &format!("{EARLIER}\n{LATER}")));
     let other = open(&mesh, 1, with_secrets(1, &format!("{LATER}\n{EARLIER}")));
@@ -284,7 +291,7 @@ pub async fn a_second_secret_is_accepted(mesh: Mesh) {
     assert_eq!(mesh.within("the answer", answer).await, Ok(Bytes::from_static(b"later")));
 }
 
-/// Whatever is published on an inbox.
+/// Arbitrary data published to an inbox is counted and ignored.
 pub async fn garbage_is_counted_and_ignored(mesh: Mesh) {
     let (one, other) = pair(&mesh).await;
     other.serve(echo());

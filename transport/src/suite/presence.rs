@@ -24,7 +24,7 @@ async fn sees(mesh: &Mesh, seen: &Changes, changes: &[(&str, bool)]) {
     assert_eq!(seen.all(), expected);
 }
 
-/// Whoever comes later is told what is there.
+/// A watcher that starts later is notified of existing tokens.
 pub async fn presence_is_seen_by_who_came_before_and_after(mesh: Mesh) {
     let (before, _before) = watch(&mesh, 1);
     let _token = ok(mesh.sessions[0].announce(&key("live/a")));
@@ -33,7 +33,7 @@ pub async fn presence_is_seen_by_who_came_before_and_after(mesh: Mesh) {
     sees(&mesh, &after, &[("live/a", true)]).await;
 }
 
-/// Undeclared is gone.
+/// Presence ends when its token is undeclared.
 pub async fn presence_ends_with_its_declaration(mesh: Mesh) {
     let (seen, _watch) = watch(&mesh, 1);
     let token = ok(mesh.sessions[0].announce(&key("live/a")));
@@ -42,7 +42,7 @@ pub async fn presence_ends_with_its_declaration(mesh: Mesh) {
     sees(&mesh, &seen, &[("live/a", true), ("live/a", false)]).await;
 }
 
-/// So is what belongs to a session that has closed.
+/// Presence ends when its session closes.
 pub async fn presence_ends_with_its_session(mesh: Mesh) {
     let (seen, _watch) = watch(&mesh, 1);
     let _token = ok(mesh.sessions[0].announce(&key("live/a")));

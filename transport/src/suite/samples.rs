@@ -5,15 +5,15 @@ use bytes::Bytes;
 use super::{Mesh, Seen, collect, key, ok, sample};
 use crate::session::{Congestion, Priority, Sample, Session, Timestamp};
 
-/// Publishes a marker until it arrives: a publication before the subscription is known is lost.
+/// Publishes a marker until it arrives, because publications are lost until the subscription has propagated.
 async fn connected(mesh: &Mesh, from: usize, seen: &Seen<Sample>) {
     let start = mesh.timer.now();
     while seen.len() == 0 {
-        assert!(mesh.timer.now() - start < super::DEADLINE, "the subscription never works");
+        assert!(mesh.timer.now() - start < super::DEADLINE, "the subscription never became active");
         put(mesh.sessions[from].as_ref(), sample("s/marker", b"marker"));
         mesh.timer.sleep(std::time::Duration::from_millis(10)).await;
     }
-    // Markers under way come before what follows.
+    // Markers still in flight arrive before this one.
     put(mesh.sessions[from].as_ref(), sample("s/last", b"last"));
     mesh.until("the last marker", || seen.all().iter().any(|sample| sample.key.as_str() == "s/last")).await;
     seen.take();
@@ -31,7 +31,7 @@ fn numbers(samples: &[Sample]) -> Vec<u32> {
     samples.iter().map(number).collect()
 }
 
-/// One publisher, one priority, one order.
+/// Samples of one publisher and priority arrive in order.
 pub async fn samples_arrive_in_order(mesh: Mesh) {
     let seen = Seen::new();
     let _subscriber = ok(mesh.sessions[1].subscribe(&key("s/**"), collect(&seen)));
@@ -44,7 +44,7 @@ pub async fn samples_arrive_in_order(mesh: Mesh) {
     assert_eq!(numbers(&seen.all()), (0..1_000).collect::<Vec<_>>());
 }
 
-/// Everything that a sample has.
+/// All fields of a sample are delivered.
 pub async fn a_sample_carries_encoding_attachment_and_timestamp(mesh: Mesh) {
     let seen = Seen::new();
     let _subscriber = ok(mesh.sessions[1].subscribe(&key("s/*"), collect(&seen)));
@@ -61,7 +61,7 @@ pub async fn a_sample_carries_encoding_attachment_and_timestamp(mesh: Mesh) {
     assert_eq!(seen.all(), [full, sample("s/b", b"bare")]);
 }
 
-/// What zenoh can't write whole arrives with the part of its encoding that it can, and what follows arrives too.
+/// An encoding that is too long for zenoh is truncated, and later samples still arrive.
 pub async fn a_sample_whose_encoding_is_too_long_for_the_wire_is_cut(mesh: Mesh) {
     let seen = Seen::new();
     let _subscriber = ok(mesh.sessions[1].subscribe(&key("s/*"), collect(&seen)));
@@ -73,7 +73,7 @@ pub async fn a_sample_whose_encoding_is_too_long_for_the_wire_is_cut(mesh: Mesh)
     assert_eq!(seen.all(), [encoded(255), sample("s/b", b"more")]);
 }
 
-/// A deletion is told apart from an empty value.
+/// A deletion is distinguished from an empty value.
 pub async fn a_delete_is_a_sample_without_payload(mesh: Mesh) {
     let seen = Seen::new();
     let _subscriber = ok(mesh.sessions[1].subscribe(&key("s/*"), collect(&seen)));
@@ -85,7 +85,7 @@ pub async fn a_delete_is_a_sample_without_payload(mesh: Mesh) {
     assert_eq!(seen.all(), [gone, sample("s/a", b"")]);
 }
 
-/// A session does not hear itself.
+/// A session does not receive its own samples.
 pub async fn own_samples_are_not_received(mesh: Mesh) {
     let (own, other, heard) = (Seen::new(), Seen::new(), Seen::new());
     let _own = ok(mesh.sessions[0].subscribe(&key("s/**"), collect(&own)));
@@ -93,14 +93,14 @@ pub async fn own_samples_are_not_received(mesh: Mesh) {
     let _other = ok(mesh.sessions[1].subscribe(&key("s/**"), collect(&other)));
     connected(&mesh, 0, &other).await;
     put(mesh.sessions[0].as_ref(), sample("s/a", b"mine"));
-    mesh.until("the sample at the other", || other.len() == 1).await;
-    // By now an own sample would have arrived too: the other's do.
+    mesh.until("the sample to reach the peer", || other.len() == 1).await;
+    // Once the peer's samples arrive, the session's own sample would also have arrived.
     connected(&mesh, 1, &own).await;
-    mesh.until("the other's samples", || heard.len() > 0).await;
+    mesh.until("the peer's samples", || heard.len() > 0).await;
     assert!(heard.all().iter().all(|sample| sample.payload.as_deref() != Some(b"mine")));
 }
 
-/// A declared publisher, of the highest priority.
+/// A declared publisher with the highest priority preserves order.
 pub async fn a_declared_publisher_sends_in_order(mesh: Mesh) {
     let seen = Seen::new();
     let _subscriber = ok(mesh.sessions[1].subscribe(&key("s/**"), collect(&seen)));

@@ -13,7 +13,7 @@ fn object() -> Bytes {
     (0..(3 << 20) + 12_345_u32).map(|at| (at % 253) as u8).collect()
 }
 
-/// Serves the ranges of one object; refuses the given ask.
+/// Serves the ranges of one object, and refuses the request whose number is `refuse`.
 fn serve(links: &Links, object: Bytes, refuse: Option<usize>) -> Seen<u64> {
     let asked = Seen::new();
     let log = asked.clone();
@@ -31,7 +31,7 @@ fn serve(links: &Links, object: Bytes, refuse: Option<usize>) -> Seen<u64> {
     asked
 }
 
-/// Whole, in steps, each asked for once.
+/// The object arrives intact, and each step is requested once.
 pub async fn a_stream_is_pulled_in_order(mesh: Mesh) {
     let (one, other) = links::pair(&mesh).await;
     let asked = serve(&other, object(), None);
@@ -47,7 +47,7 @@ pub async fn a_stream_is_pulled_in_order(mesh: Mesh) {
     assert_eq!(asked.all(), steps);
 }
 
-/// After an error nothing is lost and nothing comes twice.
+/// After an error, no data is lost or duplicated.
 pub async fn a_pull_resumes_at_its_offset(mesh: Mesh) {
     let (one, other) = links::pair(&mesh).await;
     serve(&other, object(), Some(2));
@@ -58,7 +58,7 @@ pub async fn a_pull_resumes_at_its_offset(mesh: Mesh) {
     pulled.extend(ok(mesh.within("the first part", pull.next()).await));
     assert_eq!(mesh.within("the refusal", pull.next()).await, Err(Error::Refused("not now".into())));
     assert_eq!(pull.offset(), u64::from(STEP_BYTES));
-    // The same pull goes on, and so does another one from where the first stopped.
+    // The same pull continues, and a second one resumes where the first stopped.
     pulled.extend(ok(mesh.within("the second part", pull.next()).await));
     let mut rest = Pull::new(one, PeerId(1), PullOptions { offset: pull.offset(), window: 4, ..options });
     while let Some(part) = ok(mesh.within("the rest", rest.next()).await) {

@@ -1,4 +1,5 @@
-//! Looks after the clients' connections: says when no more are taken, and then makes room for a node that is missing.
+//! Monitors client connections: logs when the session limit is reached, and then frees a slot for a missing
+//! node.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -11,26 +12,26 @@ use zenoh_protocol::core::WhatAmI;
 use super::links::{self, AllOrNone};
 use crate::{Error, Result};
 
-/// How often clients are looked at.
+/// Interval between checks of the client connections.
 const LOOK: Duration = Duration::from_secs(5);
 
-/// What a session has room for.
+/// The connection limits of a session.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ConnectionLimits {
-    /// Connections at once: zenoh refuses the next.
+    /// Maximum number of concurrent connections; zenoh refuses further ones.
     pub(super) sessions: usize,
-    /// Nodes that this one is told to connect to.
+    /// Number of nodes that this node is configured to connect to.
     pub(super) nodes: usize,
 }
 
-/// Looks after the clients of a session until it is dropped.
+/// Monitors the clients of a session until it is dropped.
 pub(super) struct ClientWatch {
     _ends: Sender<Infallible>,
 }
 
 impl ClientWatch {
     /// # Errors
-    /// When the system has no thread left.
+    /// Fails if the thread cannot be spawned.
     pub(super) fn start(links: Arc<AllOrNone>, room: ConnectionLimits, name: &str) -> Result<Self> {
         let (ends, ended) = channel::<Infallible>();
         let mut looks = Looks { links, room, runtime: Handle::current(), full: false };
@@ -42,7 +43,7 @@ impl ClientWatch {
         std::thread::Builder::new()
             .name(format!("{name}-clients"))
             .spawn(watch)
-            .map_err(|error| Error::Session(format!("no thread to look after clients: {error}")))?;
+            .map_err(|error| Error::Session(format!("failed to spawn the client monitor thread: {error}")))?;
         Ok(ClientWatch { _ends: ends })
     }
 }
@@ -51,7 +52,7 @@ struct Looks {
     links: Arc<AllOrNone>,
     room: ConnectionLimits,
     runtime: Handle,
-    /// It was said that no more are taken.
+    /// Whether reaching the limit has been logged.
     full: bool,
 }
 
@@ -72,11 +73,11 @@ impl Looks {
             return;
         }
         if !std::mem::replace(&mut self.full, true) {
-            tracing::warn!(sessions, "no more clients are taken: all sessions are in use");
+            tracing::warn!(sessions, "session limit reached; rejecting new clients");
         }
         if let Some((client, transport)) = client.filter(|_| nodes < wanted) {
-            tracing::warn!(%client, "a client's connection is closed to make room for a node that is missing");
-            // An error: it closed by itself.
+            tracing::warn!(%client, "closing a client connection to free a session for a missing node");
+            // An error means that the connection is already closed.
             self.runtime.spawn(async move { links::end(&transport).await });
         }
     }

@@ -1,4 +1,4 @@
-//! Between zenoh's types and ours.
+//! Conversions between zenoh's types and this crate's.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use crate::session::{Congestion, ErrorReply, Priority, Reply, Sample, Timestamp}
 use crate::wire::encoding_text;
 use crate::{Error, Result};
 
-/// From this size on a payload is shared with zenoh's buffer instead of copied out of it.
+/// Minimum size at which a payload shares zenoh's buffer instead of being copied.
 const SHARE_BYTES: usize = 16 << 10;
 
 pub(super) fn priority(priority: Priority) -> zenoh::qos::Priority {
@@ -31,7 +31,7 @@ pub(super) fn congestion(congestion: Congestion) -> zenoh::qos::CongestionContro
     }
 }
 
-/// A payload in one piece.
+/// A contiguous payload.
 struct Contiguous(ZBytes);
 
 impl AsRef<[u8]> for Contiguous {
@@ -50,7 +50,7 @@ pub(super) fn bytes(payload: &ZBytes) -> Bytes {
 
 pub(super) fn to_timestamp(timestamp: Timestamp) -> Result<ZenohTimestamp> {
     let clock = TimestampId::try_from(&timestamp.clock)
-        .map_err(|_| Error::Session("a timestamp needs the id of a clock".into()))?;
+        .map_err(|_| Error::Session("invalid timestamp: the clock id is zero".into()))?;
     Ok(ZenohTimestamp::new(NTP64(timestamp.time), clock))
 }
 
@@ -71,8 +71,8 @@ pub(super) fn sample(sample: zenoh::sample::Sample) -> Sample {
     }
 }
 
-/// `None` for the error that zenoh itself makes when the deadline has passed: the session's is a
-/// string, that of a hop on the way has no encoding.
+/// Converts a reply. Returns `None` for the timeout error that zenoh generates itself, which has the string
+/// encoding if it comes from the session and no encoding if it comes from an intermediate hop.
 pub(super) fn reply(reply: zenoh::query::Reply) -> Option<Reply> {
     match reply.into_result() {
         Ok(accepted) => Some(Ok(sample(accepted))),

@@ -1,4 +1,4 @@
-//! The way of replies from zenoh's threads to the caller.
+//! Passes replies from zenoh's threads to the caller.
 
 use std::sync::Mutex;
 
@@ -7,8 +7,8 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use crate::session::Reply;
 use crate::unpoisoned::Unpoisoned;
 
-/// Hands replies to the task that waits for them, in groups: to wake it costs more than to take a reply. What is left
-/// when the query ends is handed over then.
+/// Delivers replies to the waiting task in groups, because waking the task costs more than handling a reply.
+/// The remainder is delivered when the query ends.
 pub(super) struct Delivery {
     group: usize,
     waiting: Mutex<Vec<Reply>>,
@@ -28,7 +28,7 @@ impl Delivery {
         }
         waiting.push(reply);
         if waiting.len() >= self.group {
-            // The caller may have gone.
+            // The caller may have dropped its receiver.
             let _ = self.sender.send(std::mem::take(&mut *waiting));
         }
     }

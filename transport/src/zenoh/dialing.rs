@@ -1,13 +1,15 @@
-//! Who dials whom, where zenoh's own rule is not enough: it dials what is on its list, again when it was lost.
+//! Decides which peer dials which, where zenoh's own rule is not enough. zenoh dials the endpoints in its
+//! connect list, and redials them when a connection is lost.
 //!
-//! Nodes that name each other dial each other, and then have two links. When a connection breaks, or one of them stands
-//! still for a while, both would dial again at the same moment, and what one dials could join the transport that the other is
-//! ending (see [`links`](super::links)). So the one with the lower id takes the other off its list: from then on one dials.
-//! When that one is awake and does not come, it is on the list again: it may have been started with another list.
+//! Nodes that list each other dial each other and end up with two links. When a connection breaks, or one
+//! node stalls for a while, both would redial at the same moment, and the new link of one could join the
+//! transport that the other is closing (see [`links`](super::links)). The node with the lower id therefore
+//! removes the other from its list, so that only one side dials. If that side is responsive but does not
+//! reconnect, it is put back on the list, because it may have been started with a different list.
 //!
-//! Nodes that found each other by gossip are on no list, and zenoh would not dial again. So the one that has dialed before
-//! dials again. Only nodes are treated so: those whose other session is connected to the session that
-//! [leads](super::ZenohSession::lead) this one.
+//! Nodes that found each other through gossip are on no list, so zenoh would not redial. The node that dialed
+//! before therefore redials. This applies only to nodes, that is, to peers whose other session is connected
+//! to the session that [leads](super::ZenohSession::lead) this one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,30 +26,31 @@ use super::links::{AllOrNone, Opened, sibling};
 use crate::endpoint;
 
 const ENDPOINTS: &str = "connect/endpoints";
-/// How often to look whether the peers are there.
+/// Interval between checks of whether the peers are connected.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// After so many looks without a peer, somebody is asked who listens at its endpoints; and again after as many. Looks are
-/// counted, not time: this session may have stood still itself.
+/// Number of consecutive checks without a peer after which its endpoints are probed, and between further
+/// probes. Checks are counted instead of time, because this session may itself have been stalled.
 const PATIENCE: u32 = 3;
-/// After so many looks, those are forgotten that were on no list.
+/// Number of missed checks after which a peer that was never on the list is forgotten.
 const MOST_LOOKS: u32 = 3600;
-/// How long who listens at an endpoint may take to answer. One that stands still does not, and is left to dial when it goes on.
+/// Timeout for probing an endpoint. A stalled peer does not respond, and is left to dial when it resumes.
 const ANSWER: Duration = Duration::from_secs(2);
 
 /// A peer that zenoh will not dial again.
 struct Unlisted {
     endpoints: Vec<String>,
-    /// The endpoints were taken off the list, and go back there. Else gossip told of them.
+    /// Whether the endpoints were removed from the list and must be restored to it. Otherwise they came from
+    /// gossip.
     was_listed: bool,
-    /// The leading session had it, too: so it is a node.
+    /// Whether the leading session was also connected to this peer, which identifies it as a node.
     is_node: bool,
-    /// How many looks in a row have missed it.
+    /// Number of consecutive checks in which the peer was absent.
     missed: u32,
-    /// It answered when it was asked last, and was not connected since.
+    /// Whether the peer responded to the last probe and has not connected since.
     is_awake: bool,
 }
 
-/// Follows the transports of a session until it closes.
+/// Tracks the transports of a session until it closes.
 pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opened>, links: Arc<AllOrNone>) {
     let own = u128::from_le_bytes(runtime.zid().to_le_bytes());
     let mut unlisted = HashMap::<u128, Unlisted>::new();
@@ -57,7 +60,7 @@ pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opene
         tokio::select! {
             opened = opened.recv() => {
                 let Some(Opened { peer, links: all }) = opened else { return };
-                // The process has dialed itself, under an address that it did not know for its own.
+                // The process has dialed itself at an address that it did not recognize as its own.
                 let is_self = peer == sibling(own);
                 let listeners = runtime.get_locators();
                 let (others, dialed): (Vec<Link>, Vec<Link>) =
@@ -80,7 +83,7 @@ pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opene
     }
 }
 
-/// Takes out those who were away for long enough to be asked for.
+/// Removes and returns the peers that have been absent long enough to be probed.
 fn look_for(links: &AllOrNone, own: u128, unlisted: &mut HashMap<u128, Unlisted>) -> Vec<(u128, Unlisted)> {
     for (peer, found) in unlisted.iter_mut() {
         found.is_node |= links.leader_has(*peer) == Some(true);
@@ -94,14 +97,14 @@ fn look_for(links: &AllOrNone, own: u128, unlisted: &mut HashMap<u128, Unlisted>
         found.was_listed || found.missed == 0 || found.is_node && found.missed < MOST_LOOKS
     });
     let is_due = |peer: &u128, found: &mut Unlisted| {
-        // Both may be about to dial: one waits for longer.
+        // Both sides may be about to dial, so one of them waits longer.
         let patience = if own < *peer { 2 * PATIENCE } else { PATIENCE };
         found.missed > 0 && found.missed.is_multiple_of(patience)
     };
     unlisted.extract_if(is_due).collect()
 }
 
-/// Dials those who are awake and do not dial, and returns the others.
+/// Dials the peers that are responsive but do not dial, and returns the others.
 async fn ask_for(
     runtime: &Runtime,
     links: &AllOrNone,
@@ -115,22 +118,22 @@ async fn ask_for(
     for (answered, peer, found) in join_all(asked).await {
         match answered {
             None => left.push((peer, Unlisted { is_awake: false, ..found })),
-            // It was started anew, and has dialed.
+            // The peer has restarted and dialed.
             Some(id) if links.is_connected(id) => {
                 left.push((id, Unlisted { missed: 0, is_awake: false, ..found }));
             }
             Some(id) if id == peer && found.is_awake => dial_again(runtime, found).await,
-            // It may have woken or started just now, and be about to dial.
+            // The peer may have just resumed or started, and be about to dial.
             Some(id) => left.push((id, Unlisted { is_awake: true, ..found })),
         }
     }
     left
 }
 
-/// The id of who answers at one of the endpoints.
+/// Returns the id of the session that responds at one of the endpoints.
 async fn who_listens(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
     let mut config = zenoh::Config::from((**runtime.config().lock()).clone());
-    // With the own id this would join the transports of this session.
+    // With this session's id, the probe would join this session's transports.
     let id = format!("{:x}", uuid::Uuid::new_v4().as_u128() | 1 << 127);
     for (key, value) in [
         ("id", json!(id)),
@@ -142,17 +145,18 @@ async fn who_listens(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
         ("connect/timeout_ms", json!(0)),
         ("connect/exit_on_failure", json!(true)),
     ] {
-        config.insert_json5(key, &value.to_string()).expect("these keys take such values");
+        config.insert_json5(key, &value.to_string()).expect("the values are valid for these keys");
     }
     let session = tokio::time::timeout(ANSWER, zenoh::open(config)).await.ok()?.ok()?;
     let info = session.info();
     let found = info.peers_zid().await.chain(info.routers_zid().await).next();
-    // It ends in any case.
+    // The session ends even if closing fails.
     let _ = session.close().await;
     found.map(|id| u128::from_le_bytes(id.to_le_bytes()))
 }
 
-/// A listener on all addresses accepts on any of them, so ports are compared. A Unix socket has none.
+/// Returns whether a link is inbound. Compares ports, because a wildcard listener accepts on any address. A
+/// Unix socket has no port.
 fn was_accepted(link: &Link, listeners: &[Locator]) -> bool {
     listeners.iter().any(|own| match port(own) {
         Some(own) => port(&link.src) == Some(own),
@@ -164,8 +168,8 @@ fn port(locator: &Locator) -> Option<u16> {
     locator.address().as_str().rsplit_once(':')?.1.parse().ok()
 }
 
-/// Looks whether a peer to which this session dialed these links is on the list, and takes it off when it is left to the peer to
-/// dial. Returns one that is not on the list now.
+/// Checks whether the peer that this session dialed over these links is on the list, and removes it if
+/// dialing is left to the peer. Returns the peer if it is now unlisted.
 async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Unlisted> {
     let endpoints = listed(runtime);
     let to = dialed.iter().map(|link| link.dst.to_string()).collect::<Vec<_>>();
@@ -173,7 +177,7 @@ async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Un
     let unlisted = |endpoints, was_listed| {
         Some(Unlisted { endpoints, was_listed, is_node: false, missed: 0, is_awake: false })
     };
-    // It may look up names.
+    // This may block on name resolution.
     let divide =
         move || endpoints.into_iter().partition(|endpoint| endpoint::is_own_by_name(&reached, endpoint));
     let (to_peer, others): (Vec<String>, Vec<String>) = tokio::task::spawn_blocking(divide).await.ok()?;
@@ -187,17 +191,17 @@ async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Un
     }
 }
 
-/// Has zenoh dial one more endpoint, and again whenever the connection is lost.
+/// Makes zenoh dial an additional endpoint, and redial it whenever the connection is lost.
 pub(super) async fn dial(runtime: &Runtime, endpoint: String) {
     let endpoints = vec![endpoint];
     dial_again(runtime, Unlisted { endpoints, was_listed: true, is_node: true, missed: 0, is_awake: true })
         .await;
 }
 
-/// Has zenoh dial a peer until it is answered. There is no other way in than zenoh's start, which here finds nothing else to
-/// do.
+/// Makes zenoh dial a peer until it responds. The only way to trigger this is to start the runtime again,
+/// with a configuration that leaves it nothing else to do.
 async fn dial_again(runtime: &Runtime, Unlisted { endpoints, was_listed, .. }: Unlisted) {
-    tracing::info!(?endpoints, "a peer is dialed");
+    tracing::info!(?endpoints, "dialing peer");
     let before = runtime.config().lock().clone();
     let nothing_else = [
         ("listen/endpoints", json!([])),
@@ -209,18 +213,18 @@ async fn dial_again(runtime: &Runtime, Unlisted { endpoints, was_listed, .. }: U
     for (key, value) in nothing_else {
         set(runtime, key, &value);
     }
-    // It does not wait for the peer.
+    // This does not wait for the peer.
     let started = runtime.clone().start().await;
     *runtime.config().lock() = before;
     if was_listed {
         set(runtime, ENDPOINTS, &json!([listed(runtime), endpoints].concat()));
     }
     if let Err(error) = started {
-        tracing::warn!(%error, "a peer can't be dialed");
+        tracing::warn!(%error, "failed to dial a peer");
     }
 }
 
-/// The list that the runtime reads when a link is lost.
+/// Returns the connect list, which the runtime reads when a link is lost.
 fn listed(runtime: &Runtime) -> Vec<String> {
     let endpoints = runtime.config().lock().get_json(ENDPOINTS).unwrap_or_default();
     serde_json::from_str(&endpoints).unwrap_or_default()
@@ -228,5 +232,5 @@ fn listed(runtime: &Runtime) -> Vec<String> {
 
 fn set(runtime: &Runtime, key: &str, value: &Value) {
     let written = runtime.config().lock().insert_json5(key, &value.to_string());
-    written.expect("these keys take such values");
+    written.expect("the value is valid for this key");
 }

@@ -1,4 +1,4 @@
-//! Errors of zenoh as ours.
+//! Converts zenoh errors to this crate's errors.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ pub(crate) fn session_error(error: zenoh::Error) -> Error {
     Error::Session(said(&error))
 }
 
-/// What an error of zenoh says, without the places in zenoh's source.
+/// Returns the message of a zenoh error without its source locations.
 pub(crate) fn said(error: &dyn fmt::Display) -> String {
     let text = crate::redact::without_private_keys(&error.to_string());
     let mut parts = text.split(" at /");

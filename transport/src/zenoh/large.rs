@@ -1,9 +1,9 @@
-//! Large samples that may be lost. Each link sends its copy in a thread of its own (zenoh's `BlockFirst`), so that a slow
-//! receiver gets it too and does not delay the others.
+//! Large droppable samples. Each link sends its copy on its own thread (zenoh's `BlockFirst`), so a slow
+//! receiver also gets the sample without delaying the others.
 //!
-//! A link that still sends one large sample loses the next. So the publisher waits until all links have sent it, for as long
-//! as a usual link needs. That keeps the order too, since later samples have a lower priority. Before a large sample there is
-//! a pause, so that the samples before it are sent first.
+//! A link that is still sending one large sample drops the next. The publisher therefore waits until all
+//! links have sent it, for at most the time that a typical link needs. This also preserves order, since later
+//! samples have a lower priority. A short pause before a large sample lets earlier samples go out first.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,31 +17,32 @@ use crate::bandwidth::time_for;
 use crate::session::Sample;
 use crate::unpoisoned::Unpoisoned;
 
-/// From this size on a sample is large: zenoh's own queue has room for one that is smaller.
+/// Minimum size of a large sample. Smaller samples fit in zenoh's own queue.
 const LARGE: usize = 256 << 10;
-/// What a receiver needs to get each of many large samples; half of it is the reserve of a busy machine.
+/// Bandwidth that a receiver needs to get every one of many large samples; half of it is headroom for a busy
+/// machine.
 const USUAL_BITS_PER_SECOND: u64 = 50_000_000;
-/// For what was published before to leave the queue.
+/// Time for earlier samples to leave the queue.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Sends one after the other.
+/// Sends large samples one at a time.
 pub(super) struct LargeSamples {
     started: Instant,
-    /// When the last small sample was published, in ms since the start.
+    /// Time of the last small sample, in ms since `started`.
     small_ms: AtomicU64,
     sending: Mutex<()>,
 }
 
-/// While it is held no other large sample is published.
+/// A guard that prevents other large samples from being published.
 pub(super) struct Turn<'a> {
     _sending: MutexGuard<'a, ()>,
-    /// Ends when the last link has the sample.
+    /// Disconnects when the last link has taken the sample.
     taken: Receiver<Infallible>,
     patience: Duration,
 }
 
 impl Turn<'_> {
-    /// Waits, once the sample is sent, until all links have it or the time for that is over.
+    /// Waits, after the sample is sent, until all links have taken it or the timeout expires.
     pub(super) fn end(self) {
         let _ = self.taken.recv_timeout(self.patience);
     }
@@ -68,7 +69,7 @@ impl LargeSamples {
         self.started.elapsed().as_millis() as u64
     }
 
-    /// Waits for the turn of a large sample; `None` for a small one.
+    /// Waits for the turn of a large sample. Returns `None` for a small one.
     pub(super) fn turn(&self, sample: &mut Sample) -> Option<Turn<'_>> {
         let size = sample.size();
         if size < LARGE {
@@ -79,7 +80,7 @@ impl LargeSamples {
         let turn = self.sending.lock().unpoisoned();
         let (sending, taken) = channel();
         if self.now_ms() <= self.small_ms.load(Ordering::Relaxed) + PAUSE.as_millis() as u64 {
-            // Nothing comes before the time is over.
+            // This only sleeps: nothing is ever sent on the channel.
             let _ = taken.recv_timeout(PAUSE);
         }
         sample.payload = Some(Bytes::from_owner(Payload { bytes: payload, _sending: sending }));
@@ -107,11 +108,11 @@ mod tests {
         let (mut held, mut taken) = (sample(1_000_000), sample(1_000_000));
         let begun = Instant::now();
         samples.turn(&mut held).unwrap().end();
-        assert!(begun.elapsed() >= Duration::from_millis(160), "it is held for the whole time");
+        assert!(begun.elapsed() >= Duration::from_millis(160), "a held sample waits for the full timeout");
         let turn = samples.turn(&mut taken).unwrap();
         assert_eq!(taken, sample(1_000_000));
         drop(taken);
-        assert!(turn.taken.recv().is_err(), "it is taken");
+        assert!(turn.taken.recv().is_err(), "the sample was released");
         drop(turn);
         assert!(samples.turn(&mut sample(1000)).is_none());
     }

@@ -1,11 +1,12 @@
-//! Keeps the two ends of a zenoh transport in step: it has all its links from its first second on, and loses them all at
-//! once.
+//! Keeps the two ends of a zenoh transport consistent: a transport gets all its links within its first
+//! second, and loses them all at once.
 //!
-//! Peers that name each other dial each other, and the two links become one transport, with one set of numbers for
-//! key expressions. When one end has given up its links and the other end has not noticed, or has noticed of one link
-//! only, what is dialed next joins the old transport there and makes a new one here: from then on the two ends mean
-//! different keys by the same number, and a request for one key reaches the queryable of another. Seen with
-//! zenoh 1.10.2 after nodes that stood still for longer than the lease, and after cut networks (docs/known-issues.md).
+//! Peers that list each other dial each other, and the two links form one transport with one set of numeric
+//! ids for key expressions. If one end has dropped its links and the other has not noticed, or has noticed
+//! only one link, the next connection joins the old transport at one end and creates a new one at the other.
+//! The two ends then map the same id to different keys, and a request for one key reaches the queryable of
+//! another. Observed with zenoh 1.10.2 after nodes stalled for longer than the lease, and after network
+//! partitions (docs/known-issues.md).
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -32,20 +33,20 @@ use super::succession::{self, Succession, Tenure};
 use crate::relay::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
 
-/// How long after its first link others may join a transport: peers dial each other at about the same time. Less than
-/// the lease (2 s unless configured), which a peer must have waited out before it dials again.
+/// Time after the first link during which further links may join a transport; peers dial each other at about
+/// the same time. Shorter than the lease (2 s by default), which must expire before a peer redials.
 const JOIN_TIME: Duration = Duration::from_secs(1);
-/// How long to wait for links to close. The end of a transport also waits for a link that is just being added.
+/// Timeout for closing links. Closing a transport also waits for a link that is being added.
 const CLOSING: Duration = Duration::from_millis(50);
-/// How long to wait at most for a link that joined too late to stop.
+/// Maximum time to wait for a link that joined too late to stop.
 const JOINED: Duration = Duration::from_secs(1);
-/// A link has stopped so long after its loss was told, if not before.
+/// Maximum time that a link takes to stop after its loss is reported.
 const STOPPING: Duration = Duration::from_millis(5);
 
-/// The last transport with each peer, as far as it lives, and since when.
+/// The most recent transport with each peer, if still alive, and the time it was opened.
 type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
 
-/// The links of a transport that has just begun, or got another link at its beginning.
+/// The links of a transport that has just opened, or that gained another link right after opening.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) peer: u128,
@@ -57,30 +58,32 @@ pub(super) struct Opened {
 pub(super) struct AllOrNone {
     last: Arc<Last>,
     succession: Arc<Succession>,
-    /// The names in the certificates that peers must show; empty is any.
+    /// Accepted names in peer certificates. If empty, any name is accepted.
     certified: Arc<[String]>,
-    /// Who hears of the links that transports begin with.
+    /// Notified of the initial links of each transport.
     opened: Option<UnboundedSender<Opened>>,
-    /// Those of other sessions of this process, which end with the ones here; and which sessions of other processes they lead
-    /// to.
+    /// The guards of other sessions in this process, whose transports close together with these, each with
+    /// the kind of remote session that it connects to.
     followers: Arc<Followers>,
-    /// Those of the session with which the ones here end.
+    /// The guard of the leading session, with whose transports these close.
     leader: OnceLock<(Follower, Weak<AllOrNone>)>,
 }
 
 type Followers = Mutex<Vec<(Follower, Arc<AllOrNone>)>>;
 
-/// The sessions of a process that follow its leading one. Their ids tell: each differs from the leader's in one bit.
+/// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
+/// bit, which identifies the session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Follower {
-    /// The one that clients connect to.
+    /// The session that clients connect to.
     Clients,
-    /// The one that connects to the clients' sessions of other processes, where these do not do so themselves.
+    /// The session that connects to the client sessions of other processes, if the client sessions do not
+    /// dial each other.
     Dialer,
 }
 
 impl Follower {
-    /// The id of this follower of the session of this id; and the reverse.
+    /// Maps a leader's id to the id of this follower, and vice versa.
     pub(super) fn of(self, leader: u128) -> u128 {
         match self {
             Follower::Clients => leader ^ 1,
@@ -89,12 +92,12 @@ impl Follower {
     }
 }
 
-/// The other follower in the same process.
+/// Returns the id of the other follower in the same process.
 pub(super) fn sibling(follower: u128) -> u128 {
     Follower::Dialer.of(Follower::Clients.of(follower))
 }
 
-/// The transport with the peer of this id, while it has links.
+/// Returns the transport with the given peer, if it still has links.
 fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, Instant)> {
     let last = last.lock().unpoisoned();
     let found = last.iter().find(|(peer, _)| number(peer) == id);
@@ -106,7 +109,7 @@ fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, In
 /// if it is closing already, which costs its successor the connection (see [`succession`]).
 pub(super) async fn end(transport: &TransportUnicast) {
     for link in transport.get_links().unwrap_or_default() {
-        // An error: it closed by itself.
+        // An error means that the link is already closed.
         let _ = transport.close_link(link).await;
     }
 }
@@ -125,19 +128,19 @@ impl AllOrNone {
         self.succession.attach(runtime);
     }
 
-    /// Those that live, or did lately.
+    /// Returns the transports that are open or were recently open.
     pub(super) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
         let last = self.last.lock().unpoisoned();
         last.iter().map(|(peer, (transport, _))| (*peer, transport.clone())).collect()
     }
 
-    /// Whether there is a transport with the peer of this id.
+    /// Returns whether there is a transport with the given peer.
     pub(super) fn is_connected(&self, id: u128) -> bool {
         standing(&self.last, id).is_some()
     }
 
-    /// From now on a peer that is lost here is lost to `followers` too, which are connected to `peers` of other processes.
-    /// They take the place of those that were.
+    /// Makes `followers`, which connect to the `peers` sessions of other processes, drop any peer that this
+    /// session loses. Replaces the previous followers for `peers`.
     pub(super) fn lead(self: &Arc<Self>, followers: Arc<AllOrNone>, peers: Follower) {
         followers.leader.get_or_init(|| (peers, Arc::downgrade(self)));
         let mut led = self.followers.lock().unpoisoned();
@@ -145,21 +148,23 @@ impl AllOrNone {
         led.push((peers, followers));
     }
 
-    /// Ends the transport with the peer of this id.
+    /// Closes the transport with the given peer.
     pub(super) async fn end_with(&self, id: u128) {
         if let Some((_, transport, _)) = standing(&self.last, id) {
             end(&transport).await;
         }
     }
 
-    /// Whether the session that leads this one has the node of this peer; `None` when none leads it.
+    /// Returns whether the leading session is connected to this peer's node, or `None` if there is no leading
+    /// session.
     pub(super) fn leader_has(&self, id: u128) -> Option<bool> {
         let (peers, leader) = self.leader.get()?;
         Some(leader.upgrade().is_some_and(|leader| leader.is_connected(peers.of(id))))
     }
 
-    /// Ends the transport with a peer that the session which leads this one has lost. One that has just begun may be that
-    /// of its return, and others join what ends so early: it ends only when the peer is not back a moment later.
+    /// Closes the transport with a peer that the leading session has lost. A transport that has just opened
+    /// may belong to the peer's reconnection, and other links could join it while it closes, so it is closed
+    /// only if the peer is still absent a moment later.
     fn lose(&self, peer: u128, is_back: impl Fn() -> bool + Send + 'static) {
         let Some((peer, transport, opened)) = standing(&self.last, peer) else { return };
         tokio::spawn(async move {
@@ -170,7 +175,7 @@ impl AllOrNone {
                     return;
                 }
             }
-            tracing::info!(%peer, "a node is lost to the others, and so to clients");
+            tracing::info!(%peer, "peer lost; closing its client connection");
             end(&transport).await;
         });
     }
@@ -209,13 +214,13 @@ impl TransportEventHandler for AllOrNone {
     }
 
     fn new_multicast(&self, _: TransportMulticast) -> ZResult<Arc<dyn TransportMulticastEventHandler>> {
-        Err("the links of a group are not watched".into())
+        Err("multicast transports are not supported".into())
     }
 }
 
 struct Watched {
     tenure: Tenure,
-    /// Neither end is a client: see [`succession::supervise`].
+    /// Whether neither end is a client; see [`succession::supervise`].
     is_supervised: bool,
     closed: CancellationToken,
     id: u128,
@@ -226,16 +231,17 @@ struct Watched {
     peer: String,
     transport: TransportUnicast,
     opened: Instant,
-    /// It has had its first link.
+    /// Whether the transport has had its first link.
     has_begun: AtomicBool,
-    /// Those that were added and not lost.
+    /// Links that were added and not yet lost.
     known: Mutex<Vec<Link>>,
-    /// The one whose loss was told last: zenoh stops it next.
+    /// The link most recently reported lost, which zenoh stops next.
     lost: Mutex<Option<Link>>,
 }
 
 impl Watched {
-    /// Changes the known links. Returns the open links of the transport, if one that was known before is still open.
+    /// Applies `change` to the known links. Returns the open links of the transport if a previously known
+    /// link is still open.
     fn standing(&self, change: impl FnOnce(&mut Vec<Link>)) -> Option<Vec<Link>> {
         let mut known = self.known.lock().unpoisoned();
         let before = known.clone();
@@ -249,13 +255,14 @@ impl Watched {
         self.lost.lock().unpoisoned()
     }
 
-    /// Closes a link that joined an old transport: nothing is received over it before this returns. Nothing is sent over it
-    /// either while another link exists, since zenoh prefers the older one; without another one, only for a moment.
+    /// Closes a link that joined an old transport. Nothing is received over the link before this returns.
+    /// Nothing is sent over it while another link exists, since zenoh prefers the older one; without another
+    /// link, it can be used only briefly.
     fn refuse(&self, link: Link, reason: &'static str) {
-        tracing::info!(peer = self.peer, %link, reason, "a link is closed");
+        tracing::info!(peer = self.peer, %link, reason, "closing link");
         let (transport, closed) = (self.transport.clone(), link.clone());
         let mut closing = Box::pin(async move { transport.close_link(closed).await });
-        // The last link closes with its transport, which waits for this call.
+        // The last link closes with its transport, which waits for this call to return.
         let stopped = async {
             while self.lost().as_ref() != Some(&link) {
                 tokio::time::sleep(STOPPING).await;
@@ -263,7 +270,7 @@ impl Watched {
             tokio::time::sleep(STOPPING).await;
         };
         let runtime = tokio::runtime::Handle::current();
-        // Begun in this thread, not when another has time for it.
+        // Start closing on this thread, without waiting for another thread to become free.
         let over = runtime.block_on(async {
             tokio::select! {
                 biased;
@@ -278,23 +285,23 @@ impl Watched {
     }
 
     fn close(&self, link: Link, reason: &'static str) -> JoinHandle<ZResult<()>> {
-        tracing::info!(peer = self.peer, %link, reason, "a link is closed");
+        tracing::info!(peer = self.peer, %link, reason, "closing link");
         let transport = self.transport.clone();
-        // Apart, since dropping it half way would leave the transport so.
+        // Use a separate task, because cancelling this future would leave the transport half closed.
         tokio::spawn(async move { transport.close_link(link).await })
     }
 
     fn close_all(&self, links: Vec<Link>) {
         let lost = "another link of its transport was lost";
         let closing = links.into_iter().map(|link| self.close(link, lost));
-        // An error: it closed by itself.
+        // An error means that the link is already closed.
         let closed = tokio::time::timeout(CLOSING, join_all(closing));
         let _ = tokio::runtime::Handle::current().block_on(closed);
     }
 }
 
-/// zenoh makes these calls on threads that may wait: one for a new link before anything is received over it, one for
-/// a lost link before it dials again.
+/// zenoh calls these methods on threads that may block: for a new link before anything is received over it,
+/// and for a lost link before redialing.
 impl TransportPeerEventHandler for Watched {
     fn handle_message(&self, _: NetworkMessageMut<'_>) -> ZResult<()> {
         Ok(())
@@ -312,12 +319,12 @@ impl TransportPeerEventHandler for Watched {
         // The relay has verified the certificates of its connections.
         let is_checked = self.certified.is_empty() || new.dst.protocol().as_str() == LOCAL_PROTOCOL;
         if !is_checked && !self.certified.iter().any(|known| Some(known.as_str()) == name) {
-            return self.refuse(new, "its certificate is none of a node");
+            return self.refuse(new, "the peer's certificate is not a node certificate");
         }
         let stands = self.standing(|known| known.push(new.clone())).is_some();
         let in_time = stands && self.opened.elapsed() <= JOIN_TIME;
-        // The loss of a link that another one stands beside closes that one, too. Where none stands, the transport has
-        // lost its last link, and zenoh is about to end it.
+        // Losing one link also closes the remaining ones. If no link is open, the transport has lost its last
+        // link and zenoh is about to close it.
         if !first && !in_time {
             self.refuse(new, "the peer dialed again");
         } else if let (Some(tell), Ok(links)) = (&self.tell, self.transport.get_links()) {

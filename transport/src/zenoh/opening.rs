@@ -1,4 +1,4 @@
-//! Starts zenoh's runtime with the endpoints of the relay, and finds out why a client gets no session.
+//! Starts the zenoh runtime with the relay's endpoints, and diagnoses why a client fails to open a session.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,21 +12,22 @@ use crate::redact::without_private_keys;
 use crate::relay::{LOCAL_PROTOCOL, LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
 use crate::{Error, Result};
 
-/// How long a client that reached no node waits before it tries again.
+/// Delay before a client that reached no node retries.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a client may take to find out why a plain TCP endpoint gave it no session.
+/// Timeout for diagnosing why a plain TCP endpoint failed to open a session.
 const DIAGNOSIS: Duration = Duration::from_secs(1);
 
-/// A runtime that listens and dials.
+/// A started runtime that is listening and dialing.
 pub(super) struct Started {
     pub(super) runtime: Runtime,
     pub(super) session: zenoh::Session,
     pub(super) tunnels: Tunnels,
-    /// Where a gateway reaches it, if any of its endpoints goes through the relay.
+    /// The socket through which a gateway reaches the runtime, if any endpoint goes through the relay.
     pub(super) socket: Option<Arc<LocalSocket>>,
 }
 
-/// As `zenoh::open`, with `links` watching. A client tries its endpoints in order until its timeout, or until one refuses it.
+/// Like `zenoh::open`, with `links` as an event handler. A client tries its endpoints in order until its
+/// timeout expires or an endpoint refuses it.
 pub(super) async fn start(options: &SessionOptions, links: Arc<AllOrNone>) -> Result<Started> {
     let tunnels = Tunnels::new(options)?;
     let (relayed, own): (Vec<_>, Vec<_>) =
@@ -46,7 +47,7 @@ pub(super) async fn start(options: &SessionOptions, links: Arc<AllOrNone>) -> Re
     let shared = DynamicRuntime::from(runtime.clone());
     links.attach(&runtime);
     shared.new_handler(links);
-    // What listens and dials finds a session behind it.
+    // Create the session first, so that it exists when the runtime starts to listen and dial.
     let session = zenoh::session::init(shared).await.map_err(session_error)?;
     if let Err(error) = run(&mut runtime, options, &tunnels).await {
         tunnels.stop_dialing();
@@ -79,7 +80,8 @@ async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels)
     Ok(())
 }
 
-/// zenoh does not say why it failed to connect. A tunnel sees it, so plain TCP endpoints are dialed once more through one.
+/// Dials plain TCP endpoints once more through a tunnel, which can see why a connection fails. zenoh does not
+/// report the reason.
 async fn dial_through_tunnels(options: &SessionOptions, tunnels: &Tunnels) -> Option<()> {
     let plain = options
         .others()
@@ -95,7 +97,7 @@ async fn dial_through_tunnels(options: &SessionOptions, tunnels: &Tunnels) -> Op
     session.close().await.ok()
 }
 
-/// Names the endpoints as they were given: zenoh's message names the tunnels.
+/// Builds an error that names the configured endpoints; zenoh's message names the tunnels instead.
 fn unreachable(options: &SessionOptions, tunnels: &Tunnels, error: &zenoh::Error) -> Error {
     let describe = |endpoint: &String| match tunnels.failure(endpoint) {
         Some(cause) => format!("{endpoint} ({cause})"),

@@ -1,10 +1,10 @@
-//! Presence that does not hang on single events.
+//! Presence tracking that tolerates lost events.
 //!
-//! zenoh tells of each token that appears and ends. An event can be lost: a declaration that is still read from a
-//! transport while it is being closed stays in the tables under a face that is no more, and the end of that token is
-//! never told (zenoh 1.10.2: `send_close` and `declare_token` of routing/dispatcher). What is asked for is collected
-//! from the faces that there are, so every watch also asks, each second, and without a byte on the network between
-//! peers.
+//! zenoh reports each token that appears or disappears, but an event can be lost: a declaration read from a
+//! transport that is being closed stays in the tables under a face that no longer exists, and the removal of
+//! that token is never reported (zenoh 1.10.2: `send_close` and `declare_token` of routing/dispatcher). Query
+//! results are collected from the existing faces, so every watch also polls once per second. Between peers
+//! this causes no network traffic.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -22,12 +22,13 @@ use crate::session::{Declaration, LivenessHandler};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result};
 
-/// How often a watch asks.
+/// Interval at which a watch polls.
 const LOOK: Duration = Duration::from_secs(1);
-/// How long an answer may take; one that is not whole by then counts for nothing.
+/// Timeout of a poll. An incomplete result is discarded.
 const ANSWER: Duration = Duration::from_millis(800);
 
-/// Declares a watch: events as they come, and what two looks in a row find otherwise.
+/// Declares a watch that reports events as they arrive, plus any discrepancy that two consecutive polls
+/// confirm.
 pub(super) fn watch(
     session: &zenoh::Session,
     key: &KeyExpr<'static>,
@@ -73,12 +74,12 @@ async fn look(session: zenoh::Session, key: KeyExpr<'static>, told: Arc<Told>) {
     }
 }
 
-/// The tokens that there are; `None` when the answer is not whole.
+/// Returns the current tokens, or `None` if the result is incomplete.
 async fn ask(session: &zenoh::Session, key: &KeyExpr<'static>) -> Option<HashSet<OwnedKeyExpr>> {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let answered = session.liveliness().get(key.clone()).timeout(ANSWER).callback(move |reply| {
         let token = reply.into_result().map(|sample| sample.key_expr().clone().into());
-        // This side waits for the end, unless it is dropped.
+        // Fails only if the receiving future was dropped.
         let _ = sender.send(token.ok());
     });
     answered.await.ok()?;
@@ -89,7 +90,7 @@ async fn ask(session: &zenoh::Session, key: &KeyExpr<'static>) -> Option<HashSet
     Some(found)
 }
 
-/// What the handler was told.
+/// The handler and the tokens reported to it.
 struct Told {
     handler: LivenessHandler,
     tokens: Mutex<Tokens>,
@@ -98,7 +99,7 @@ struct Told {
 impl Told {
     fn event(&self, token: OwnedKeyExpr, alive: bool) {
         let mut tokens = self.tokens.lock().unpoisoned();
-        // Under the lock, so that the handler is told in order.
+        // Call the handler under the lock, so that it sees changes in order.
         if tokens.event(&token, alive) {
             (self.handler)(token.into(), alive);
         }
@@ -107,22 +108,23 @@ impl Told {
     fn compare(&self, found: &HashSet<OwnedKeyExpr>) {
         let mut tokens = self.tokens.lock().unpoisoned();
         for (token, alive) in tokens.compare(found) {
-            tracing::warn!(%token, alive, "zenoh did not tell of a change of presence");
+            tracing::warn!(%token, alive, "zenoh did not report a presence change");
             (self.handler)(token.into(), alive);
         }
     }
 }
 
-/// Events count at once, looks when two in a row agree: an event may overtake the answer to a look.
+/// The live tokens. Events apply immediately; a poll result applies only when two consecutive polls agree,
+/// because an event may overtake the reply to a poll.
 #[derive(Debug, Default)]
 struct Tokens {
     alive: HashSet<OwnedKeyExpr>,
-    /// Those of which the last look found the contrary, with no event since.
+    /// Tokens whose state the last poll contradicted, with no event since.
     doubted: HashSet<OwnedKeyExpr>,
 }
 
 impl Tokens {
-    /// Whether that is a change.
+    /// Records an event and returns whether it changed the state.
     fn event(&mut self, token: &OwnedKeyExpr, alive: bool) -> bool {
         self.doubted.remove(token);
         match alive {
@@ -131,7 +133,7 @@ impl Tokens {
         }
     }
 
-    /// The changes that the events did not tell.
+    /// Records a poll result and returns the changes that events missed.
     fn compare(&mut self, found: &HashSet<OwnedKeyExpr>) -> Vec<(OwnedKeyExpr, bool)> {
         let other: HashSet<_> = self.alive.symmetric_difference(found).cloned().collect();
         let (wrong, doubted): (HashSet<_>, _) =
@@ -186,7 +188,7 @@ mod tests {
         let mut tokens = Tokens::default();
         tokens.event(&key("a"), true);
         assert_eq!(tokens.compare(&keys(&[])), []);
-        // Its end was under way, and it came again.
+        // The removal event was in flight, and then the token reappeared.
         tokens.event(&key("a"), false);
         tokens.event(&key("a"), true);
         assert_eq!(tokens.compare(&keys(&[])), []);

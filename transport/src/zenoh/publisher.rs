@@ -1,4 +1,4 @@
-//! A declared publisher, which knows whether anybody subscribes.
+//! A declared publisher that tracks whether it has subscribers.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -12,14 +12,14 @@ use crate::Result;
 use crate::session::Publisher;
 use crate::unpoisoned::Unpoisoned;
 
-/// How long a publisher counts as subscribed to without a known subscriber: zenoh learns of them only after it was declared,
-/// and again after their connection was lost.
+/// How long a publisher is assumed to have subscribers while none is known. zenoh learns of subscribers only
+/// some time after the publisher is declared, and again after their connection is lost.
 const SUBSCRIBERS_UNKNOWN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct ZenohPublisher {
     publisher: zenoh::pubsub::Publisher<'static>,
-    /// When it was declared, or last had subscribers.
+    /// Time at which the publisher was declared or last had subscribers.
     heard: Mutex<Instant>,
 }
 
@@ -36,7 +36,8 @@ impl Publisher for ZenohPublisher {
 
     fn has_subscribers(&self) -> bool {
         let mut heard = self.heard.lock().unpoisoned();
-        // Known at once. To wait for it would take the thread from its runtime first.
+        // The status is available immediately. A blocking wait would first take the thread out of its
+        // runtime.
         let status = self.publisher.matching_status().into_future().now_or_never();
         if status.is_some_and(|status| status.is_ok_and(|status| !status.matching())) {
             return heard.elapsed() < SUBSCRIBERS_UNKNOWN;

@@ -1,7 +1,7 @@
-//! Replies: a queue bounded in bytes, and threads that send them over zenoh. zenoh blocks such a thread for as long as the
-//! caller's link needs, so more threads start when slow callers occupy all of them. When the queue is full the reply is
-//! dropped and the query ends, so that the caller notices at once and not at its deadline. A caller that could send a
-//! smaller reply instead asks first whether there is room.
+//! Replies go through a queue bounded in bytes to threads that send them over zenoh. zenoh blocks such a
+//! thread for as long as the caller's link needs, so more threads start when slow callers occupy all of them.
+//! When the queue is full, the reply is dropped and the query ends, so the caller notices immediately instead
+//! of at its deadline. A server that could send a smaller reply instead first checks for capacity.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -18,37 +18,37 @@ use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, wire};
 
-/// How many threads there always are.
+/// Minimum number of threads.
 const THREADS: usize = 4;
-/// How many there are at most, while callers hold them up.
+/// Maximum number of threads while slow callers block them.
 const MOST_THREADS: usize = 512;
-/// Of payloads that wait or are being sent.
+/// Maximum total size of the payloads that are queued or being sent.
 const QUEUE_BYTES: usize = 96 << 20;
-/// A reply of this size finds room beside large ones.
+/// A reply up to this size is accepted even if large ones fill the byte limit.
 const SMALL_BYTES: usize = 16 << 10;
 const QUEUE_REPLIES: usize = 16_384;
-/// Ends of queries are small, so more of them may wait than replies.
+/// End-of-query jobs are small, so more of them may be queued than replies.
 const QUEUE_ENDS: usize = 4 * QUEUE_REPLIES;
 
-/// How many may wait for each thread that sends, before another one helps.
+/// Number of queued jobs per sending thread above which another thread joins.
 const BACKLOG: usize = 64;
-/// How long a thread may be held up before another one helps.
+/// Time that a thread may be blocked before another one joins.
 const WATCH: Duration = Duration::from_millis(2);
 
-/// What became of the replies of a session.
+/// Reply counters of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ReplyStats {
     /// Handed to zenoh.
     pub sent: u64,
     /// Lost because the queue was full.
     pub lost: u64,
-    /// Refused by zenoh: the caller has gone, or the key does not match the query's.
+    /// Rejected by zenoh, because the caller has disconnected or the key does not match the query.
     pub failed: u64,
-    /// Queries that ended without an answer.
+    /// Queries that ended without a reply.
     pub unanswered: u64,
 }
 
-/// The threads and their queue.
+/// The reply threads and their queue.
 pub(super) struct ReplyPool {
     name: String,
     queue: Mutex<Queue>,
@@ -66,15 +66,15 @@ struct Queue {
     bytes: usize,
     closed: bool,
     threads: usize,
-    /// Threads that are sending.
+    /// Number of threads that are sending.
     active: usize,
-    /// An idle thread looks whether they make progress.
+    /// Whether an idle thread is monitoring the progress of the sending threads.
     watched: bool,
-    /// Jobs taken so far.
+    /// Number of jobs dequeued so far.
     taken: u64,
-    /// [`ReplyPool::dispatch`] will look at the jobs.
+    /// Whether a call to [`ReplyPool::dispatch`] is scheduled.
     dispatching: bool,
-    /// It has taken one, which is not sent yet.
+    /// Whether `dispatch` has dequeued a job that is not sent yet.
     sends_lone: bool,
 }
 
@@ -89,7 +89,7 @@ impl Queue {
     }
 }
 
-/// The last thing that happens to a query: with or without an answer, its end.
+/// The final step of a query: sends the reply, if any, and ends the query.
 struct Job {
     query: zenoh::query::Query,
     reply: Option<Reply>,
@@ -97,7 +97,7 @@ struct Job {
 }
 
 impl ReplyPool {
-    /// A pool whose threads begin with the first reply: clients send none.
+    /// Creates a pool. Its threads start with the first reply, because clients never send one.
     pub(super) fn new(name: &str) -> Arc<Self> {
         Arc::new(ReplyPool {
             name: name.to_owned(),
@@ -116,7 +116,7 @@ impl ReplyPool {
         let name = format!("{}-reply-{}", self.name, queue.threads);
         match std::thread::Builder::new().name(name).spawn(move || worker.run()) {
             Ok(_) => queue.threads += 1,
-            Err(error) => tracing::warn!(%error, threads = queue.threads, "no further thread for replies"),
+            Err(error) => tracing::warn!(%error, threads = queue.threads, "failed to spawn a reply thread"),
         }
     }
 
@@ -124,10 +124,10 @@ impl ReplyPool {
         self.queue.lock().unpoisoned()
     }
 
-    /// One thread sends as long as there is something: handing replies around costs more than
-    /// sending them. Another joins when many wait, or when the first makes no progress, because zenoh
-    /// holds it up: that is what the watch is for, which one idle thread keeps while others wait behind a reply. The last idle
-    /// one starts another before it sends.
+    /// Runs a reply thread. One thread keeps sending while there is work, because handing replies between
+    /// threads costs more than sending them. Another joins when many are queued, or when the first makes no
+    /// progress because zenoh blocks it; one idle thread watches for that while jobs are waiting. The last
+    /// idle thread spawns another before it sends.
     fn run(self: &Arc<Self>) {
         let mut queue = self.lock();
         loop {
@@ -158,7 +158,7 @@ impl ReplyPool {
     /// Sends the reply, and ends the query.
     fn finish(&self, job: Job) -> MutexGuard<'_, Queue> {
         if let Some(reply) = job.reply {
-            // Counted; there is nobody left to tell.
+            // A failure is counted; there is no caller to return it to.
             let _ = self.send(&job.query, reply);
         }
         drop(job.query);
@@ -167,8 +167,9 @@ impl ReplyPool {
         queue
     }
 
-    /// Runs on a core thread, after the tasks that were ready: so all replies of a batch are queued by now. A lone small
-    /// one is sent here. More of them are worth a thread, which also keeps them from waiting for one slow caller.
+    /// Runs on a core thread after the tasks that were ready, so all replies of a batch are already queued. A
+    /// single small reply is sent here. Several replies go to a reply thread, which also keeps them from
+    /// waiting for one slow caller.
     fn dispatch(self: Arc<Self>, cores: &'static Cores) {
         let mut queue = self.lock();
         queue.dispatching = false;
@@ -182,7 +183,7 @@ impl ReplyPool {
         }
     }
 
-    /// Returns when there is something to do for one more thread, or nothing for any.
+    /// Waits until another sending thread is needed, or no thread is sending.
     fn watch<'a>(&self, mut queue: MutexGuard<'a, Queue>) -> MutexGuard<'a, Queue> {
         queue.watched = true;
         while queue.active > 0 && !queue.closed && !queue.wants_another() {
@@ -204,7 +205,7 @@ impl ReplyPool {
             (reply, bytes) = (None, 0);
         }
         if queue.closed || queue.jobs.len() >= QUEUE_ENDS {
-            // Ends it here: the last resort, it may block.
+            // Last resort: end the query on this thread, which may block.
             drop(queue);
             return;
         }
@@ -237,7 +238,7 @@ impl ReplyPool {
         match &sent {
             Ok(()) => self.sent.fetch_add(1, Ordering::Relaxed),
             Err(error) => {
-                tracing::debug!(key = %query.key_expr(), %error, "a reply was not sent");
+                tracing::debug!(key = %query.key_expr(), %error, "failed to send a reply");
                 self.failed.fetch_add(1, Ordering::Relaxed)
             }
         };
@@ -253,7 +254,7 @@ impl ReplyPool {
         }
     }
 
-    /// The threads end once they have sent what waits.
+    /// Closes the pool. The threads exit after sending the queued replies.
     pub(super) fn close(&self) {
         self.lock().closed = true;
         self.ready.notify_all();
@@ -267,7 +268,8 @@ fn size(reply: &Reply) -> usize {
     }
 }
 
-/// Whether it is batched is the query's to say: zenoh gives replies its quality of service (`route_send_response`).
+/// Sends a reply. The query determines whether it is batched, because zenoh gives replies the query's quality
+/// of service (`route_send_response`).
 fn send(query: &zenoh::query::Query, reply: Reply) -> Result<()> {
     match reply {
         Ok(sample) => {
@@ -288,13 +290,14 @@ fn send(query: &zenoh::query::Query, reply: Reply) -> Result<()> {
     .map_err(session_error)
 }
 
-/// One query reaches several queryables, and their streams send in turn. zenoh would let each of them wait for its whole
-/// time, one after the other, when the caller takes nothing; so the first waits, and the others learn that it is gone.
+/// Serializes the streams of the queryables that one query reaches. If the caller stops reading, zenoh would
+/// make each stream wait for the full timeout in sequence. With this lock only the first waits, and the
+/// others find that the caller is gone.
 type Turn = Mutex<()>;
 
 impl ReplyPool {
     fn turn(&self, query: &zenoh::query::Query) -> Arc<Turn> {
-        // The clones of a query share its key expression, and each holds it for as long as it has the turn.
+        // The clones of a query share its key expression, and each keeps it alive while it holds the turn.
         let shared = std::ptr::from_ref(query.key_expr()).addr();
         let mut turns = self.turns.lock().unpoisoned();
         if let Some(turn) = turns.get(&shared).and_then(Weak::upgrade) {
@@ -309,7 +312,7 @@ impl ReplyPool {
     }
 }
 
-/// Our view of zenoh's query.
+/// Converts a zenoh query.
 pub(super) fn query(query: zenoh::query::Query, pool: &Arc<ReplyPool>) -> Query {
     Query {
         key: query.key_expr().clone(),
@@ -329,7 +332,7 @@ pub(super) fn query(query: zenoh::query::Query, pool: &Arc<ReplyPool>) -> Query 
 /// Ends its query on the pool when it is dropped.
 struct ZenohResponder {
     turn: OnceLock<Arc<Turn>>,
-    /// Taken by the answer or by the drop.
+    /// Taken when the responder replies or is dropped.
     query: Option<zenoh::query::Query>,
     streamed: AtomicBool,
     pool: Arc<ReplyPool>,

@@ -1,26 +1,27 @@
-//! zenoh's threads: how many, which it reads once from the environment.
+//! Configures zenoh's thread counts, which zenoh reads once from the environment.
 
 use std::io;
 
 /// The variable that zenoh reads when its first session opens, and never again.
 pub const RUNTIME_VARIABLE: &str = "ZENOH_RUNTIME";
 
-/// The value that a node needs. With fewer receiving threads zenoh is known to deadlock while links come and go. A link that
-/// ends while a message waits for room on it blocks a sending thread until that message times out; with zenoh's default of
-/// one thread no query would be answered meanwhile. Each link that takes a large event slowly holds a blocking thread.
+/// The value that a node needs. With fewer receiving threads, zenoh is known to deadlock while links open and
+/// close. A link that closes while a message waits for queue space blocks a sending thread until that message
+/// times out; with zenoh's default of one thread, no query would be answered in the meantime. Each link that
+/// is slow to receive a large event holds a blocking thread.
 ///
-/// zenoh starts a task of `net` with each query: on the threads that receive the queries it need not wake another one.
-/// The tasks of `tx` have their own threads: a receiving thread may wait for what they do.
+/// zenoh spawns a `net` task for each query; running it on the threads that receive queries avoids waking
+/// another thread. `tx` tasks have their own threads, because a receiving thread may wait for them.
 pub const RUNTIME_VALUE: &str =
     "(rx: (worker_threads: 16, max_blocking_threads: 512), tx: (worker_threads: 16), net: (handover: rx))";
 
-/// Makes sure that zenoh will start enough threads. When the variable is not set, this runs the
-/// program anew in the same process, with the same arguments and the variable set: zenoh has no other
-/// way in, and to set a variable in a running process is not safe. So call it first thing in `main`.
-/// Returns when the variable is set; a value that the user chose is kept.
+/// Ensures that zenoh starts enough threads. If the variable is not set, re-executes the program in the same
+/// process with the same arguments and the variable set, because zenoh offers no other way to configure this
+/// and setting a variable in a running process is unsafe. Call this at the start of `main`. Returns if the
+/// variable is already set; a value chosen by the user is kept.
 ///
 /// # Errors
-/// When the program cannot be run anew. zenoh then has its default threads, and works.
+/// Fails if the program cannot be re-executed. zenoh then still works, with its default threads.
 pub fn prepare_runtime() -> io::Result<()> {
     if std::env::var_os(RUNTIME_VARIABLE).is_some() {
         return Ok(());
@@ -37,5 +38,5 @@ pub fn prepare_runtime() -> io::Result<()> {
         Err(again.args(arguments).env(RUNTIME_VARIABLE, RUNTIME_VALUE).exec())
     }
     #[cfg(not(unix))]
-    Err(io::Error::new(io::ErrorKind::Unsupported, "set ZENOH_RUNTIME before the start"))
+    Err(io::Error::new(io::ErrorKind::Unsupported, "set ZENOH_RUNTIME before starting the program"))
 }

@@ -28,15 +28,15 @@ use crate::unpoisoned::Unpoisoned;
 
 /// How long a new transport waits for its predecessors. Then it is closed, and the peer is dialed again.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a peer is remembered after its last transport was released. Must exceed the time between the registration of
-/// a transport and the notification about it.
+/// How long a peer is remembered after its last transport was released. Must exceed the time between the
+/// registration of a transport and its notification.
 const RETENTION: Duration = Duration::from_secs(30);
-/// How often an open transport is checked for being registered.
+/// Interval between checks that an open transport is still registered.
 const REGISTRATION_INTERVAL: Duration = Duration::from_secs(2);
 /// The first and the longest interval at which a closed transport is checked for running tasks.
 const RELEASE_INTERVALS: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
-/// Tells whether zenoh has registered this transport, and no other one, for its peer.
+/// Returns whether zenoh has registered this transport, and no other one, for its peer.
 type Registry = Box<dyn Fn(&TransportPeer) -> bool + Send + Sync>;
 
 /// The transports of a session that zenoh has not released yet, by peer.
@@ -78,7 +78,7 @@ impl Succession {
         self.registry.get_or_init(|| Box::new(is_registered));
     }
 
-    /// Notes a new transport. After a reconnect, blocks for up to [`RELEASE_TIMEOUT`].
+    /// Records a new transport. After a reconnect, blocks for up to [`RELEASE_TIMEOUT`].
     ///
     /// Must be called from zenoh's notification about the transport: it has no routes yet, and can still be closed even
     /// if it was unregistered.
@@ -100,7 +100,7 @@ impl Succession {
         Tenure { succession: self.clone(), peer: peer.zid, number, refusal }
     }
 
-    /// Returns why the transport can't be used.
+    /// Waits for the predecessors to be released. Returns the reason if the transport cannot be used.
     fn await_predecessors(&self, peer: &TransportPeer, number: u64) -> Option<&'static str> {
         let has_predecessor = |peers: &mut HashMap<ZenohIdProto, Transports>| {
             peers

@@ -1,4 +1,4 @@
-//! A model of two busy machines that send each other all they can over one link.
+//! A model of two busy machines that saturate one link in both directions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,13 +10,13 @@ const SECONDS: u32 = 10;
 
 #[derive(Clone, Copy)]
 struct Model {
-    /// Bytes per second each way.
+    /// Bytes per second in each direction.
     rate: f64,
-    /// A machine runs and stands still in turns, each for up to so long.
+    /// Maximum length of a phase; each machine alternates between running and being paused.
     pause: Duration,
-    /// What each step on the way takes longer on average.
+    /// Mean extra latency of each hop.
     late: Duration,
-    /// The second machine sends, too.
+    /// Whether the second machine also sends.
     both: bool,
 }
 
@@ -29,13 +29,13 @@ enum Item {
 #[derive(Default)]
 struct Side {
     window: Window,
-    /// When the link has carried all that was sent.
+    /// Time at which the link finishes transmitting everything sent so far.
     free: Duration,
     coming: VecDeque<(Duration, Item)>,
     stands: bool,
     turn: Duration,
     carried: usize,
-    /// How long a heartbeat would have waited, at each step.
+    /// Queueing delay that a heartbeat would have seen at each step.
     waits: Vec<Duration>,
 }
 
@@ -46,7 +46,7 @@ struct Run {
 }
 
 impl Run {
-    /// Between 0 and 1.
+    /// Returns a random number between 0 and 1.
     fn random(&mut self) -> f64 {
         self.random =
             self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -58,7 +58,7 @@ impl Run {
         let free = self.sides[from].free.max(now) + Duration::from_secs_f64(bytes as f64 / self.model.rate);
         self.sides[from].free = free;
         let coming = &mut self.sides[1 - from].coming;
-        // In order.
+        // Items arrive in order.
         let at = coming.back().map_or(Duration::ZERO, |last| last.0).max(free + late);
         coming.push_back((at, item));
     }
@@ -73,7 +73,7 @@ impl Run {
             return;
         }
         while self.sides[me].coming.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, item) = self.sides[me].coming.pop_front().expect("it was there");
+            let (_, item) = self.sides[me].coming.pop_front().expect("the queue is not empty");
             match item {
                 Item::Bytes => {}
                 Item::Mark(number) => self.put(me, 100, now, Item::Taken(number)),
@@ -93,7 +93,7 @@ impl Run {
 }
 
 impl Model {
-    /// The part of the link that was used, and how long 95 of 100 heartbeats waited at the most.
+    /// Returns the link utilization and the 95th percentile of the heartbeat delay.
     fn run(self) -> (f64, Duration) {
         let mut run = Run { model: self, sides: Default::default(), random: 7 };
         let mut now = Duration::from_secs(1);
@@ -109,15 +109,15 @@ impl Model {
     }
 }
 
-/// Late answers look like a slow link with a short queue, or like a fast one with late machines: a heartbeat must get
-/// through in both cases.
+/// Late acknowledgements can mean a slow link with a short queue, or a fast link between slow machines.
+/// Heartbeats must get through in both cases.
 #[test]
 fn heartbeats_pass_on_a_slow_link_between_busy_machines() {
     for (pause, late) in [(0, 0), (5, 0), (20, 0), (60, 0), (0, 3), (0, 10), (20, 3)] {
         for both in [false, true] {
             let (pause, late) = (Duration::from_millis(pause), Duration::from_millis(late));
             let (used, wait) = Model { rate: LEAST_RATE as f64, pause, late, both }.run();
-            let case = format!("{pause:?} still, {late:?} late, both ways: {both}");
+            let case = format!("pause {pause:?}, latency {late:?}, both directions: {both}");
             assert!(wait < Duration::from_millis(60), "{wait:?}: {case}");
             assert!(used > 0.5, "{used}: {case}");
         }
@@ -129,6 +129,6 @@ fn a_fast_link_between_busy_machines_is_not_taken_for_a_slow_one() {
     for (pause, late) in [(20, 0), (60, 0), (0, 3)] {
         let (pause, late) = (Duration::from_millis(pause), Duration::from_millis(late));
         let (used, _) = Model { rate: 1.25e8, pause, late, both: true }.run();
-        assert!(used > 0.2, "{used}: {pause:?} still, {late:?} late");
+        assert!(used > 0.2, "{used}: pause {pause:?}, latency {late:?}");
     }
 }
