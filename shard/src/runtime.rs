@@ -1,5 +1,5 @@
-//! The one runtime trait that all async code of this crate takes: [`CoreRuntime`] in a node, a simulated one
-//! under test, so that everything runs from one seed.
+//! The runtime trait used by all async code in this crate: [`CoreRuntime`] in a node, or a simulated runtime
+//! in tests, so that a run is determined by one seed.
 
 mod channel;
 mod core;
@@ -12,47 +12,49 @@ use tokio::runtime::RuntimeFlavor;
 
 pub use self::core::{CoreRuntime, JoinError, JoinHandle};
 
-/// What may pass between two looks at clocks that are taken for one.
+/// Maximum gap between two clock readings that are treated as simultaneous.
 const ONE_MOMENT: Duration = Duration::from_millis(50);
 
-/// An async runtime with a wall clock and a place for calls that wait for the disk.
+/// An async runtime with a wall clock and support for calls that block on disk I/O.
 pub trait Runtime: AsyncRuntime + Send + Sync {
-    /// Wall-clock time as NTP64: seconds since the Unix epoch in the upper 32 bits, their fraction in
-    /// the lower. May jump.
+    /// Returns the wall-clock time as NTP64: seconds since the Unix epoch in the upper 32 bits, and the
+    /// fraction in the lower 32 bits. May jump.
     fn wall_clock() -> u64;
 
-    /// Time since a moment of the machine's own: it never jumps, and goes on while the machine sleeps, which timers
-    /// and instants do not.
+    /// Returns the time since a machine-specific origin. It never jumps and, unlike timers and instants,
+    /// advances while the machine is suspended.
     fn uptime() -> Duration;
 
-    /// Both clocks at one moment.
+    /// Reads the wall clock and the uptime at the same moment.
     fn clocks() -> (u64, Duration) {
         loop {
             let (before, wall, uptime) = (Self::uptime(), Self::wall_clock(), Self::uptime());
-            // Else this thread stood still between them, and one of them would seem to have stepped.
+            // Otherwise the thread was paused between the readings, and one clock would appear to have
+            // stepped.
             if uptime.saturating_sub(before) <= ONE_MOMENT {
                 return (wall, uptime);
             }
         }
     }
 
-    /// A random number, for names that must differ.
+    /// Returns a random number, for unique ids.
     fn random() -> u64;
 
-    /// Runs a call that may wait for the disk off the threads that carry timers.
+    /// Runs a call that may block on disk I/O off the threads that drive timers.
     fn blocking<T: Send + 'static>(
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send;
 
-    /// As [`Runtime::blocking`], for a short call that mostly finds what it needs in memory.
+    /// Like [`Runtime::blocking`], for a short call that is usually served from memory.
     fn seldom_blocking<T: Send + 'static>(
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
         Self::blocking(call)
     }
 
-    /// Runs a call that may now and then wait for the disk where its task is: at once, with no other thread to be
-    /// woken first. Other tasks go on elsewhere; what the same task has under way waits for the call.
+    /// Runs a call that occasionally blocks on disk I/O on the task's own thread, without first waking
+    /// another thread. Other tasks continue on other threads; other futures of the same task wait for the
+    /// call.
     fn in_place<T: Send + 'static>(
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
@@ -60,12 +62,14 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
     }
 }
 
-/// The time until the next whole second of the machine. Idle shards sleep until then: so they share one wake of a thread.
+/// Returns the time until the next whole second of uptime. Idle shards sleep until then, so that they share
+/// one thread wakeup.
 pub(crate) fn until_next_second<R: Runtime>() -> Duration {
     Duration::from_secs(1) - Duration::new(0, R::uptime().subsec_nanos())
 }
 
-/// On Linux the monotonic clock stands still while the machine sleeps; elsewhere there is no other.
+/// On Linux the monotonic clock stops while the machine is suspended. Other systems have no alternative to
+/// it.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
@@ -96,7 +100,7 @@ impl Runtime for TokioRuntime {
             Ok(value) => value,
             Err(failed) => match failed.try_into_panic() {
                 Ok(panic) => std::panic::resume_unwind(panic),
-                // The runtime ends and drops whoever waits.
+                // The runtime is shutting down and will drop the waiting task.
                 Err(_) => std::future::pending().await,
             },
         }
@@ -105,19 +109,19 @@ impl Runtime for TokioRuntime {
     async fn in_place<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
         match tokio::runtime::Handle::current().runtime_flavor() {
             RuntimeFlavor::MultiThread => tokio::task::block_in_place(call),
-            // Its one thread carries the timers, too.
+            // The runtime's only thread also drives the timers.
             _ => Self::blocking(call).await,
         }
     }
 }
 
-/// A duration since the Unix epoch as NTP64.
+/// Converts a duration since the Unix epoch to NTP64.
 pub fn ntp64(since_epoch: Duration) -> u64 {
     let fraction = (u64::from(since_epoch.subsec_nanos()) << 32) / 1_000_000_000;
     (since_epoch.as_secs() << 32) | fraction
 }
 
-/// Milliseconds since the Unix epoch of an NTP64 time.
+/// Converts an NTP64 time to milliseconds since the Unix epoch.
 pub fn unix_ms(ntp64: u64) -> u64 {
     (ntp64 >> 32) * 1000 + (((ntp64 & 0xffff_ffff) * 1000) >> 32)
 }

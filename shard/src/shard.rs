@@ -1,8 +1,8 @@
-//! The object shard: answers clients for one replica of one partition.
+//! The object shard, which serves clients for one replica of one partition.
 //!
-//! It follows the role of its [`ShardState`] and declares the shard's keys accordingly, takes
-//! requests within the node's [`Budget`], and turns them into commands, barriers and views; the
-//! [`EventManager`] publishes what was committed. It knows nothing of how its shard replicates.
+//! It declares the shard's keys according to the role of its [`ShardState`], accepts requests within the
+//! node's [`Budget`], and turns them into commands, barriers and views. The [`EventManager`] publishes the
+//! committed changes. The object shard is independent of the kind of replication.
 //!
 //! # Life of a request
 //! receiving thread → intake (a bounded queue) → worker → admission → read, list or command → reply.
@@ -61,45 +61,46 @@ use crate::runtime::Runtime;
 use crate::state::Settings;
 use crate::{Error, Result};
 
-/// How long closing waits for the answers under way.
+/// How long closing waits for in-flight requests.
 const CLOSE: Duration = Duration::from_secs(5);
 
-/// What an object shard is made of.
+/// The components of an object shard.
 #[derive(Debug)]
 pub struct ShardParts {
     /// `cluster.root`.
     pub root: String,
     /// The collection.
     pub collection: CollectionName,
-    /// Which of its partitions.
+    /// The partition of the collection.
     pub partition: Partition,
-    /// How many it has.
+    /// The number of partitions in the collection.
     pub partitions: u32,
-    /// The collection's incarnation; the replica's, for kinds whose replicas count alone.
+    /// The incarnation of the collection, or of the replica for kinds whose replicas count revisions
+    /// independently.
     pub incarnation: [u8; 16],
-    /// What the collection's description means for its state, as it changes.
+    /// The current state settings, derived from the collection's description.
     pub settings: watch::Receiver<Settings>,
-    /// What one request may take, as it changes.
+    /// The current per-request limits.
     pub limits: watch::Receiver<Limits>,
-    /// What all requests of the node may take together.
+    /// The budget shared by all requests of the node.
     pub budget: Arc<Budget>,
-    /// How long an election may take: after two of them without a leader the shard says so.
+    /// The election timeout. After two timeouts without a leader, the shard reports that it is unavailable.
     pub election_timeout: Duration,
     /// The replica.
     pub state: Arc<dyn ShardState>,
-    /// The event manager whose sink the replica was given.
+    /// The event manager whose sink was passed to the replica.
     pub events: Arc<EventManager>,
     /// The clients' session.
     pub session: Arc<dyn Session>,
 }
 
-/// Answers clients for one replica of one partition.
+/// Serves clients for one replica of one partition.
 pub struct ObjectShard<R: Runtime> {
     encoder: Arc<ReplyEncoder>,
     state: Arc<dyn ShardState>,
-    /// Undeclares everything.
+    /// Undeclares all keys when cancelled.
     stop: CancellationToken,
-    /// Ends what is streamed.
+    /// Aborts streamed replies when cancelled.
     abort: CancellationToken,
     tasks: Mutex<Option<Tasks<R>>>,
     adds_refused: Arc<std::sync::Mutex<Option<Arc<str>>>>,
@@ -107,7 +108,7 @@ pub struct ObjectShard<R: Runtime> {
     formats: Arc<AtomicU32>,
 }
 
-/// In the order in which they end.
+/// The tasks of a shard, in the order in which they finish.
 struct Tasks<R: Runtime> {
     declarations: R::JoinHandle<()>,
     worker: R::JoinHandle<()>,
@@ -122,10 +123,10 @@ impl<R: Runtime> Debug for ObjectShard<R> {
 }
 
 impl<R: Runtime> ObjectShard<R> {
-    /// Starts to answer. The keys are declared as the role of the replica allows, soon after.
+    /// Starts serving. The keys are declared shortly afterwards, as the replica's role allows.
     ///
     /// # Errors
-    /// When `root` is no key expression.
+    /// Fails if `root` is not a valid key expression.
     pub fn start(parts: ShardParts) -> Result<Arc<Self>> {
         let ShardParts { collection, partition, partitions, state, events, session, .. } = parts;
         let metrics = Arc::new(ShardMetrics::new(&collection, partition));
@@ -193,19 +194,19 @@ impl<R: Runtime> ObjectShard<R> {
         Ok(Arc::new(ObjectShard { encoder, state, stop, abort, tasks, adds_refused, answers, formats }))
     }
 
-    /// The replica behind it.
+    /// Returns the underlying replica.
     pub fn state(&self) -> &Arc<dyn ShardState> {
         &self.state
     }
 
-    /// Whether the keys are declared: a replica begins to serve a moment earlier, and a client that asks in between
-    /// gets no reply.
+    /// Returns whether the keys are declared. A replica starts serving slightly earlier, and a client request
+    /// in between gets no reply.
     pub fn answers(&self) -> bool {
         self.answers.load(Ordering::Relaxed)
     }
 
-    /// From now on commands that add are refused as `READ_ONLY` for this reason, or no longer: the other replicas of the
-    /// shard have no room for them.
+    /// Sets or clears the reason for rejecting commands that add data as `READ_ONLY`. Used when the shard's
+    /// other replicas are out of disk space.
     pub fn refuse_adds(&self, reason: Option<&str>) {
         let mut refused = self.adds_refused.lock().unpoisoned();
         if refused.as_deref() != reason {
@@ -213,17 +214,17 @@ impl<R: Runtime> ObjectShard<R> {
         }
     }
 
-    /// Lets the shard use these [formats](crate::cluster::formats::common_formats), which all nodes read. One that it has
-    /// begun to use stays in use.
+    /// Allows the shard to use these [formats](crate::cluster::formats::common_formats), which all nodes can
+    /// read. A format that is already in use stays in use.
     pub fn allow_formats(&self, formats: u32) {
         self.formats.store(formats, Ordering::Relaxed);
     }
 
-    /// Undeclares the keys, answers what was taken, for seconds at most, and ends. The replica goes
-    /// on: its owner closes it, afterwards.
+    /// Undeclares the keys, waits a few seconds at most for accepted requests to complete, and stops. The
+    /// replica keeps running; its owner closes it afterwards.
     pub async fn close(&self) {
         self.stop.cancel();
-        // Held to the end: whoever else closes waits for the same.
+        // Hold the lock until the end, so that concurrent callers also wait for completion.
         let mut tasks = self.tasks.lock().await;
         let Some(Tasks { declarations, mut worker, publisher, upkeep }) = tasks.take() else { return };
         let ended = declarations.await;
@@ -235,7 +236,7 @@ impl<R: Runtime> ObjectShard<R> {
         };
         for ended in [ended, answered, publisher.await, upkeep.await] {
             if let Err(error) = ended {
-                tracing::error!(shard = ?self.encoder.shard(), %error, "a task of the shard failed");
+                tracing::error!(shard = ?self.encoder.shard(), %error, "shard task failed");
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Deterministic simulation: a whole cluster in one thread, from one seed.
+//! Deterministic simulation of an entire cluster in one thread, from one seed.
 //!
-//! The code that runs is the node's own: openraft and its adapter, the log, the snapshots, the links, the
-//! object shard and its protocol. Simulated are time and scheduling (`runtime`), processes (`life`), disks
-//! (`odgm_storage::disk::SimDisk`), networks (`odgm_transport::sim`), and the data layer, which is the store in
-//! memory with a model of what a crash leaves (`data`). [`run`] lets clients work while things go wrong
-//! (`faults`), then heals everything, and everything must serve again. The `oracle` checks every
-//! `invariant` at every step. The same seed gives the same run: its hash says so.
+//! The simulation runs the node's real code: openraft and its adapter, the log, the snapshots, the links, the
+//! object shard and its protocol. It simulates time and scheduling (`runtime`), processes (`life`), disks
+//! (`odgm_storage::disk::SimDisk`), networks (`odgm_transport::sim`), and the data layer, which is the
+//! in-memory store with a model of what survives a crash (`data`). [`run`] runs clients while injecting
+//! `faults`, then heals the cluster, after which every group must serve again. The `oracle` checks every
+//! `invariant` at every step. The same seed produces the same run, as the run's hash verifies.
 
 mod client;
 mod cluster;
@@ -56,12 +56,12 @@ use self::surroundings::Surroundings;
 use crate::object::CollectionName;
 use crate::planted;
 
-/// How long a healed cluster may take until all its groups serve and all replicas are equal.
+/// Time allowed for a healed cluster to serve all groups and for all replicas to converge.
 const HEALING: Duration = Duration::from_secs(40);
-/// How long clients go on after the faults have ended.
+/// How long clients continue after the faults have ended.
 const AFTERWARDS: Duration = Duration::from_secs(1);
 
-/// Runs a plan to its end, or to its first violation. `verbose` keeps a trace, which changes nothing else.
+/// Runs a plan to completion or to its first violation. `verbose` records a trace and has no other effect.
 pub fn run(plan: &Plan, verbose: bool) -> Report {
     planted::plant(plan.bug);
     let mut runtime = SimulatedRuntime::with_seed(plan.seed);
@@ -131,14 +131,14 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
     }
     if oracle.violation().is_none() {
         settle(&cluster).await;
-        // One of each group.
+        // One client per group.
         for client in back.iter_mut().filter(|client| lasts && client.number % 100 == 1) {
             client.look_at_ttl().await;
         }
         for client in &mut back {
             client.read_all().await;
         }
-        // The upkeep may have written meanwhile.
+        // The upkeep may have written in the meantime.
         settle(&cluster).await;
         tell_states(&cluster);
         oracle.end();
@@ -150,7 +150,8 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
     Outcome { faults, virtual_time }
 }
 
-/// Waits until every group serves and its replicas are equal; what is not then, convergence tells.
+/// Waits until every group is serving and its replicas are equal. The convergence check reports any that are
+/// not.
 async fn settle(cluster: &Arc<Cluster>) {
     let plan = &cluster.around.plan;
     let deadline = world::now() + HEALING;

@@ -1,8 +1,9 @@
-//! How long answers are remembered by request id: a window of the writer's monotonic clock, converted to log time.
+//! The retention window for responses by request id, measured on the writer's monotonic clock and converted
+//! to log time.
 //!
-//! Log time follows the wall clocks and steps ahead with them, for example when a machine gets its first time from NTP, or
-//! when another replica leads. A window of log time alone would end at such a step, and a command that is repeated a second
-//! later would run twice.
+//! Log time follows the wall clocks and steps forward with them, for example when a machine first
+//! synchronizes with NTP or when the leader changes. A window in log time alone would expire at such a step,
+//! and a command retried a second later would run twice.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,14 +12,14 @@ use openraft_rt::Instant;
 
 use crate::runtime::unix_ms;
 
-/// The window is at most this part longer than asked.
+/// The window exceeds the requested length by at most `1 / PARTS` of it.
 const PARTS: u32 = 64;
 
-/// The log times that a writer gave to its batches, with the times of its monotonic clock.
+/// The log times that a writer assigned to its batches, paired with its monotonic clock.
 #[derive(Debug)]
 pub(super) struct RidWindow<I> {
     length: Duration,
-    /// In order; the first is the newest one that is out of the window, if any is.
+    /// Oldest first. The first element is the newest one outside the window, if there is one.
     stamped: VecDeque<(I, u64)>,
 }
 
@@ -27,8 +28,9 @@ impl<I: Instant> RidWindow<I> {
         RidWindow { length, stamped: VecDeque::new() }
     }
 
-    /// The window of a batch written `now` at log time `time` (NTP64), in milliseconds before that time. A writer that
-    /// has not written for a whole window does not know the times of what others wrote since, and forgets nothing.
+    /// Returns the window of a batch written `now` at log time `time` (NTP64), in milliseconds before that
+    /// time. A writer that has been writing for less than a full window does not know the times of other
+    /// writers' batches, so it expires nothing.
     pub(super) fn ms(&mut self, now: I, time: u64) -> u64 {
         let spaced = |(last, _): &(I, u64)| now - *last >= self.length / PARTS;
         if self.stamped.back().is_none_or(spaced) {
@@ -55,7 +57,7 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// What a batch forgets that is written `after` the start, when the wall clock shows `wall`.
+    /// Returns the expiry cutoff of a batch written `after` the start, when the wall clock reads `wall`.
     fn forgets_before(
         window: &mut RidWindow<Instant>,
         start: Instant,

@@ -1,7 +1,7 @@
-//! The room on the disk of a node for what other replicas send. Their nodes may have more of it, so a replica that took
-//! everything would fill its disk, and then take no deletes either.
+//! A node's disk space budget for data from other replicas. Their nodes may have more free space, so a
+//! replica that accepted everything would fill its disk and then be unable to accept even deletes.
 //!
-//! The node sets the figures several times a second. Until it does, there is room for everything.
+//! The node updates the budget several times a second. Until the first update, it is unlimited.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -10,14 +10,14 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::object::{GroupId, NodeId};
 
-/// What the disks allow, as of the last look.
+/// The disk space budget as of the last disk check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Allowance {
-    /// Bytes of values that the replicas here may take until the next look.
+    /// Bytes of values that the local replicas may accept until the next check.
     pub value_bytes: u64,
-    /// Stored bytes of the snapshots that fit here.
+    /// Stored bytes of snapshots that fit on this node.
     pub snapshot_bytes: u64,
-    /// The other nodes that are present, and take all that they are sent.
+    /// The other nodes that are online and accept all data sent to them.
     pub others_with_room: BTreeSet<NodeId>,
 }
 
@@ -27,20 +27,20 @@ impl Default for Allowance {
     }
 }
 
-/// The room of one node.
+/// The disk space budget of a node.
 #[derive(Debug, Default)]
 pub struct Room(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     allowance: Allowance,
-    /// For the snapshots that are under way.
+    /// Bytes reserved for snapshots in progress.
     reserved_bytes: u64,
     behind: BTreeSet<GroupId>,
     without_room: BTreeSet<(GroupId, NodeId)>,
 }
 
-/// Room for a snapshot; given back when dropped.
+/// A disk space reservation for a snapshot, released on drop.
 #[derive(Debug)]
 pub(super) struct SnapshotRoom {
     room: Arc<Room>,
@@ -48,18 +48,18 @@ pub(super) struct SnapshotRoom {
 }
 
 impl Room {
-    /// Takes the figures of a new look at the disk.
+    /// Updates the budget with the result of a new disk check.
     pub fn allow(&self, allowance: Allowance) {
         self.lock().allowance = allowance;
     }
 
-    /// The groups whose replica here is behind, because the last entries or the last snapshot did not fit.
+    /// Returns the groups whose local replica lags because the latest entries or snapshot did not fit.
     pub fn behind(&self) -> BTreeSet<GroupId> {
         self.lock().behind.clone()
     }
 
-    /// From now on these followers of groups that are served here have no room for a snapshot, and no others. None is written
-    /// for them: it would take the room here.
+    /// Replaces the set of followers, in groups led by this node, that have no space for a snapshot. No
+    /// snapshot is written for them, because it would use up local space.
     pub fn set_without_room(&self, followers: BTreeSet<(GroupId, NodeId)>) {
         self.lock().without_room = followers;
     }
@@ -68,19 +68,19 @@ impl Room {
         self.lock().without_room.contains(&(group, node))
     }
 
-    /// Whether a majority of these voters is on other nodes with room.
+    /// Returns whether a majority of these voters is on other nodes that have free space.
     pub fn has_majority_elsewhere(&self, voters: impl IntoIterator<Item = NodeId>) -> bool {
         let state = self.lock();
         is_majority(voters, |node| state.allowance.others_with_room.contains(&node))
     }
 
-    /// Takes room for so many bytes of values, if they fit.
+    /// Deducts `bytes` from the budget for values, if they fit.
     pub(super) fn take(&self, bytes: u64) -> bool {
         let left = &mut self.lock().allowance.value_bytes;
         left.checked_sub(bytes).map(|rest| *left = rest).is_some()
     }
 
-    /// Takes room for so many stored bytes of a snapshot, if they fit.
+    /// Reserves `bytes` of stored snapshot data, if they fit.
     pub(super) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<SnapshotRoom> {
         let mut state = self.lock();
         let all = state.reserved_bytes.checked_add(bytes);
@@ -101,7 +101,7 @@ impl Room {
     }
 }
 
-/// Whether more than half of the voters have space.
+/// Returns whether more than half of the voters have free space.
 pub(super) fn is_majority(
     voters: impl IntoIterator<Item = NodeId>,
     has_space: impl Fn(NodeId) -> bool,

@@ -1,9 +1,10 @@
-//! Detects that a node runs on an earlier copy of its data directory, and brings its replicas back safely.
+//! Detects that a node is running on an earlier copy of its data directory, and recovers its replicas safely.
 //!
-//! A directory has a *generation*, which advances while the node writes. Nodes report their generations to each other
-//! and store them. A node that is told of a generation that its directory never had was restored. It has forgotten votes,
-//! log entries and deletions that the others rely on, so its replicas must rejoin their groups before they count again.
-//! Two nodes accept no replication message from each other until they have compared their generations.
+//! A directory has a *generation*, which advances while the node writes. Nodes report their generations to
+//! each other and store them. If a peer reports a generation that the directory never had, the node was
+//! restored. It has lost votes, log entries and deletions that the others rely on, so its replicas must
+//! rejoin their groups before they count again. Two nodes accept no replication messages from each other
+//! until they have compared generations.
 //!
 //! If no reachable node knows a later generation, the restored node can help to form a majority that lacks acknowledged
 //! writes. The history of the group then forks. A replica that holds the other branch detects this when it returns

@@ -1,12 +1,12 @@
-//! The channels of openraft in a node: tokio's, with each message in a box.
+//! The channels that openraft uses in a node: tokio channels with boxed messages.
 //!
-//! tokio keeps room for 32 to 128 messages in each channel, and openraft's have hundreds of bytes. A replica has several
-//! channels, and most replicas are idle.
+//! tokio preallocates 32 to 128 message slots per channel, and openraft's messages are hundreds of bytes
+//! each. A replica has several channels, and most replicas are idle.
 
 use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend, SendError, TryRecvError};
 use tokio::sync::mpsc;
 
-/// Makes the channels.
+/// Creates the channels.
 #[derive(Debug)]
 pub struct BoxedChannel;
 
@@ -35,7 +35,8 @@ impl Mpsc for BoxedChannel {
 
 impl<T: OptionalSend> MpscSender<BoxedChannel, T> for Sender<T> {
     fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
-        // Before the future is made: it is a part of its task, which would have room for the message too.
+        // Box the message before creating the future, or the task that contains the future would also reserve
+        // space for it.
         let message = Box::new(message);
         async move { self.0.send(message).await.map_err(|closed| SendError(*closed.0)) }
     }

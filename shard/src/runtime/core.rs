@@ -1,5 +1,5 @@
-//! The runtime of a node: tasks on the core threads of the process, or on tokio where it has none. Timers and channels are
-//! tokio's either way.
+//! The runtime of a node. Tasks run on the core threads of the process, or on tokio if there are none. Timers
+//! and channels are always tokio's.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -16,22 +16,22 @@ use tokio::sync::oneshot;
 use super::channel::BoxedChannel;
 use super::{Runtime, TokioRuntime};
 
-/// Runs tasks on the [`Cores`] once they are started; until then it does what [`TokioRuntime`] does.
+/// Runs tasks on the [`Cores`] once they are started. Until then it behaves like [`TokioRuntime`].
 #[derive(Debug)]
 pub struct CoreRuntime(TokioRuntime);
 
-/// Why a task has no result.
+/// The reason why a task produced no result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
-    /// It panicked.
+    /// The task panicked.
     #[error("the task panicked")]
     Panicked,
-    /// Its runtime has ended.
+    /// The task's runtime has shut down.
     #[error("the task was cancelled")]
     Cancelled,
 }
 
-/// The result of a task. The task goes on when this is dropped.
+/// A handle to the result of a task. The task continues if the handle is dropped.
 #[derive(Debug)]
 pub struct JoinHandle<T>(oneshot::Receiver<Result<T, JoinError>>);
 
@@ -43,12 +43,12 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Takes a boxed task, so that it is compiled once for each kind of result, and not for each task.
+/// Takes a boxed task, so that this function is compiled once per result type rather than once per task.
 fn spawn<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
     let (done, result) = oneshot::channel();
     let task: BoxFuture<'static, ()> = Box::pin(async move {
         let result = AssertUnwindSafe(task).catch_unwind().await;
-        // Its owner may have stopped waiting.
+        // The owner may have stopped waiting.
         let _ = done.send(result.map_err(|_| JoinError::Panicked));
     });
     match Cores::running() {
@@ -58,7 +58,7 @@ fn spawn<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
     JoinHandle(result)
 }
 
-/// Has a call run by `run`, and waits for its result. A panic of the call goes on in the caller.
+/// Executes a call through `run` and waits for its result. A panic in the call is resumed in the caller.
 async fn call_by<T: Send + 'static>(
     run: fn(Box<dyn FnOnce() + Send>),
     call: Box<dyn FnOnce() -> T + Send>,
@@ -67,7 +67,7 @@ async fn call_by<T: Send + 'static>(
     run(Box::new(move || drop(done.send(catch_unwind(AssertUnwindSafe(call))))));
     match result.await {
         Ok(result) => result.unwrap_or_else(|panic| resume_unwind(panic)),
-        // The runtime ends and drops whoever waits.
+        // The runtime is shutting down and will drop the waiting task.
         Err(_) => std::future::pending().await,
     }
 }
@@ -180,7 +180,7 @@ impl AsyncRuntime for CoreRuntime {
 mod tests {
     use super::*;
 
-    /// Gives the name of the thread that a task ran on.
+    /// Returns the name of the thread that a task ran on.
     async fn results_and_panics_reach_their_owner() -> Option<String> {
         let calls = CoreRuntime::spawn(async {
             [

@@ -1,5 +1,5 @@
-//! Admission: parses a request, and refuses what is wrong or cannot be done now. What belongs to another partition gets no
-//! answer here.
+//! Admission: parses a request, and rejects it if it is invalid or cannot be served now. Requests for another
+//! partition get no reply from this shard.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,25 +22,25 @@ use crate::replication::{Role, queue};
 use crate::runtime::Runtime;
 use crate::state::{Command, Selection};
 
-/// What admission made of a request.
+/// The result of admitting a request.
 #[expect(clippy::large_enum_variant, reason = "moved once, from admission to the worker's queue")]
 pub(super) enum Admitted<R: Runtime> {
-    /// Nothing is left to do: it was refused, or another partition answers it.
+    /// No further work: the request was rejected or belongs to another partition.
     Nothing,
-    /// A read: those that come together share a barrier.
+    /// A read. Reads that arrive together share a barrier.
     Read(AdmittedRead<R>),
-    /// Anything else.
+    /// Any other request.
     Task(Task),
 }
 
-/// A request as it was parsed.
+/// A parsed request.
 enum Parsed {
     Read { kind: ReadKind, linearizable: bool, timeout: Option<Duration> },
     Command(CommandRequest),
 }
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Looks at a request.
+    /// Parses and checks a request.
     pub(super) fn admit(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
         let QueuedRequest { incoming, reservation } = queued;
         let (plane, query) = match incoming {
@@ -94,8 +94,7 @@ impl<R: Runtime> RequestHandler<R> {
         if parameters.consistency == Some(Consistency::Linearizable)
             && !self.state.capabilities().linearizable
         {
-            let message =
-                "cons=linearizable: in this collection every replica writes without asking the others";
+            let message = "cons=linearizable is not supported: the replicas of this collection accept writes independently";
             return Err(Refusal::new(Code::Unsupported, message));
         }
         self.check_incarnation(parameters.incarnation)?;
@@ -131,7 +130,7 @@ impl<R: Runtime> RequestHandler<R> {
         Ok(Some(Parsed::Read { kind: ReadKind::Replay(replay), linearizable: true, timeout }))
     }
 
-    /// A query that can't be answered ends without a reply: the subscriber goes on with the events that come.
+    /// A query that cannot be served ends without a reply, and the subscriber continues with live events.
     fn admit_cache(&self, query: Query, reservation: Reservation) -> Admitted<R> {
         let (keys, shard, now) = (self.encoder.keys(), self.encoder.shard(), R::wall_clock());
         let request = request::cache(keys, shard, query.key.as_str(), &query.parameters, now);
@@ -158,7 +157,7 @@ impl<R: Runtime> RequestHandler<R> {
             return Ok(());
         }
         let history = self.state.view().history().map_err(refusal::of)?;
-        Err(self.compacted("the collection has another incarnation", history.oldest))
+        Err(self.compacted("the collection has a different incarnation", history.oldest))
     }
 
     fn admit_sample(self: &Arc<Self>, sample: Sample, reservation: Reservation) -> Admitted<R> {
@@ -188,18 +187,22 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    /// Refuses when this replica does not serve, as far as it knows: the barrier and the log decide.
+    /// Rejects the request if this replica's status says that it is not serving. The barrier and the log make
+    /// the final decision.
     fn check_serving(&self) -> Result<(), Refusal> {
         let status = self.status.borrow();
         match status.role {
             Role::Serving => Ok(()),
             Role::Following => Err(refusal::not_leader(status.serving)),
-            Role::Leaderless => Err(Refusal::new(Code::Unavailable, "nobody serves this partition now")),
-            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica stopped")),
+            Role::Leaderless => {
+                Err(Refusal::new(Code::Unavailable, "no replica is currently serving this partition"))
+            }
+            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
         }
     }
 
-    /// Refuses a command that may add to a full disk. Deletes are taken: they free room in the end.
+    /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
+    /// space.
     fn check_room(&self, command: &Command) -> Result<(), Refusal> {
         if !command.operation.may_add() {
             return Ok(());
@@ -209,25 +212,27 @@ impl<R: Runtime> RequestHandler<R> {
             Some(reason) => Err(reason),
             None => self.budget.take_room(queue::size(command) as u64),
         };
-        refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are taken")))
+        refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
     }
 
-    /// Refuses a command that adds more than the collection takes in all.
+    /// Rejects a command that would exceed the collection's quota.
     fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
         let quota = self.limits.borrow().quota;
         let partitions = self.encoder.shard().partitions;
-        // The state machine decides exactly. A large value is checked here too, to keep it out of the log when it can't fit.
+        // The state machine makes the exact decision. A large value is also checked here, to keep it out of
+        // the log if it cannot fit.
         if !self.share.is_enforced() || is_large_put(&command.operation) {
             quota.check_share(partitions, &command.operation, || self.state.view())?;
         }
         quota.check_rate(partitions, &command.operation, &self.write_rate)
     }
 
-    /// Refuses when this replica has no state yet: to one that is still being filled every key looks absent.
+    /// Rejects the request if this replica has no state yet, because every key looks absent while it is being
+    /// filled.
     fn check_state(&self) -> Result<(), Refusal> {
         let status = self.status.borrow();
         match status.role {
-            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica stopped")),
+            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
             _ if status.applied.is_none() => {
                 Err(Refusal::new(Code::Unavailable, "this replica has no state yet"))
             }
@@ -235,7 +240,7 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    /// Now, and when the request must be answered.
+    /// Returns the current time and the deadline of the request.
     fn times(&self, asked: Option<Duration>) -> (R::Instant, R::Instant) {
         let now = R::Instant::now();
         (now, now + asked.unwrap_or(self.limits.borrow().timeout))

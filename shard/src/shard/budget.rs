@@ -1,7 +1,7 @@
-//! What requests may take: each alone ([`Limits`]), and all of a node's shards together ([`Budget`]).
+//! Resource limits of requests: per request ([`Limits`]) and across all shards of a node ([`Budget`]).
 //!
-//! A request whose bytes do not fit the budget is refused as `BUSY`; a list waits until fewer are streamed. When the
-//! disk is full, commands that may add to it are refused as `READ_ONLY`.
+//! A request whose bytes exceed the budget is rejected as `BUSY`; a list waits until fewer lists are
+//! streaming. When the disk is full, commands that may add data are rejected as `READ_ONLY`.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -12,24 +12,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::quota::Quota;
 
-/// How many lists a node streams at a time, without those that take long.
+/// Maximum number of lists that a node streams concurrently, excluding slow lists.
 pub const STREAMS: usize = 16;
-/// How many it streams with those that take long: each has a thread, and holds what it has read ahead.
+/// Maximum number of concurrent lists, including slow ones. Each has a thread and a read-ahead buffer.
 pub const OPEN_STREAMS: usize = 96;
 
-/// How many replicas that have just started may begin to refuse requests in a second.
+/// Maximum number of newly started replicas per second that may begin rejecting requests.
 const REFUSERS_PER_SECOND: u32 = 16;
 
-/// What one request may take.
+/// Per-request limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// The largest payload of a value, `limits.value_bytes`.
+    /// Maximum payload size of a value, `limits.value_bytes`.
     pub value_bytes: u64,
-    /// What the collection takes in all.
+    /// The quota of the collection.
     pub quota: Quota,
-    /// How long a request is worked on when it does not say `timeout=`.
+    /// Timeout of a request that does not specify `timeout=`.
     pub timeout: Duration,
-    /// The same for the replies of a list, which take as long as their caller reads.
+    /// Default timeout for the replies of a list, which are sent only as fast as the caller reads them.
     pub list_timeout: Duration,
 }
 
@@ -51,18 +51,18 @@ pub struct Budget {
     free_bytes: AtomicUsize,
     working: Arc<Semaphore>,
     open: Arc<Semaphore>,
-    /// Bytes of values that the disk has room for.
+    /// Bytes of values that fit on the disk.
     room: AtomicU64,
-    /// A command was refused for want of room.
+    /// Whether a command was rejected for lack of disk space.
     lacked: AtomicBool,
-    /// The reason that a refused command is given.
+    /// The reason reported for a rejected command.
     full: Mutex<Arc<str>>,
-    /// A second of the machine, and how many replicas began to refuse in it.
+    /// A second of uptime, and the number of replicas that began rejecting requests in that second.
     refusers: Mutex<(u64, u32)>,
 }
 
 impl Budget {
-    /// A budget of `bytes` of requests (`limits.inflight_bytes`).
+    /// Creates a budget of `bytes` for in-flight requests (`limits.inflight_bytes`).
     pub fn new(bytes: u64) -> Arc<Self> {
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         Arc::new(Budget {
@@ -77,14 +77,14 @@ impl Budget {
         })
     }
 
-    /// From now on the node's disk is nearly full, or no longer: commands that may add to it are refused.
+    /// Sets whether the node's disk is nearly full. While it is, commands that may add data are rejected.
     pub fn set_disk_full(&self, full: bool) {
         let room = if full { 0 } else { u64::MAX };
         self.set_room(room, "the disk of the serving node is nearly full");
     }
 
-    /// From now on commands that add may bring so many bytes of values, all together, until this is called again. What
-    /// goes beyond is refused, with `full` as the reason.
+    /// Sets the total bytes of values that commands may add until the next call. Commands beyond that are
+    /// rejected with `full` as the reason.
     pub fn set_room(&self, bytes: u64, full: &str) {
         let mut reason = self.full.lock().unpoisoned();
         if **reason != *full {
@@ -93,17 +93,17 @@ impl Budget {
         self.room.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether a command was refused for want of room since this was asked last.
+    /// Returns whether a command was rejected for lack of disk space since the last call.
     pub fn lacked_room(&self) -> bool {
         self.lacked.swap(false, Ordering::Relaxed)
     }
 
-    /// Bytes of requests that are under way.
+    /// Returns the bytes of in-flight requests.
     pub fn taken_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.free_bytes.load(Ordering::Relaxed)) as u64
     }
 
-    /// Takes room on the disk for so many bytes of values; the reason when there is none.
+    /// Claims disk space for `bytes` of values. Returns the rejection reason if there is not enough.
     pub(crate) fn take_room(&self, bytes: u64) -> Result<(), Arc<str>> {
         let taken = self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| match room {
             0 => None,
@@ -116,15 +116,15 @@ impl Budget {
         })
     }
 
-    /// Takes room for a request, until the reservation is dropped. A request that is larger than the
-    /// whole budget fits when nothing else is under way.
+    /// Reserves budget for a request until the reservation is dropped. A request larger than the entire
+    /// budget fits if no other request is in flight.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: usize) -> Option<Reservation> {
         let bytes = bytes.min(self.bytes);
         take(&self.free_bytes, bytes).then(|| Reservation { budget: self.clone(), bytes })
     }
 
-    /// Whether one more replica that has had no leader since its start may declare its keys to say so. When thousands start,
-    /// those declarations would take longer than the elections.
+    /// Returns whether another replica that has been leaderless since startup may declare its keys to report
+    /// that. When thousands of replicas start, those declarations would take longer than the elections.
     pub(crate) fn admits_refuser(&self, uptime: Duration) -> bool {
         let (second, count) = &mut *self.refusers.lock().unpoisoned();
         if std::mem::replace(second, uptime.as_secs()) != uptime.as_secs() {
@@ -134,18 +134,18 @@ impl Budget {
         *count <= REFUSERS_PER_SECOND
     }
 
-    /// Waits until one more list may be streamed.
+    /// Waits until another list may be streamed.
     pub(crate) async fn stream_permit(&self) -> StreamPermit {
         let open = self.open.clone().acquire_owned().await;
         let working = self.working.clone().acquire_owned().await;
         StreamPermit {
-            _open: open.expect("nobody closes the semaphore"),
-            working: Some(working.expect("nobody closes the semaphore")),
+            _open: open.expect("the semaphore is never closed"),
+            working: Some(working.expect("the semaphore is never closed")),
         }
     }
 }
 
-/// The right to stream a list; given back when dropped.
+/// A permit to stream a list, released on drop.
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     _open: OwnedSemaphorePermit,
@@ -153,7 +153,7 @@ pub(crate) struct StreamPermit {
 }
 
 impl StreamPermit {
-    /// The list takes long: another one may begin meanwhile.
+    /// Marks the list as slow, which allows another list to start.
     pub(crate) fn let_another_begin(&mut self) {
         self.working = None;
     }
@@ -163,7 +163,7 @@ fn take(free: &AtomicUsize, wanted: usize) -> bool {
     free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(wanted)).is_ok()
 }
 
-/// A part of the budget; given back when dropped.
+/// A part of the budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     budget: Arc<Budget>,

@@ -1,4 +1,5 @@
-//! The cache of a publisher, which zenoh-ext's advanced subscribers ask for what they missed: answered from the history.
+//! The publisher cache, which zenoh-ext's advanced subscribers query for missed events. It is served from the
+//! history.
 
 use std::collections::HashMap;
 
@@ -15,8 +16,8 @@ use crate::state::layout::value_key;
 use crate::state::{HistoryBounds, ObjectView};
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Streams the history to an advanced subscriber, the newest change first. A subscriber that stops waiting keeps only
-    /// changes that are newer than those it has, and would otherwise lose the newest.
+    /// Streams the history to an advanced subscriber, newest change first. A subscriber that stops waiting
+    /// keeps only changes newer than those it has, and would otherwise lose the newest.
     pub(super) fn stream_cache(
         &self,
         view: &ObjectView,
@@ -28,12 +29,12 @@ impl<R: Runtime> RequestHandler<R> {
         let history = match view.history() {
             Ok(history) if history.enabled => history,
             Ok(_) => return,
-            Err(error) => return tracing::error!(%error, "the history can't be read"),
+            Err(error) => return tracing::error!(%error, "failed to read the history"),
         };
         if let Some(max) = cache.max {
             match self.stream_newest(view, &history, (cache, max), &replies, deadline) {
                 Ok(count) => self.metrics.replayed.increment(count),
-                Err(error) => tracing::error!(%error, "the history can't be read"),
+                Err(error) => tracing::error!(%error, "failed to read the history"),
             }
             return;
         }
@@ -41,7 +42,7 @@ impl<R: Runtime> RequestHandler<R> {
         for change in view.changes(history.oldest, history.last, Direction::Backward) {
             let change = match change {
                 Ok(change) => change,
-                Err(error) => return tracing::error!(%error, "the history can't be read"),
+                Err(error) => return tracing::error!(%error, "failed to read the history"),
             };
             if self.stop.is_cancelled() || R::Instant::now() > deadline {
                 break;
@@ -57,8 +58,9 @@ impl<R: Runtime> RequestHandler<R> {
         self.metrics.replayed.increment(count);
     }
 
-    /// Streams the newest `max` changes of each key that is asked for, by rising revision: a subscriber that asks for
-    /// few of them delivers each as it comes, and drops what is older than the last. How many were sent.
+    /// Streams the newest `max` changes of each requested key in ascending revision order, because a
+    /// subscriber that requests only a few delivers each on arrival and drops any older than the last.
+    /// Returns the number of changes sent.
     fn stream_newest(
         &self,
         view: &ObjectView,
@@ -68,7 +70,7 @@ impl<R: Runtime> RequestHandler<R> {
         deadline: R::Instant,
     ) -> Result<u64> {
         let is_over = || self.stop.is_cancelled() || R::Instant::now() > deadline;
-        // By falling revision; of each key that was met, by the hash of its name, how many there are.
+        // `newest` holds revisions in descending order. `met` counts the changes per key, by key hash.
         let mut newest: Vec<u64> = Vec::new();
         let mut met: HashMap<u128, u64> = HashMap::new();
         let one_key = cache.selection.is_one_key();

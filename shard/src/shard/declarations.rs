@@ -1,13 +1,13 @@
-//! The keys that a replica declares on the clients' session, by its role.
+//! The keys that a replica declares on the clients' session, depending on its role.
 //!
 //! | role | declared |
 //! |---|---|
 //! | serving | data, `@cmd` and `@ev` (queries, advanced subscribers' too), data (puts), the liveliness token |
-//! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to answer `UNAVAILABLE` |
+//! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to reply `UNAVAILABLE` |
 //! | any, until it stops, unless it is quarantined | `@near` |
 //!
-//! Declaring talks to the network and may wait for it: it never runs on zenoh's receiving threads nor
-//! on those of the runtime.
+//! Declaring may block on the network, so it never runs on zenoh's receiving threads or on the runtime's
+//! threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,14 +28,14 @@ use crate::runtime::Runtime;
 
 type Declared = Vec<Box<dyn Declaration>>;
 
-/// Which keys are declared beside `@near`.
+/// The keys that are declared in addition to `@near`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DeclaredKeys {
-    /// None: another replica serves.
+    /// No keys: another replica is serving.
     None,
-    /// All.
+    /// All keys.
     Serving,
-    /// Data, `@cmd` and `@ev`, to answer that nobody serves.
+    /// Data, `@cmd` and `@ev`, to reply that no replica is serving.
     Refusing,
 }
 
@@ -55,7 +55,7 @@ pub(super) struct KeyDeclarations {
 }
 
 impl KeyDeclarations {
-    /// Runs until `stop`, or until the replica stops; nothing is declared any more when it returns.
+    /// Runs until `stop` is cancelled or the replica stops. All keys are undeclared on return.
     pub(super) async fn run<R: Runtime>(self, stop: CancellationToken) {
         let patience = self.election_timeout * 2;
         let mut status = self.state.status();
@@ -92,7 +92,8 @@ impl KeyDeclarations {
             match wanted {
                 DeclaredKeys::None => undeclare::<R>(&mut answering).await,
                 DeclaredKeys::Serving | DeclaredKeys::Refusing if answering.is_empty() => {
-                    // Before the first command is taken, so that every acknowledged change has its event.
+                    // Set before the first command is accepted, so that every acknowledged change has an
+                    // event.
                     self.events.set_serving(wanted == DeclaredKeys::Serving);
                     answering = self.declare::<R>(Self::declare_answering).await;
                 }
@@ -128,13 +129,13 @@ impl KeyDeclarations {
         self.answers.store(false, Ordering::Relaxed);
     }
 
-    /// Declares some keys off the runtime's threads: all of them, or none when one fails.
+    /// Declares a set of keys off the runtime's threads. If one declaration fails, none is kept.
     async fn declare<R: Runtime>(&self, what: fn(&Self) -> odgm_transport::Result<Declared>) -> Declared {
         let this = self.clone();
         match R::blocking(move || what(&this)).await {
             Ok(declared) => declared,
             Err(error) => {
-                tracing::warn!(shard = ?self.encoder.shard(), %error, "a shard's keys were not declared");
+                tracing::warn!(shard = ?self.encoder.shard(), %error, "failed to declare shard keys");
                 Declared::new()
             }
         }

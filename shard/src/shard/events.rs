@@ -1,11 +1,10 @@
-//! The event manager: publishes the committed changes of a shard, in order, while its replica serves.
+//! The event manager publishes the committed changes of a shard, in order, while its replica is serving.
 //!
-//! Changes come from where commands are applied ([`EventManager::sink`]), which never waits: they go
-//! through a queue bounded in bytes. What does not fit, and what may not have been published before this
-//! replica began to serve, is read from the history and published in its place: nothing is skipped that is
-//! retained. Publishing runs on its own and loses what a slow subscriber's link does not take; the
-//! subscriber sees the jump of the revision, and replays. Without subscribers nothing is sent, and all changes count as
-//! published.
+//! Changes arrive from the apply path ([`EventManager::sink`]), which never waits, through a queue bounded in
+//! bytes. Changes that do not fit, or that may not have been published before this replica started serving,
+//! are read from the history and published in order, so no retained change is skipped. Publishing runs
+//! independently and drops events that a slow subscriber's link cannot accept; the subscriber sees the gap in
+//! revisions and replays. Without subscribers nothing is sent, and all changes count as published.
 
 use std::fmt::{self, Debug};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -27,30 +26,30 @@ use crate::replication::{ChangeSink, ShardState};
 use crate::runtime::Runtime;
 use crate::state::{Change, ChangeKind};
 
-/// What a change takes in the queue beside its payload and names.
+/// Queue space used by a change in addition to its payload and names.
 const CHANGE_OVERHEAD_BYTES: usize = 128;
-/// What a shard's changes take at most until they are published.
+/// Maximum bytes of queued changes per shard.
 const QUEUE_BYTES: usize = 16 << 20;
-/// How many applied batches are published in one go.
+/// Maximum number of applied batches published at once.
 const BATCHES: usize = 64;
-/// How many changes are published from one view of the history.
+/// Maximum number of changes published from one view of the history.
 const HISTORY_PAGE: u64 = 1000;
 
 /// Publishes the changes of one shard.
 pub struct EventManager {
     enabled: AtomicBool,
-    /// Whether this replica serves. The changes that are applied before it does are not queued.
+    /// Whether this replica is serving. Changes applied before that are not queued.
     serving: AtomicBool,
-    /// Counts how often this replica began to serve.
+    /// The number of times this replica has started serving.
     epoch: AtomicU64,
-    /// A change did not fit the queue: the history has to be read.
+    /// Whether a change did not fit in the queue, so that the history must be read.
     behind: AtomicBool,
-    /// How many changes were applied since the start.
+    /// The number of changes applied since startup.
     changes: AtomicU64,
     wake: Notify,
-    /// The same as `serving`, for the upkeep to wait for.
+    /// A copy of `serving` that the upkeep can wait on.
     watched: watch::Sender<bool>,
-    /// The last revision that was published, and all below it that are retained.
+    /// The revision up to which all retained changes have been published.
     published: AtomicU64,
     queue_bytes: usize,
     queued_bytes: AtomicUsize,
@@ -66,16 +65,16 @@ impl Debug for EventManager {
 }
 
 impl EventManager {
-    /// An event manager for a collection that has its events `enabled`, or not. It publishes nothing
-    /// until the object shard that it is given to serves.
+    /// Creates an event manager. `enabled` says whether the collection has events. Nothing is published until
+    /// the object shard that owns the manager is serving.
     pub fn new(enabled: bool) -> Arc<Self> {
         Self::with_queue(enabled, QUEUE_BYTES)
     }
 
-    /// [`EventManager::new`] with room for so many bytes of changes that wait; what has none is read
-    /// from the history.
+    /// Like [`EventManager::new`], with a queue of `queue_bytes`. Changes that do not fit are read from the
+    /// history.
     pub fn with_queue(enabled: bool, queue_bytes: usize) -> Arc<Self> {
-        // The channel is bounded by `queued_bytes`: every change weighs something.
+        // The channel is bounded by `queued_bytes`, because every change has a nonzero weight.
         let (sender, receiver) = mpsc::unbounded_channel();
         Arc::new(EventManager {
             enabled: AtomicBool::new(enabled),
@@ -94,14 +93,14 @@ impl EventManager {
         })
     }
 
-    /// Where the replication hands the changes of each applied batch. Never waits.
+    /// Returns the sink to which replication passes the changes of each applied batch. The sink never waits.
     pub fn sink(self: &Arc<Self>) -> ChangeSink {
         let events = self.clone();
         Arc::new(move |changes| events.enqueue(changes))
     }
 
-    /// Publishes the applied changes from now on, or no longer. Called before this replica takes commands, so that every
-    /// change that it acknowledges has its event.
+    /// Starts or stops publishing applied changes. Called before this replica accepts commands, so that every
+    /// acknowledged change has an event.
     pub(crate) fn set_serving(&self, serving: bool) {
         self.watched.send_replace(serving);
         let before = self.serving.swap(serving, Ordering::SeqCst);
@@ -111,22 +110,22 @@ impl EventManager {
         }
     }
 
-    /// Whether this replica serves, as it changes.
+    /// Returns a receiver that tracks whether this replica is serving.
     pub(super) fn watch_serving(&self) -> watch::Receiver<bool> {
         self.watched.subscribe()
     }
 
-    /// Whether the collection has events, from now on.
+    /// Enables or disables events for the collection.
     pub(super) fn set_enabled(&self, enabled: bool) {
         self.enabled.store(enabled, Ordering::SeqCst);
     }
 
-    /// The last revision up to which everything retained was published by this replica.
+    /// Returns the revision up to which this replica has published all retained changes.
     pub(super) fn published(&self) -> u64 {
         self.published.load(Ordering::SeqCst)
     }
 
-    /// How many changes this replica has applied since its start. A view that is taken later has them.
+    /// Returns the number of changes applied since startup. Any view taken later includes them.
     pub(super) fn changes(&self) -> u64 {
         self.changes.load(Ordering::SeqCst)
     }
@@ -135,7 +134,7 @@ impl EventManager {
         self.serving.load(Ordering::SeqCst) && self.enabled.load(Ordering::SeqCst)
     }
 
-    /// The earliest deadline that an applied change may have set.
+    /// Returns the tracker of the earliest deadline that an applied change may have set.
     pub(super) fn earliest_deadline(&self) -> Arc<EarliestDeadline> {
         self.earliest_deadline.clone()
     }
@@ -165,13 +164,13 @@ impl EventManager {
         }
         if fitting > 0 {
             self.queued_bytes.fetch_add(taken, Ordering::Relaxed);
-            // Fails only when the publisher has ended: then this replica no longer serves.
+            // Fails only if the publisher has finished, in which case this replica is no longer serving.
             let _ = self.sender.send(changes);
         }
     }
 
-    /// Publishes until `stop`. Runs once per manager; changes that are still queued then are published by the replica that
-    /// serves next.
+    /// Publishes until `stop` is cancelled. Runs once per manager. Changes still queued at that point are
+    /// published by the next serving replica.
     pub(crate) async fn run<R: Runtime>(self: Arc<Self>, parts: PublisherParts, stop: CancellationToken) {
         let receiver = self.receiver.lock().unpoisoned().take();
         let Some(mut receiver) = receiver else { return };
@@ -202,14 +201,14 @@ impl EventManager {
             publisher = if waits { R::blocking(work).await } else { work() };
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
-        // Undeclaring may wait for the network.
+        // Undeclaring may block on the network.
         if blocks {
             R::blocking(move || drop(publisher)).await;
         }
     }
 }
 
-/// What publishing needs: the session to publish on, and the replica whose history is read.
+/// The dependencies of the publisher: the session to publish on, and the replica whose history is read.
 #[derive(Debug)]
 pub(crate) struct PublisherParts {
     pub(crate) encoder: Arc<ReplyEncoder>,
@@ -226,15 +225,15 @@ struct Publisher {
     epoch: u64,
     /// The next revision to publish.
     next: u64,
-    /// The declaration, which knows whether there are subscribers.
+    /// The publisher declaration, which tracks whether there are subscribers.
     declared: Option<Box<dyn session::Publisher>>,
-    /// Whether there were any when the present changes came.
+    /// Whether there were subscribers when the current changes arrived.
     has_subscribers: bool,
 }
 
 impl Publisher {
-    /// Checks whether anybody subscribes to the events of this shard: a later subscriber finds the earlier changes in the
-    /// history. Says whether [`Publisher::publish_all`] may wait for disk and network.
+    /// Checks whether this shard's events have subscribers; a later subscriber finds earlier changes in the
+    /// history. Returns whether [`Publisher::publish_all`] may block on disk or network I/O.
     fn may_wait(&mut self) -> bool {
         self.has_subscribers = self.declared.as_ref().is_none_or(|declared| declared.has_subscribers());
         self.has_subscribers
@@ -242,27 +241,28 @@ impl Publisher {
             || self.events.behind.load(Ordering::SeqCst)
     }
 
-    /// Publishes changes, and first those that are missing before them. May wait for disk and network.
+    /// Publishes changes, preceded by any missing earlier ones. May block on disk or network I/O.
     fn publish_all(&mut self, changes: Vec<Change>) {
-        // Not before the first change: a declaration costs every node more, the more partitions there are.
+        // Declare only at the first change: the cost of a declaration on every node grows with the number of
+        // partitions.
         if self.declared.is_none() && !changes.is_empty() {
             let PublisherParts { encoder, session, .. } = &self.parts;
             let shard = encoder.shard();
             let key = encoder.keys().shard(Plane::Event, &shard.collection, shard.partition);
-            // Where it fails, publishing says why.
+            // If this fails, publishing reports the error.
             self.declared = session.publisher(&key, Priority::Events, Congestion::Drop).ok();
         }
         let epoch = self.events.epoch.load(Ordering::SeqCst);
         let mut behind = self.events.behind.swap(false, Ordering::SeqCst);
         if epoch != self.epoch {
-            // What another serving replica recorded as published is not published again; the rest is.
+            // Skip the changes that another serving replica recorded as published, and publish the rest.
             match self.parts.state.view().history() {
                 Ok(history) => {
                     let published =
                         if planted(Bug::SkipUnpublishedTail) { history.last } else { history.published };
                     (self.epoch, self.next) = (epoch, history.oldest.max(published + 1));
                 }
-                Err(error) => return tracing::error!(%error, "the history can't be read"),
+                Err(error) => return tracing::error!(%error, "failed to read the history"),
             }
             behind = true;
         }
@@ -277,7 +277,7 @@ impl Publisher {
         if behind {
             match self.parts.state.view().history() {
                 Ok(history) => self.publish_history(history.last + 1),
-                Err(error) => tracing::error!(%error, "the history can't be read"),
+                Err(error) => tracing::error!(%error, "failed to read the history"),
             }
         }
         self.events.published.store(self.next.saturating_sub(1), Ordering::SeqCst);
@@ -285,7 +285,7 @@ impl Publisher {
 
     /// Publishes the changes before revision `end` from the history.
     fn publish_history(&mut self, end: u64) {
-        // Older changes are not retained any more.
+        // Older changes are no longer retained.
         if let Ok(history) = self.parts.state.view().history() {
             let oldest = history.oldest.clamp(self.next, end.max(self.next));
             self.count_dropped(oldest - self.next);
@@ -305,7 +305,7 @@ impl Publisher {
                         self.publish(change);
                     }
                     Err(error) => {
-                        tracing::error!(%error, "a change of the history can't be read");
+                        tracing::error!(%error, "failed to read a change from the history");
                         break;
                     }
                 }
@@ -329,7 +329,7 @@ impl Publisher {
             Ok(()) => metrics.events.increment(1),
             Err(error) => {
                 metrics.events_dropped.increment(1);
-                tracing::debug!(%error, "an event was not published");
+                tracing::debug!(%error, "failed to publish event");
             }
         }
     }

@@ -1,5 +1,5 @@
-//! The request handler: what the requests of a shard are answered from. Each kind of request has a file of its own that
-//! answers it.
+//! The request handler, which holds the state needed to serve a shard's requests. Each kind of request is
+//! implemented in its own file.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -24,16 +24,16 @@ use crate::state::Settings;
 /// The work on one or more requests, driven by the worker.
 pub(super) type Task = Pin<Box<dyn Future<Output = Finished> + Send>>;
 
-/// What a task leaves to do.
+/// The follow-up work of a finished task.
 #[derive(Default)]
 pub(super) struct Finished {
-    /// It waited for a read barrier.
+    /// Whether the task waited for a read barrier.
     pub(super) barrier: bool,
-    /// The tasks that follow from it.
+    /// The follow-up tasks.
     pub(super) next: Vec<Task>,
 }
 
-/// Answers the requests of one shard.
+/// Serves the requests of one shard.
 #[derive(Debug)]
 pub(super) struct RequestHandler<R: Runtime> {
     pub(super) encoder: Arc<ReplyEncoder>,
@@ -43,26 +43,26 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) limits: watch::Receiver<Limits>,
     pub(super) settings: watch::Receiver<Settings>,
-    /// Why commands that add are refused, whatever this node has room for.
+    /// The reason for rejecting commands that add data, regardless of this node's free space.
     pub(super) adds_refused: Arc<Mutex<Option<Arc<str>>>>,
     pub(super) write_rate: WriteRate<R::Instant>,
     pub(super) share: Arc<ShareProposer>,
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) horizon: ReadHorizon,
-    /// The shard closes: streams end.
+    /// Cancelled when the shard closes, which ends all streams.
     pub(super) stop: CancellationToken,
     pub(super) runtime: std::marker::PhantomData<fn() -> R>,
 }
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Refuses a query, and counts it.
+    /// Rejects a query and counts the rejection.
     pub(super) fn refuse(&self, plane: Plane, query: Query, refused: Refusal) {
         self.metrics.refused(plane.name(), refused.code.name());
         let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
         query.respond(reply);
     }
 
-    /// The refusal when the history no longer reaches back to what was asked for.
+    /// Returns the refusal for a request that is outside the retained history.
     pub(super) fn compacted(&self, message: impl Into<String>, oldest: u64) -> Refusal {
         let incarnation = format!("{:032x}", u128::from_be_bytes(self.encoder.incarnation()));
         Refusal::new(Code::Compacted, message).with("oldest", oldest).with("incarnation", incarnation)

@@ -1,9 +1,10 @@
 //! Hides expired keys from reads while the cleanup lags behind.
 //!
-//! A linearizable read may hide a key only when no command can still find it, or a `touch` in flight would bring it back.
-//! So the read first sends an empty command through the log. All commands that were admitted earlier are applied before it,
-//! and all later ones [delete the expired keys that they name](super::write). The time at which it was sent is then the
-//! horizon of all reads, until that is too old. While the cleanup keeps up, nothing is sent and nothing is hidden.
+//! A linearizable read may hide a key only when no command can still find it, or an in-flight `touch` would
+//! bring it back. So the read first sends an empty command through the log. All commands admitted earlier are
+//! applied before it, and all later ones [delete the expired keys that they name](super::write). The time at
+//! which it was sent is then the horizon of all reads until it becomes too old. While the cleanup keeps up,
+//! nothing is sent and nothing is hidden.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,12 +16,13 @@ use crate::runtime::Runtime;
 use crate::state::{Command, Horizon, Operation, Upkeep};
 use crate::{Error, Result};
 
-/// No read shows a key for longer than this after its deadline. One second is promised.
+/// Maximum time for which reads return a key after its deadline. The guarantee is one second.
 const MAX_LAG_MS: u64 = 750;
-/// How far a new horizon is behind log time. It allows for puts that are in flight, and for the clock of the next leader.
+/// Distance of a new horizon behind log time. It allows for in-flight puts and for the clock of the next
+/// leader.
 const MIN_LAG_MS: u64 = 250;
 
-/// What the linearizable reads of a shard hide.
+/// The expiry horizon of a shard's linearizable reads.
 #[derive(Debug, Default)]
 pub(super) struct ReadHorizon(Mutex<Checked>);
 
@@ -28,19 +30,19 @@ pub(super) struct ReadHorizon(Mutex<Checked>);
 struct Checked {
     /// The term in which the horizon has caught up with those of earlier leaders.
     term: Option<u64>,
-    /// Keys with a deadline up to here are deleted or behind `horizon`, Unix milliseconds.
+    /// Keys with a deadline up to this time (Unix milliseconds) are deleted or behind `horizon`.
     until_ms: u64,
     horizon: Option<Horizon>,
 }
 
-/// The horizon of a read without a barrier.
+/// Returns the horizon of a read without a barrier.
 pub(super) fn local(state: &dyn ShardState, deadlines: &EarliestDeadline) -> Option<Horizon> {
     let earliest = deadlines.earliest()?;
     Some(state.log_time().horizon(MAX_LAG_MS)).filter(|horizon| horizon.unix_ms() >= earliest)
 }
 
 impl ReadHorizon {
-    /// The horizon of reads that have passed their barrier; advances it when it is too old.
+    /// Returns the horizon for reads that have passed their barrier, and advances it if it is too old.
     pub(super) async fn linearizable<R: Runtime>(
         &self,
         state: &Arc<dyn ShardState>,
@@ -54,7 +56,7 @@ impl ReadHorizon {
             if checked.until_ms > now.unix_ms {
                 *checked = Checked::default();
             }
-            // What the previous leader hid must not be shown again.
+            // Keys hidden by the previous leader must not reappear.
             let needed =
                 now.unix_ms.saturating_sub(if checked.term == term { MAX_LAG_MS } else { MIN_LAG_MS });
             if earliest > needed || checked.until_ms >= needed {
@@ -68,7 +70,7 @@ impl ReadHorizon {
         if lags {
             let fence = Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(Vec::new())) };
             match state.write(fence).await {
-                // A replica that rejects writes, as on a full disk, still answers reads.
+                // A replica that rejects writes, for example on a full disk, still serves reads.
                 Ok(_) | Err(Error::Busy(_)) => {}
                 Err(error) => return Err(error),
             }

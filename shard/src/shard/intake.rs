@@ -1,5 +1,5 @@
-//! The intake: called by zenoh's receiving threads. It queues a request for the shard's worker, within the node's budget of
-//! bytes, or refuses it as `BUSY`. Never waits.
+//! The intake, called by zenoh's receiving threads. It queues a request for the shard's worker, within the
+//! node's byte budget, or rejects it as `BUSY`. Never waits.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use super::metrics::ShardMetrics;
 use super::refusal;
 use crate::protocol::{Plane, ReplyEncoder};
 
-/// How many requests of one shard may wait for its worker.
+/// Capacity of a shard's request queue.
 pub(super) const QUEUE: usize = 4096;
-/// What a request takes beside its payload.
+/// Budget used by a request in addition to its payload.
 const REQUEST_OVERHEAD_BYTES: usize = 512;
 
-/// A request as zenoh delivered it.
+/// A request as delivered by zenoh.
 #[derive(Debug)]
 pub(super) enum Incoming {
     /// A query on one of the planes.
@@ -61,14 +61,14 @@ impl Intake {
             + query.payload.as_ref().map_or(0, |payload| payload.len())
             + query.attachment.as_ref().map_or(0, |attachment| attachment.len());
         if let Some(Incoming::Query(plane, query)) = self.offer(Incoming::Query(plane, query), bytes) {
-            // A query with `*` may be for other partitions only: those answer it.
+            // A query with `*` may match only other partitions, which then reply to it.
             let (keys, shard, key) = (self.encoder.keys(), self.encoder.shard(), query.key.as_str());
             let others = match plane {
                 Plane::Command => matches!(keys.command_target(plane, key, shard), Ok(None)),
                 _ => matches!(keys.data_query(plane, key, shard), Ok(None)),
             };
             if !others {
-                let refused = refusal::busy("too many requests under way");
+                let refused = refusal::busy("too many requests in flight");
                 self.metrics.refused(plane.name(), refused.code.name());
                 let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
                 query.respond(reply);
@@ -76,7 +76,7 @@ impl Intake {
         }
     }
 
-    /// A query that does not fit ends without a reply: its subscriber goes on with the events that come.
+    /// A query that does not fit ends without a reply, and its subscriber continues with live events.
     pub(super) fn offer_cache(&self, query: Query) {
         let bytes = query.key.len() + query.parameters.len();
         self.offer(Incoming::Cache(query), bytes);
@@ -91,7 +91,7 @@ impl Intake {
         }
     }
 
-    /// Gives the request back when it does not fit.
+    /// Queues the request, or returns it if it does not fit.
     fn offer(&self, incoming: Incoming, bytes: usize) -> Option<Incoming> {
         let Some(reservation) = self.budget.reserve(bytes + REQUEST_OVERHEAD_BYTES) else {
             return Some(incoming);

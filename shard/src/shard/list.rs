@@ -1,4 +1,4 @@
-//! Lists: one consistent view of the partition, streamed in key order, in bounded memory.
+//! Lists: one consistent view of the partition, streamed in key order with bounded memory.
 
 use odgm_storage::data::index::IndexValue;
 use odgm_transport::session::{Query, ReplyStream, Sample};
@@ -15,15 +15,15 @@ use crate::protocol::{Code, Plane, Refusal, cursor};
 use crate::runtime::Runtime;
 use crate::state::{ObjectView, Record};
 
-/// Keys with their records, and the values that an index found them by.
+/// Keys with their records and, for an index query, the matching index values.
 type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, ObjectKey, Record)>> + Send + 'a>;
 
-/// The position of a row in the list: the value that an index found it by, and its key.
+/// The position of a row in the list: its index value, if any, and its key.
 type RowPosition = (Option<IndexValue>, ObjectKey);
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Streams a list. May wait for the disk, and for a caller that takes the replies slowly; ends
-    /// when the caller is gone, at the deadline, and when the shard closes.
+    /// Streams a list. May block on disk I/O or on a slow caller. Stops when the caller is gone, the deadline
+    /// passes, or the shard closes.
     pub(super) fn stream_list(
         &self,
         view: &ObjectView,
@@ -36,7 +36,7 @@ impl<R: Runtime> RequestHandler<R> {
         let outcome = self.send_list(view, plane, list, &replies, deadline);
         if let Err(refused) = outcome {
             self.metrics.refused(plane.name(), refused.code.name());
-            // The caller may have gone.
+            // The caller may be gone.
             let _ = replies.send(refused.reply_to("", Uuid::new_v4));
         }
     }
@@ -91,7 +91,8 @@ impl<R: Runtime> RequestHandler<R> {
         Ok(())
     }
 
-    /// Sends a page. How many rows it has, and the last of them when there are more; `None` when the caller is gone.
+    /// Sends a page. Returns the row count and, if more rows follow, the position of the last row sent.
+    /// Returns `None` if the caller is gone.
     fn send_rows(
         &self,
         rows: impl Iterator<Item = crate::Result<(RowPosition, Option<Sample>)>>,
@@ -106,10 +107,10 @@ impl<R: Runtime> RequestHandler<R> {
                 return Ok(Some((count, last)));
             }
             if self.stop.is_cancelled() {
-                return Err(Refusal::new(Code::Unavailable, "the shard closes"));
+                return Err(Refusal::new(Code::Unavailable, "shard is closing"));
             }
             if R::Instant::now() > deadline {
-                return Err(Refusal::new(Code::Timeout, "the list was not finished in time"));
+                return Err(Refusal::new(Code::Timeout, "list timed out"));
             }
             if let Some(sample) = sample
                 && replies.send(Ok(sample)).is_err()

@@ -1,32 +1,33 @@
-//! The metrics of the object shards: every name once.
+//! The metrics of the object shards. Each name is defined once, here.
 
 use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
 
 use crate::object::{CollectionName, Partition};
 use crate::protocol::Plane;
 
-/// Requests answered, by collection, plane (`data`, `cmd`, `near`, `ev`) and `code` (`OK` or the refusal's).
+/// Requests completed, by collection, plane (`data`, `cmd`, `near`, `ev`) and `code` (`OK` or the error
+/// code).
 pub const REQUESTS: &str = "odgm_requests_total";
-/// Plain puts and deletes taken, by collection.
+/// Plain puts and deletes accepted, by collection.
 pub const SAMPLES: &str = "odgm_samples_total";
-/// Plain puts and deletes that were refused or lost, by collection and `code`.
+/// Plain puts and deletes rejected or lost, by collection and `code`.
 pub const SAMPLES_REFUSED: &str = "odgm_samples_refused_total";
-/// Events published, by collection. Those that nobody subscribes to are counted, and not sent.
+/// Events published, by collection. Events without subscribers are counted but not sent.
 pub const EVENTS: &str = "odgm_events_total";
-/// Events lost to a closed session, or to a history that no longer had them, by collection.
+/// Events lost because the session was closed or the history no longer retained them, by collection.
 pub const EVENTS_DROPPED: &str = "odgm_events_dropped_total";
 /// Keys streamed by lists, by collection.
 pub const LISTED: &str = "odgm_listed_keys_total";
 /// Changes streamed by replays, by collection.
 pub const REPLAYED: &str = "odgm_replayed_events_total";
-/// 1 while this replica serves, by collection and partition.
+/// 1 while this replica is serving, by collection and partition.
 pub const SERVING: &str = "odgm_shard_serving";
 /// Time from a command's arrival to its reply, by collection.
 pub const COMMAND_SECONDS: &str = "odgm_command_seconds";
 /// Time from a read's arrival to its reply, by collection.
 pub const READ_SECONDS: &str = "odgm_read_seconds";
 
-/// The handles of one shard, looked up once.
+/// The metric handles of one shard, looked up once.
 #[derive(Debug)]
 pub(crate) struct ShardMetrics {
     collection: String,
@@ -65,7 +66,7 @@ impl ShardMetrics {
         }
     }
 
-    /// Reads of a plane that were answered.
+    /// Returns the counter of successful reads on a plane.
     pub(crate) fn reads_ok(&self, plane: Plane) -> &Counter {
         match plane {
             Plane::Near => &self.near_ok,
@@ -74,13 +75,13 @@ impl ShardMetrics {
         }
     }
 
-    /// Counts a request that was refused.
+    /// Counts a rejected request.
     pub(crate) fn refused(&self, plane: &'static str, code: &'static str) {
         counter!(REQUESTS, "collection" => self.collection.clone(), "plane" => plane, "code" => code)
             .increment(1);
     }
 
-    /// Counts a plain put or delete that was refused: its sender gets no answer.
+    /// Counts a rejected plain put or delete. Its sender gets no reply.
     pub(crate) fn sample_refused(&self, code: &'static str) {
         counter!(SAMPLES_REFUSED, "collection" => self.collection.clone(), "code" => code).increment(1);
     }

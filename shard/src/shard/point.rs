@@ -12,7 +12,7 @@ use crate::runtime::Runtime;
 use crate::state::{ObjectView, Record};
 
 impl<R: Runtime> RequestHandler<R> {
-    /// The reply for a key that has a value.
+    /// Builds the reply for a key that has a value.
     pub(super) fn record_reply(
         &self,
         plane: Plane,
@@ -27,7 +27,7 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    /// Answers the read of one key from a view. May wait for the disk.
+    /// Serves a single-key read from a view. May block on disk I/O.
     pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
         let found = match view.get(&point.key) {
             Ok(Some(record)) => Ok(record),
@@ -42,7 +42,7 @@ impl<R: Runtime> RequestHandler<R> {
             Ok(record) => {
                 let sample = self.record_reply(plane, &point.key, record, point.keys_only);
                 if !query.has_room(sample.size()) {
-                    let busy = refusal::busy("too many large replies wait for their callers");
+                    let busy = refusal::busy("too many large replies are waiting for their callers");
                     return self.refuse(plane, query, busy);
                 }
                 self.metrics.reads_ok(plane).increment(1);

@@ -1,7 +1,9 @@
-//! Quotas: what a collection takes in all. Each partition has its equal share, so that none asks the others.
+//! Quotas limit a collection as a whole. Each partition gets an equal share, so that partitions need not
+//! coordinate.
 //!
-//! The state machine enforces the [share](super::share) of objects and bytes. The check here sees only what was applied
-//! before a command came, so it is the only one just while some node runs a version without that.
+//! The state machine enforces the [share](super::share) of objects and bytes. The check in this module sees
+//! only what was applied before a command arrived, so it is the sole check only while some node runs a
+//! version without that enforcement.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -14,23 +16,23 @@ use crate::protocol::{Code, Refusal};
 use crate::state::usage::key_bytes;
 use crate::state::{Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
 
-/// A put of so many bytes is checked before it is proposed in any case.
+/// A put of at least this size is always checked before it is proposed.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
-/// The longest text of an integer, with the encoding that an increment gives it.
+/// Maximum size of an integer as text, including the encoding that an increment sets.
 const COUNTER_BYTES: u64 = 30;
 
 /// The quotas of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Quota {
-    /// Objects.
+    /// Maximum number of objects.
     pub objects: Option<u64>,
-    /// Bytes of keys and values.
+    /// Maximum bytes of keys and values.
     pub bytes: Option<u64>,
-    /// Values written in a second.
+    /// Maximum number of values written per second.
     pub writes_per_second: Option<u64>,
 }
 
-/// What of a quota of writes is left: it fills up within a second.
+/// A token bucket for the write rate quota. It refills within one second.
 #[derive(Debug)]
 pub(super) struct WriteRate<I>(Mutex<Option<(f64, I)>>);
 
@@ -41,7 +43,7 @@ impl<I> Default for WriteRate<I> {
 }
 
 impl<I: Instant> WriteRate<I> {
-    /// Takes so many writes, of which the last ones may be owed: else no large transaction would ever fit.
+    /// Takes `writes` tokens. The balance may go negative, or a large transaction would never fit.
     fn take(&self, writes: u64, per_second: u64, now: I) -> bool {
         let mut left = self.0.lock().unpoisoned();
         let full = per_second as f64;
@@ -51,7 +53,7 @@ impl<I: Instant> WriteRate<I> {
         fits
     }
 
-    /// Gives back the writes of a command that the state machine refused for a quota.
+    /// Refunds the writes of a command that the state machine rejected because of a quota.
     pub(super) fn give_back(&self, writes: u64) {
         if let Some((free, _)) = &mut *self.0.lock().unpoisoned() {
             *free += writes as f64;
@@ -60,13 +62,13 @@ impl<I: Instant> WriteRate<I> {
 }
 
 impl Quota {
-    /// The share of one of so many partitions.
+    /// Returns the share of one partition out of `partitions`.
     pub(super) fn share(&self, partitions: u32) -> Share {
         let share = |limit| share_of(limit, partitions);
         Share { objects: self.objects.map(share), bytes: self.bytes.map(share) }
     }
 
-    /// Refuses an operation that may add more to one of so many partitions than is left of its share.
+    /// Rejects an operation that may exceed the remaining share of its partition.
     pub(super) fn check_share(
         &self,
         partitions: u32,
@@ -79,7 +81,7 @@ impl Quota {
         }
         let view = view();
         let used = view.usage()?;
-        // What is there already is read only where it matters.
+        // Read the existing values only if they can affect the result.
         if share.exceeded(used, usage_after(used, None, operation)?).is_none() {
             return Ok(());
         }
@@ -87,7 +89,7 @@ impl Quota {
         exceeded.map_or(Ok(()), |exceeded| Err(self.refusal(exceeded)))
     }
 
-    /// Refuses an operation that exceeds the rate of writes. Call it last: it uses up what it allows.
+    /// Rejects an operation that exceeds the write rate. Call it last, because it consumes tokens on success.
     pub(super) fn check_rate<I: Instant>(
         &self,
         partitions: u32,
@@ -99,10 +101,16 @@ impl Quota {
         if rate.take(writes(operation), share, I::now()) {
             return Ok(());
         }
-        Err(refusal(Code::Busy, "writes_per_second", limit, "this partition took as many", share))
+        Err(refusal(
+            Code::Busy,
+            "writes_per_second",
+            limit,
+            "this partition has reached its write rate",
+            share,
+        ))
     }
 
-    /// The refusal of a command that exceeds a share.
+    /// Returns the refusal for a command that exceeds a share.
     pub(super) fn refusal(&self, exceeded: Exceeded) -> Refusal {
         let Exceeded { resource, share, used } = exceeded;
         let (name, limit) = match resource {
@@ -111,18 +119,19 @@ impl Quota {
         };
         match limit {
             Some(limit) => refusal(Code::Quota, name, limit, &format!("this partition has {used}"), share),
-            // The quota was removed just now.
+            // The quota was just removed.
             None => crate::state::Refusal::Quota(exceeded).into(),
         }
     }
 }
 
-/// Whether an operation is worth a check before it is proposed, although the state machine checks it again.
+/// Returns whether an operation is worth checking before it is proposed, although the state machine checks it
+/// again.
 pub(super) fn is_large_put(operation: &Operation) -> bool {
     matches!(operation, Operation::Put { value, .. } if value.size() >= LARGE_VALUE_BYTES)
 }
 
-/// How many values an operation writes at most.
+/// Returns the maximum number of values that an operation writes.
 pub(super) fn writes(operation: &Operation) -> u64 {
     puts(operation).map(|puts| puts.len()).max().unwrap_or(0) as u64
 }
@@ -136,7 +145,7 @@ fn refusal(code: Code, name: &str, limit: u64, what: &str, share: u64) -> Refusa
     Refusal::new(code, message).with("limit", share)
 }
 
-/// The values that an operation sets: one list for each branch that it may take.
+/// Returns the values that an operation sets, as one list per possible branch.
 fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&Value>)>> {
     fn of_step(step: &Step) -> Option<(&ObjectKey, Option<&Value>)> {
         match step {
@@ -156,7 +165,8 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
     branches.into_iter()
 }
 
-/// The most objects and bytes that a partition holds after an operation; without a view as if none of its keys existed.
+/// Returns the maximum usage of a partition after an operation. Without a view, assumes that none of the
+/// operation's keys exist.
 fn usage_after(used: Usage, view: Option<&ObjectView>, operation: &Operation) -> crate::Result<Usage> {
     let mut most = used;
     if matches!(operation, Operation::Touch { .. }) {

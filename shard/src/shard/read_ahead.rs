@@ -1,7 +1,8 @@
 //! Read-ahead: while the replies of a long list or replay are sent, another thread reads the next ones.
 //!
-//! Sending a reply over zenoh costs about as much as reading and encoding it, so two threads are almost twice as fast as
-//! one. The first items are read by the thread that sends them: a second thread costs more than a few rows.
+//! Sending a reply over zenoh costs about as much as reading and encoding it, so two threads are almost twice
+//! as fast as one. The sending thread reads the first items itself, because starting a thread costs more than
+//! reading a few rows.
 
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -14,16 +15,17 @@ use odgm_transport::session::Sample;
 
 use crate::Result;
 
-/// How many items are read before a second thread starts.
+/// Number of items read before a second thread starts.
 const ITEMS_BEFORE_THREAD: usize = 1024;
-/// The most items of one group.
+/// Maximum number of items in a group.
 const GROUP: usize = 256;
-/// A group with so many bytes is full.
+/// Bytes at which a group is full.
 const GROUP_BYTES: usize = 64 << 10;
-/// How many groups may wait: on a busy machine the two threads run in turn, not side by side.
+/// Maximum number of queued groups. On a busy machine the two threads alternate rather than run in parallel.
 const QUEUED_GROUPS: usize = 16;
 
-/// The items of an iterator, in their order. It holds as many bytes as `QUEUED_GROUPS + 2` groups, or three items.
+/// Yields the items of an iterator in order. Buffers at most the bytes of `QUEUED_GROUPS + 2` groups, or
+/// three items.
 pub(super) struct ReadAhead<'scope, 'env, I: Iterator> {
     scope: &'scope Scope<'scope, 'env>,
     size_of: fn(&I::Item) -> usize,
@@ -32,9 +34,9 @@ pub(super) struct ReadAhead<'scope, 'env, I: Iterator> {
 }
 
 enum Source<I: Iterator> {
-    /// Read by the thread that sends: the items, and how many were read.
+    /// Read by the sending thread. Holds the iterator and the number of items read.
     Inline(I, usize),
-    /// Read by a thread of the scope, which ends with the items or with the receiver.
+    /// Read by a scoped thread, which exits when the items are exhausted or the receiver is dropped.
     Thread(Receiver<Vec<I::Item>>),
     Ended,
 }
@@ -43,12 +45,12 @@ impl<'scope, 'env, I> ReadAhead<'scope, 'env, I>
 where
     I: Iterator<Item: Send> + Send + 'scope,
 {
-    /// `size_of` says about how many bytes an item holds.
+    /// `size_of` returns the approximate size of an item in bytes.
     pub(super) fn new(scope: &'scope Scope<'scope, 'env>, items: I, size_of: fn(&I::Item) -> usize) -> Self {
         ReadAhead { scope, size_of, source: Source::Inline(items, 0), ready: Vec::new().into_iter() }
     }
 
-    /// Starts a thread that reads the rest; without one the reading stays inline.
+    /// Starts a thread that reads the remaining items. If that fails, reading continues inline.
     fn start_thread(&self, items: I) -> Source<I> {
         let (groups, receiver) = sync_channel(QUEUED_GROUPS);
         let size_of = self.size_of;
@@ -62,7 +64,7 @@ where
                 if group.is_empty() || groups.send(group).is_err() {
                     return;
                 }
-                // A large one takes the room of several.
+                // A large group occupies several queue slots.
                 for _ in 1..(bytes / GROUP_BYTES).min(QUEUED_GROUPS) {
                     if groups.send(Vec::new()).is_err() {
                         return;
@@ -74,7 +76,7 @@ where
         match started {
             Ok(_) => Source::Thread(receiver),
             Err(error) => {
-                tracing::debug!(%error, "no thread to read ahead");
+                tracing::debug!(%error, "failed to spawn read-ahead thread");
                 left().map_or(Source::Ended, |items| Source::Inline(items, 0))
             }
         }
@@ -119,7 +121,7 @@ where
     }
 }
 
-/// About how many bytes a waiting reply holds.
+/// Returns the approximate size of a queued reply in bytes.
 pub(super) fn reply_bytes<T>(item: &Result<(T, Option<Sample>)>) -> usize {
     let Ok((_, Some(sample))) = item else { return 0 };
     sample.payload.as_ref().map_or(0, Bytes::len) + sample.attachment.as_ref().map_or(0, Bytes::len)
@@ -144,7 +146,7 @@ mod tests {
             10 * ITEMS_BEFORE_THREAD + 7,
         ] {
             let came: Vec<usize> = thread::scope(|scope| ReadAhead::new(scope, 0..length, |_| 1).collect());
-            assert!(came.into_iter().eq(0..length), "of {length}");
+            assert!(came.into_iter().eq(0..length), "length {length}");
         }
     }
 
@@ -155,7 +157,7 @@ mod tests {
         thread::scope(|scope| assert!(ReadAhead::new(scope, readers, |_| 1).all(|reader| reader == me)));
     }
 
-    /// How many items were read at most beyond those that were taken, when each has so many bytes.
+    /// Returns the maximum number of items read ahead of the consumer, for the given item size.
     fn most_ahead(size_of: fn(&usize) -> usize) -> usize {
         let read = AtomicUsize::new(0);
         let items = (0..100_000).inspect(|_| {
@@ -169,7 +171,7 @@ mod tests {
                 most = most.max(read.load(Ordering::Relaxed) - taken);
             }
         });
-        // Dropping the iterator ends the reading.
+        // Dropping the iterator stops the reader.
         most.max(read.into_inner() - 2 * ITEMS_BEFORE_THREAD)
     }
 

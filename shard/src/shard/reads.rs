@@ -1,4 +1,5 @@
-//! The way of a read: through the barrier, if it is linearizable, to a view, and there to the answer of its kind.
+//! The read path: a read passes the barrier if it is linearizable, takes a view, and is served according to
+//! its kind.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use crate::runtime::Runtime;
 use crate::state::Horizon;
 use crate::{Error, Result};
 
-/// How often a read asks whether the index that it waits for is ready.
+/// Interval at which a read polls whether its index is ready.
 const INDEX_POLL: Duration = Duration::from_millis(20);
 
-/// How long it may take until this replica knows of a new index.
+/// Time allowed for this replica to learn of a new index.
 const INDEX_NOTICE: Duration = Duration::from_millis(500);
 
-/// A list that takes longer lets another one begin: its caller is slow, or gone, which zenoh does not tell.
+/// Time after which a list lets another list start. Its caller is slow or gone, which zenoh does not report.
 const SLOW_LIST: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Waits for a barrier, then serves the reads. A read whose deadline passes before is refused.
+    /// Waits for a barrier, then serves the reads. A read whose deadline passes first is rejected.
     pub(super) async fn after_barrier(self: Arc<Self>, mut reads: Vec<AdmittedRead<R>>) -> Finished {
         let (barrier, this) = (self.state.read_barrier(), self.clone());
         let mut barrier = pin!(async move {
@@ -58,7 +59,7 @@ impl<R: Runtime> RequestHandler<R> {
         Finished { barrier: true, next }
     }
 
-    /// Serves reads from views taken now, where waiting for the disk is allowed.
+    /// Serves reads from fresh views, on threads that may block on disk I/O.
     pub(super) fn serve(self: Arc<Self>, reads: Vec<AdmittedRead<R>>, horizon: Option<Horizon>) -> Vec<Task> {
         let mut tasks: Vec<Task> = Vec::new();
         let mut points = Vec::with_capacity(reads.len());
@@ -119,7 +120,7 @@ impl<R: Runtime> RequestHandler<R> {
         tasks
     }
 
-    /// Waits until an index can be used: a new one is being built.
+    /// Waits until an index is usable. A new index may still be building.
     async fn await_index(&self, name: &str, deadline: R::Instant) -> Result<(), Refusal> {
         // The settings of a collection reach its replicas with a delay.
         let known_at = R::Instant::now() + INDEX_NOTICE;
@@ -132,7 +133,8 @@ impl<R: Runtime> RequestHandler<R> {
                 Some(true) => return Ok(()),
                 None if !is_wanted && R::Instant::now() >= known_at => {
                     let known: Vec<&str> = settings.indexes.iter().map(|index| index.name.as_str()).collect();
-                    let message = format!("there is no index {}, but [{}]", shown(name), known.join(", "));
+                    let message =
+                        format!("unknown index {}; known indexes: [{}]", shown(name), known.join(", "));
                     return Err(Refusal::parameter(message));
                 }
                 _ if R::Instant::now() >= deadline => return Err(refusal::busy("the index is being built")),

@@ -1,4 +1,4 @@
-//! The refusals of the object shard, beyond those that the protocol makes itself.
+//! The refusals of the object shard, in addition to those that the protocol produces itself.
 
 use uuid::Uuid;
 
@@ -10,7 +10,7 @@ pub(super) fn busy(message: &str) -> Refusal {
     Refusal::new(Code::Busy, message)
 }
 
-/// With the node that serves, as a hint.
+/// Includes the serving node as a hint.
 pub(super) fn not_leader(serving: Option<NodeId>) -> Refusal {
     let refused = Refusal::from(Error::NotLeader { serving });
     match serving {
@@ -19,7 +19,7 @@ pub(super) fn not_leader(serving: Option<NodeId>) -> Refusal {
     }
 }
 
-/// The refusal for an error. An internal error is logged with the id that the client gets.
+/// Converts an error to a refusal. An internal error is logged with the id that the client receives.
 pub(super) fn of(error: Error) -> Refusal {
     if let Error::NotLeader { serving } = error {
         return not_leader(serving);
@@ -30,6 +30,6 @@ pub(super) fn of(error: Error) -> Refusal {
         return refused;
     }
     let id = Uuid::new_v4().simple().to_string();
-    tracing::error!(%id, error = %words, "a request failed");
+    tracing::error!(%id, error = %words, "request failed");
     refused.with_id(id)
 }

@@ -1,5 +1,5 @@
-//! Replays: the retained changes from a revision on, each once and in order, streamed in bounded memory, one a reply
-//! or packed.
+//! Replays: the retained changes starting at a revision, each once and in order. They are streamed with
+//! bounded memory, either one per reply or packed.
 
 use odgm_storage::data::Direction;
 use odgm_transport::session::{Query, ReplyStream, Sample};
@@ -13,18 +13,18 @@ use crate::protocol::{Code, Plane, Refusal, ReplayRequest, pack};
 use crate::runtime::Runtime;
 use crate::state::{Change, ObjectView};
 
-/// How many revisions pass between checks of the deadline.
+/// Number of revisions between deadline checks.
 const CHECK_REVISIONS: u64 = 32;
-/// The bytes from which on a pack is sent.
+/// Size in bytes at which a pack is sent.
 const PACK_BYTES: usize = 64 << 10;
-/// The most changes that are read for one pack, asked for or not.
+/// Maximum number of changes read for one pack, whether selected or not.
 const PACK_READS: usize = 4096;
 
-/// A step of a replay: the revision that it begins with, how many changes its reply has, and the reply.
+/// A step of a replay: its first revision, the number of changes in its reply, and the reply.
 type Step = ((u64, u64), Option<Sample>);
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Streams a replay; as [`RequestHandler::stream_list`].
+    /// Streams a replay, like [`RequestHandler::stream_list`].
     pub(super) fn stream_replay(
         &self,
         view: &ObjectView,
@@ -35,7 +35,7 @@ impl<R: Runtime> RequestHandler<R> {
         let replies = query.stream();
         if let Err(refused) = self.send_replay(view, replay, &replies, deadline) {
             self.metrics.refused(Plane::Event.name(), refused.code.name());
-            // The caller may have gone.
+            // The caller may be gone.
             let _ = replies.send(refused.reply_to("", Uuid::new_v4));
         }
     }
@@ -51,13 +51,14 @@ impl<R: Runtime> RequestHandler<R> {
         if !history.enabled {
             return Err(Refusal::new(Code::Unsupported, "the collection keeps no events"));
         }
-        // Revisions begin at 1: from 0 on means from the first.
+        // Revisions start at 1, so 0 means the first revision.
         let from = replay.from.map_or(history.oldest, |from| from.max(1));
         if from < history.oldest {
-            let message = format!("changes from {} on are retained", history.oldest);
+            let message = format!("only changes from revision {} onward are retained", history.oldest);
             return Err(self.compacted(message, history.oldest));
         }
-        // The caller has seen revisions that the partition does not have: its data went back in time.
+        // The caller has seen revisions that the partition does not have, so the partition's data was rolled
+        // back.
         if from > history.last + 1 {
             let message =
                 format!("revision {} is ahead of the partition, which is at {}", from - 1, history.last);
@@ -66,7 +67,7 @@ impl<R: Runtime> RequestHandler<R> {
         let changes = view.changes(from, history.last, Direction::Forward);
         let bounds = (history.last, history.last + 1);
         if replay.packed {
-            // So little is left to be done for a reply that no other thread need read ahead.
+            // Packed replies need so little further work that a read-ahead thread is unnecessary.
             return self.send_steps(self.packs(changes, replay), replay, bounds, replies, deadline);
         }
         let events = changes.map(|change| {
@@ -80,7 +81,8 @@ impl<R: Runtime> RequestHandler<R> {
         })
     }
 
-    /// Gathers the selected changes into packs. No pack exceeds the limit; after it each change is a step of its own.
+    /// Collects the selected changes into packs. No pack exceeds the limit; beyond the limit, each change is
+    /// a separate step.
     fn packs(
         &self,
         mut changes: impl Iterator<Item = crate::Result<Change>>,
@@ -112,7 +114,8 @@ impl<R: Runtime> RequestHandler<R> {
         })
     }
 
-    /// Sends the replies of `steps` and what a replay ends with: the last revision, and where the next one begins.
+    /// Sends the replies of `steps`, then the END record with the last revision and the start of the next
+    /// replay.
     fn send_steps(
         &self,
         steps: impl Iterator<Item = crate::Result<Step>>,
@@ -127,10 +130,10 @@ impl<R: Runtime> RequestHandler<R> {
             if revision >= next_check {
                 next_check = revision + CHECK_REVISIONS;
                 if self.stop.is_cancelled() {
-                    return Err(Refusal::new(Code::Unavailable, "the shard closes"));
+                    return Err(Refusal::new(Code::Unavailable, "shard is closing"));
                 }
                 if R::Instant::now() > deadline {
-                    return Err(Refusal::new(Code::Timeout, "the replay was not finished in time"));
+                    return Err(Refusal::new(Code::Timeout, "replay timed out"));
                 }
             }
             let Some(reply) = reply else { continue };

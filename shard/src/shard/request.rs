@@ -1,5 +1,5 @@
-//! What was asked: reads, lists and writes as they were admitted, each with its deadlines and its part of the budget.
-//! The files that answer them use this one.
+//! Admitted reads, lists and writes, each with its deadlines and its budget reservation. These types are
+//! shared by the modules that serve the requests.
 
 use odgm_transport::session::Query;
 
@@ -9,23 +9,23 @@ use crate::protocol::{CacheRequest, CommandTarget, Find, Plane, ReplayRequest};
 use crate::runtime::Runtime;
 use crate::state::{Command, Selection};
 
-/// A read that was admitted.
+/// An admitted read.
 #[derive(Debug)]
 pub(super) struct AdmittedRead<R: Runtime> {
     pub(super) plane: Plane,
     pub(super) query: Query,
     pub(super) kind: ReadKind,
-    /// Whether it waits for a barrier.
+    /// Whether the read waits for a barrier.
     pub(super) linearizable: bool,
     pub(super) arrived: R::Instant,
-    /// When its barrier must have passed.
+    /// Deadline for passing the barrier.
     pub(super) deadline: R::Instant,
-    /// When a list must have ended.
+    /// Deadline for finishing a list.
     pub(super) streamed_until: R::Instant,
     pub(super) reservation: Reservation,
 }
 
-/// What is read.
+/// The kind of a read.
 #[derive(Debug)]
 pub(super) enum ReadKind {
     /// One key.
@@ -34,17 +34,17 @@ pub(super) enum ReadKind {
     List(ListRead),
     /// Retained changes.
     Replay(ReplayRequest),
-    /// Retained changes, the newest first.
+    /// Retained changes, newest first.
     Cache(CacheRequest),
 }
 
-/// The read of one key.
+/// A read of one key.
 #[derive(Debug)]
 pub(super) struct PointRead {
     pub(super) key: ObjectKey,
-    /// Silence instead of `NOT_FOUND`.
+    /// Whether to send no reply instead of `NOT_FOUND`.
     pub(super) missing_empty: bool,
-    /// No payload.
+    /// Whether to omit the payload.
     pub(super) keys_only: bool,
 }
 
@@ -52,23 +52,23 @@ pub(super) struct PointRead {
 #[derive(Debug)]
 pub(super) struct ListRead {
     pub(super) selection: Selection,
-    /// The page begins behind this key.
+    /// The key after which the page starts.
     pub(super) after: Option<ObjectKey>,
-    /// Only the objects that an index finds, in its order.
+    /// An index query that selects the objects and determines their order.
     pub(super) find: Option<Find>,
-    /// How many keys a page has at most.
+    /// Maximum number of keys in a page.
     pub(super) limit: Option<u64>,
-    /// No payloads.
+    /// Whether to omit payloads.
     pub(super) keys_only: bool,
-    /// No keys, only the END record.
+    /// Whether to send only the END record, without keys.
     pub(super) count_only: bool,
-    /// Close with an END record; always so with `count_only`.
+    /// Whether to finish with an END record. Always set with `count_only`.
     pub(super) end: bool,
-    /// The key was concrete: say so when it does not exist.
+    /// The requested key, if it was concrete. Its absence is reported.
     pub(super) concrete: Option<ObjectKey>,
 }
 
-/// A command that was admitted.
+/// An admitted command.
 #[derive(Debug)]
 pub(super) struct AdmittedWrite<R: Runtime> {
     pub(super) target: CommandTarget,

@@ -1,7 +1,8 @@
-//! Keeps the quota share in the state equal to that of the collection's limits.
+//! Keeps the quota share in the state in sync with the collection's limits.
 //!
-//! The state machine enforces the share, so that concurrent commands can't exceed it together. The share reaches it as
-//! [`Upkeep::Limit`], in front of the first command of each term and of the first one after a change of the limits.
+//! The state machine enforces the share, so that concurrent commands cannot exceed it together. It receives
+//! the share as [`Upkeep::Limit`], before the first command of each term and before the first command after
+//! the limits change.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,15 +24,15 @@ pub(super) struct ShareProposer {
     status: watch::Receiver<ShardStatus>,
     limits: watch::Receiver<Limits>,
     partitions: u32,
-    /// The formats that all nodes read.
+    /// The formats that all nodes can read.
     formats: Arc<AtomicU32>,
     proposed: LastProposal,
 }
 
-/// What was proposed last, and in which term: another leader may have proposed another share since.
+/// The last proposed share and its term. Another leader may have proposed a different share since.
 type LastProposal = Arc<Mutex<Option<(u64, Share)>>>;
 
-/// Has the share proposed again unless its command is known to be applied.
+/// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
 
 impl Drop for Unconfirmed {
@@ -52,19 +53,20 @@ impl ShareProposer {
         ShareProposer { status: state.status(), state, limits, partitions, formats, proposed: Arc::default() }
     }
 
-    /// Whether all nodes can apply the command, so that the state machine enforces the share.
+    /// Returns whether all nodes can apply the command, so that the state machine enforces the share.
     pub(super) fn is_enforced(&self) -> bool {
         self.formats.load(Ordering::Relaxed) >= BOUNDED_COMMANDS
     }
 
-    /// Proposes the share unless that was done. Commands that are proposed after this call are checked against it.
+    /// Proposes the share unless it was already proposed. Commands proposed after this call are checked
+    /// against it.
     pub(super) fn propose(&self) -> Option<BoxFuture<'static, Result<()>>> {
         if !self.is_enforced() {
             return None;
         }
         let share = self.limits.borrow().quota.share(self.partitions);
         let wanted = Some((self.status.borrow().term, share));
-        // Held until the command is queued: no other command may overtake it.
+        // Hold the lock until the command is queued, so that no other command overtakes it.
         let mut proposed = self.proposed.lock().unpoisoned();
         if std::mem::replace(&mut *proposed, wanted) == wanted {
             return None;

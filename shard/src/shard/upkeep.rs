@@ -1,8 +1,8 @@
-//! The upkeep: the commands that a replica proposes because time passes. It deletes expired keys, removes the entries of
-//! deleted objects, trims the history, builds indexes and applies new settings.
-//! It looks at the clock and at a view, and proposes; whether a command still has anything to do is decided where it is applied.
+//! The upkeep task proposes a replica's time-driven commands. It deletes expired keys, removes the entries of
+//! deleted objects, trims the history, builds indexes and applies new settings. It proposes based on the
+//! clock and a view; whether a command still has any effect is decided when it is applied.
 //!
-//! Which replicas do the upkeep depends on the kind of replication ([`MaintainedBy`]).
+//! Which replicas run the upkeep depends on the kind of replication ([`MaintainedBy`]).
 
 mod expiry;
 mod replica;
@@ -26,34 +26,36 @@ use crate::replication::{MaintainedBy, Role, ShardState, ShardStatus};
 use crate::runtime::{Runtime, until_next_second};
 use crate::state::{Settings, Upkeep};
 
-/// How often the clock is looked at; a key ends at most a second late.
+/// Interval between clock checks. A key expires at most one second late.
 const TICK: Duration = Duration::from_millis(200);
-/// After so many ticks without a change there is one a second.
+/// Number of ticks without a change after which the task slows to one tick per second.
 const IDLE_AFTER_TICKS: u64 = 50;
-/// How many ticks pass until it is recorded again which events were published.
+/// Number of ticks between updates of the recorded published revision.
 const PUBLISHED_TICKS: u64 = 5;
-/// How many ticks pass until the history is trimmed again.
+/// Number of ticks between history trims.
 const TRIM_TICKS: u64 = 10;
-/// How many ticks pass until a replica that does not serve takes it that the serving one has published the changes that
-/// both have: far more than it takes to notice that the serving one is gone, and to take its place.
+/// Number of ticks after which a non-serving replica assumes that the serving replica has published the
+/// changes that both have. This is far longer than it takes to detect the loss of the serving replica and
+/// take over.
 const ASSUME_PUBLISHED_TICKS: u64 = 50;
-/// The most commands that trim the history in one tick.
+/// Maximum number of history trim commands per tick.
 const TRIMS: usize = 10;
 
-/// Does the upkeep of one shard while this replica is responsible for it.
+/// Runs the upkeep of one shard while this replica is responsible for it.
 pub(super) struct UpkeepTask {
     replica: Replica,
     maintained_by: MaintainedBy,
     status: watch::Receiver<ShardStatus>,
-    /// Whether it serves, as the event manager was told. The task waits for this and not for the status: tokio wakes
-    /// those who wait for one value in a random order, and a simulation needs a fixed one.
+    /// Whether the replica is serving, as reported to the event manager. The task waits on this rather than
+    /// on the status, because tokio wakes the waiters on one value in random order, and a simulation needs a
+    /// fixed order.
     serving: watch::Receiver<bool>,
     events: Arc<EventManager>,
     expiry: Expiry,
     settings: watch::Receiver<Settings>,
     /// The settings that the state is known to have.
     configured: Option<Settings>,
-    /// The formats that all nodes read.
+    /// The formats that all nodes can read.
     formats: Arc<AtomicU32>,
     /// Whether the state is known to combine rows.
     combines_rows: bool,
@@ -64,22 +66,22 @@ pub(super) struct UpkeepTask {
     empty_at: Option<u64>,
     /// [`EventManager::changes`] when the state was last seen without unfinished deletions.
     no_deletions_at: Option<u64>,
-    /// Removing entries took the whole tick, so the next one begins at once.
+    /// Whether removing entries used the entire tick, in which case the next tick starts immediately.
     is_removing: bool,
     /// Whether an index may still have to be built or dropped.
     indexes_pending: bool,
     /// The last value of [`EventManager::published`] that the state is known to have.
     recorded: u64,
-    /// The last revision when a replica that does not serve looked last.
+    /// The latest revision at the previous check of a non-serving replica.
     last_revision: Option<u64>,
-    /// So that an unused shard does not read its history again and again.
+    /// The result of the last trim, so that an idle shard does not keep rereading its history.
     trimmed: Option<Trimmed>,
 }
 
-/// The history has nothing to trim until a time, unless it gets more changes or other settings.
+/// Records that the history needs no trimming until a given time, unless new changes or settings arrive.
 #[derive(Clone, Copy)]
 struct Trimmed {
-    /// As [`EventManager::changes`] counts them.
+    /// The value of [`EventManager::changes`] at the last trim.
     changes: u64,
     until_unix_ms: u64,
 }
@@ -120,7 +122,7 @@ impl UpkeepTask {
         }
     }
 
-    /// Runs until `stop`, or until the replica stops.
+    /// Runs until `stop` is cancelled or the replica stops.
     pub(super) async fn run<R: Runtime>(mut self, stop: CancellationToken) {
         let _ = stop.run_until_cancelled(self.maintain::<R>()).await;
     }
@@ -130,7 +132,7 @@ impl UpkeepTask {
             if !self.await_responsibility::<R>().await {
                 return;
             }
-            // Others did the upkeep meanwhile: what was known of the state may be outdated.
+            // Other replicas ran the upkeep in the meantime, so the cached state may be outdated.
             (self.configured, self.recorded) = (None, 0);
             (self.empty_at, self.no_deletions_at) = (None, None);
             self.expiry.restart();
@@ -138,7 +140,7 @@ impl UpkeepTask {
             while self.is_responsible() {
                 if let Err(error) = self.tick::<R>(tick).await {
                     self.expiry.retry();
-                    tracing::debug!(%error, "the upkeep of a shard is tried again");
+                    tracing::debug!(%error, "shard upkeep failed; retrying");
                 }
                 let published = self.events.published();
                 if changed.1 != published {
@@ -150,7 +152,7 @@ impl UpkeepTask {
                 }
                 tick += 1;
             }
-            // A snapshot may bring deadlines that nobody notes.
+            // A snapshot may contain deadlines that are never noted.
             self.expiry.retry();
         }
     }
@@ -166,13 +168,13 @@ impl UpkeepTask {
         }
     }
 
-    /// Waits until this replica is responsible; false when it never will be again.
+    /// Waits until this replica is responsible for the upkeep. Returns false if it never will be again.
     async fn await_responsibility<R: Runtime>(&mut self) -> bool {
         while !self.is_responsible() {
             let was_serving = *self.serving.borrow_and_update();
             let changed = self.serving.changed();
-            // This value follows the status with a delay: it may not change at all when the replica stopped serving for a
-            // moment only.
+            // This value lags the status, and may not change at all if the replica stopped serving only
+            // briefly.
             let open = match was_serving {
                 true => R::timeout(TICK, changed).await.unwrap_or(Ok(())),
                 false => changed.await,
@@ -207,7 +209,7 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Applies the settings of the collection when they changed.
+    /// Applies the settings of the collection if they have changed.
     async fn configure<R: Runtime>(&mut self) -> Result<()> {
         let wanted = self.settings.borrow().clone();
         if self.configured.as_ref() == Some(&wanted) {
@@ -223,7 +225,8 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Changes to combined rows once all nodes read them. Not before a write: a partition that nobody uses stays asleep.
+    /// Switches to combined rows once all nodes can read them. Waits for a first write, so that an unused
+    /// partition keeps hibernating.
     async fn combine_rows<R: Runtime>(&mut self) -> Result<()> {
         let is_allowed = self.formats.load(Ordering::Relaxed) >= COMBINED_ROWS;
         if is_allowed && !self.combines_rows && self.events.changes() > 0 {
@@ -235,7 +238,8 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Enables deletes in steps where no client command has done so: objects also expire, and divergent replicas merge deletes.
+    /// Enables stepwise deletes if no client command has done so, because objects also expire and divergent
+    /// replicas merge deletes.
     async fn limit<R: Runtime>(&mut self) -> Result<()> {
         let changes = Some(self.events.changes());
         if self.is_limited || self.empty_at == changes || !self.share.is_enforced() {
@@ -243,7 +247,7 @@ impl UpkeepTask {
         }
         match self.replica.read::<R, _>(|view| Ok((view.is_limited()?, view.revision()))).await? {
             (true, _) => self.is_limited = true,
-            // A partition that nobody uses stays asleep.
+            // An unused partition keeps hibernating.
             (false, 0) => self.empty_at = changes,
             (false, _) => {
                 if let Some(proposal) = self.share.propose() {
@@ -254,8 +258,8 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Removes the entries of deleted objects, step by step, for one tick: the other work must not wait for all of them.
-    /// Only a delete leaves such entries, and it makes a change.
+    /// Removes the entries of deleted objects in steps, for at most one tick, so that other work is not
+    /// delayed. Only a delete leaves such entries, and every such delete produces a change.
     async fn remove_entries<R: Runtime>(&mut self) -> Result<()> {
         let (changes, began) = (self.events.changes(), R::Instant::now());
         while self.no_deletions_at != Some(changes) && began.elapsed() < TICK {
@@ -269,13 +273,13 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Builds new indexes and drops old ones, step by step.
+    /// Builds new indexes and drops old ones, in steps.
     async fn build_indexes<R: Runtime>(&mut self) -> Result<()> {
         while self.indexes_pending && self.is_responsible() {
             self.indexes_pending = !self.replica.read::<R, _>(|view| view.indexes_settled()).await?;
             if self.indexes_pending {
                 self.replica.propose::<R>(Upkeep::IndexStep).await?;
-                // Keys expire meanwhile.
+                // Keep expiring keys during the build.
                 if self.serves() {
                     self.expiry.run::<R>().await?;
                 }
@@ -284,7 +288,8 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Records in the state which events were published: the replica that serves next continues after them.
+    /// Records in the state which events were published, so that the next serving replica continues after
+    /// them.
     async fn record_published<R: Runtime>(&mut self, published: u64) -> Result<()> {
         if published > self.recorded {
             if self.recorded > 0
@@ -297,8 +302,8 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// The serving replica does not tell a divergent one what it has published. Without this a replica that begins to
-    /// serve would publish all changes that it ever merged.
+    /// The serving replica does not report to a divergent replica what it has published. Without this
+    /// assumption, a replica that starts serving would publish every change it ever merged.
     async fn assume_published<R: Runtime>(&mut self) -> Result<()> {
         let last = self.replica.read::<R, _>(|view| Ok(view.revision())).await?;
         match self.last_revision.replace(last) {
@@ -307,7 +312,7 @@ impl UpkeepTask {
         }
     }
 
-    /// Trims the history while there are no writes: each write trims a little.
+    /// Trims the history in the absence of writes. Each write also trims a little.
     async fn trim_history<R: Runtime>(&mut self) -> Result<()> {
         let (changes, now) = (self.events.changes(), self.replica.log_time().unix_ms);
         if self.trimmed.is_some_and(|trimmed| trimmed.changes == changes && trimmed.until_unix_ms > now) {

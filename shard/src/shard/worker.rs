@@ -1,8 +1,8 @@
-//! The worker: one task a shard that takes requests from the intake and drives all of them at once.
+//! The worker: one task per shard that takes requests from the intake and drives them concurrently.
 //!
-//! Reads that are drained together share one barrier and one trip to the threads that may wait for
-//! the disk; while barriers are under way the next reads gather. Commands are handed to the
-//! replication at once, each in its own future of this task. Whatever is taken has a deadline.
+//! Reads that are drained together share one barrier and one dispatch to the blocking threads. While barriers
+//! are in flight, further reads accumulate. Commands are passed to replication immediately, each in its own
+//! future within this task. Every accepted request has a deadline.
 
 use std::sync::Arc;
 
@@ -18,9 +18,9 @@ use super::intake::QueuedRequest;
 use super::request::AdmittedRead;
 use crate::runtime::Runtime;
 
-/// How many requests are taken from the queue at once.
+/// Maximum number of requests drained from the queue at once.
 const DRAIN: usize = 256;
-/// How many barriers are under way at a time. A read never joins one that began before it came.
+/// Maximum number of barriers in flight. A read never joins a barrier that started before the read arrived.
 const BARRIERS: usize = 4;
 
 /// Drives the requests of one shard.
@@ -28,7 +28,7 @@ pub(super) struct Worker<R: Runtime> {
     handler: Arc<RequestHandler<R>>,
     queue: mpsc::Receiver<QueuedRequest>,
     under_way: FuturesUnordered<Task>,
-    /// Linearizable reads that wait for a barrier to begin.
+    /// Linearizable reads waiting for a barrier to start.
     waiting: Vec<AdmittedRead<R>>,
     barriers: usize,
 }
@@ -39,7 +39,8 @@ impl<R: Runtime> Worker<R> {
         Worker { handler, queue, under_way, waiting: Vec::new(), barriers: 0 }
     }
 
-    /// Runs until the intake is gone and everything taken is answered, or until `abort`.
+    /// Runs until the intake is dropped and all accepted requests are complete, or until `abort` is
+    /// cancelled.
     pub(super) async fn run(self, abort: CancellationToken) {
         abort.run_until_cancelled_owned(self.drive()).await;
     }
@@ -59,7 +60,7 @@ impl<R: Runtime> Worker<R> {
                 let finished = self.under_way.next().await;
                 self.finish(finished.unwrap_or_default());
             }
-            // What arrived meanwhile goes along, so that it shares the barrier.
+            // Include requests that arrived in the meantime, so that they share the barrier.
             while drained.len() < DRAIN {
                 let Ok(request) = self.queue.try_recv() else { break };
                 drained.push(request);

@@ -1,7 +1,8 @@
-//! Writes: commands that are answered, and plain puts and deletes that have no answer.
+//! Writes: commands, which get a reply, and plain puts and deletes, which do not.
 //!
-//! No command finds an expired key, however far the cleanup lags: the deletes of the expired keys that it names are
-//! proposed in front of it. Only the serving replica knows the steps of log time, so the state machine can't do that alone.
+//! No command sees an expired key, however far the cleanup lags, because deletes of the expired keys that it
+//! names are proposed ahead of it. The state machine cannot do this alone: only the serving replica knows the
+//! steps of log time.
 
 use std::sync::Arc;
 
@@ -19,11 +20,11 @@ use crate::runtime::Runtime;
 use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Step, Upkeep};
 use crate::{Error, Result};
 
-/// The most entries that are deleted in front of a command that tests whether their objects exist.
+/// Maximum number of entries deleted ahead of a command that tests whether their objects exist.
 const EXPIRED_ENTRIES: usize = 10_000;
 
 impl<R: Runtime> RequestHandler<R> {
-    /// Runs a command and answers it.
+    /// Runs a command and sends its reply.
     pub(super) async fn run_command(self: Arc<Self>, write: AdmittedWrite<R>) -> Finished {
         let AdmittedWrite { target, command, query, arrived, deadline, reservation } = write;
         let outcome = match R::timeout_at(deadline, self.write(command)).await {
@@ -42,7 +43,7 @@ impl<R: Runtime> RequestHandler<R> {
         Finished::default()
     }
 
-    /// Proposes a plain put or delete. Nobody waits for it: refusals are counted.
+    /// Proposes a plain put or delete. No caller waits for it, so rejections are only counted.
     pub(super) async fn run_sample(
         self: Arc<Self>,
         command: Command,
@@ -63,7 +64,7 @@ impl<R: Runtime> RequestHandler<R> {
         Finished::default()
     }
 
-    /// The outcome of a command, unless it failed or exceeds a quota.
+    /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
     async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
@@ -76,7 +77,8 @@ impl<R: Runtime> RequestHandler<R> {
         }
     }
 
-    /// Proposes a command behind those that must precede it. It does not wait in between, so commands keep their order.
+    /// Proposes a command after the commands that must precede it. Does not wait in between, so commands keep
+    /// their order.
     async fn propose(&self, command: Command) -> Result<Outcome> {
         let due = self.expired_keys(&command.operation)?;
         let share = pending(self.share.propose())?;
@@ -94,7 +96,7 @@ impl<R: Runtime> RequestHandler<R> {
         outcome.await
     }
 
-    /// The expired keys that an operation would find. Reads nothing while no deadline has passed.
+    /// Returns the expired keys that an operation would see. Reads nothing if no deadline has passed.
     fn expired_keys(&self, operation: &Operation) -> Result<Vec<Due>> {
         let Some(earliest) = self.deadlines.earliest() else { return Ok(Vec::new()) };
         let now = self.state.log_time().horizon(0);
@@ -105,7 +107,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 }
 
-/// Polls a proposal once, so that one which is rejected at once rejects the command behind it too.
+/// Polls a proposal once, so that an immediate rejection also rejects the command that follows it.
 fn pending<T>(
     proposal: Option<BoxFuture<'static, Result<T>>>,
 ) -> Result<Option<BoxFuture<'static, Result<T>>>> {
@@ -117,7 +119,7 @@ fn pending<T>(
 }
 
 fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
-    // The keys that it names, and the objects whose existence it tests.
+    // The keys that the operation names, and the objects whose existence it tests.
     let (keys, tested): (Vec<&ObjectKey>, Vec<&ObjectId>) = match operation {
         Operation::Put { key, condition: Condition::Revision(_), .. }
         | Operation::Delete { key, if_revision: Some(_) } => (vec![key], vec![&key.object]),

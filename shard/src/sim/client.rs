@@ -1,4 +1,4 @@
-//! The clients: what they do at random, what they are told, and what they make of it.
+//! Simulated clients, which run random operations and interpret the responses.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::protocol::reply::{self, decode, decode_done, decode_record};
 use crate::protocol::{Attachment, Code, Consistency, Effect, Keys, Plane, ReadParameters, encode_command};
 use crate::state::{Command, Condition, Operation as Change};
 
-/// How long one attempt waits: longer than a server works.
+/// Timeout of one attempt. It is longer than the server's timeout.
 const ATTEMPT: Duration = Duration::from_millis(1_100);
-/// How long an operation is repeated.
+/// How long an operation is retried.
 const PATIENCE: Duration = Duration::from_secs(6);
 
 /// A client of one group.
@@ -35,24 +35,24 @@ pub(crate) struct Client {
     pub(crate) session: Arc<dyn Session>,
     keys: Keys,
     count: u64,
-    /// Revisions that were seen, for conditions.
+    /// Observed revisions, for use in conditions.
     known: BTreeMap<String, u64>,
-    /// Since when nobody answers, by object.
+    /// The time since which requests have gone unanswered, by object.
     silent: BTreeMap<String, Duration>,
 }
 
-/// How one attempt ended.
+/// The outcome of one attempt.
 enum Attempt {
-    /// With the stamp of what was written or read, if there is one.
+    /// A definite result, with the timestamp of the value written or read, if any.
     Decided(Answer, u64),
-    /// Told that nothing happened, this time.
+    /// The server reported that this attempt had no effect.
     NotNow,
-    /// Told that nobody knows.
+    /// The server reported that the outcome is unknown.
     Unsure,
     Silence,
 }
 
-/// The registers of a group, then its counters.
+/// Returns the registers and the counters of a group.
 pub(crate) fn objects(cluster: &Cluster, group: u64) -> (Vec<String>, Vec<String>) {
     let plan = &cluster.around.plan;
     let partitions = u32::try_from(plan.shards).unwrap_or(1);
@@ -86,12 +86,12 @@ impl Client {
         Spot { node: 0, group: self.group }
     }
 
-    /// Whether the replicas of the group may differ: then nothing can be conditional.
+    /// Returns whether the replicas of the group may diverge, which rules out conditional operations.
     fn diverges(&self) -> bool {
         matches!(self.cluster.around.plan.kind, Replication::Mst | Replication::Eventual)
     }
 
-    /// Does something, again and again, until the moment.
+    /// Runs random operations until the given time.
     pub(crate) async fn run(mut self, until: Duration) -> Self {
         let (registers, numbers) = objects(&self.cluster, self.group);
         let diverges = self.diverges();
@@ -104,7 +104,7 @@ impl Client {
             }
             let only_reads = self.cluster.only_reads();
             if lasts && !only_reads && world::one_in(10) {
-                // What is asked in the end is whether any of them is left.
+                // The final check only tests whether any of these puts remains.
                 let _ = self.put_for(Duration::from_millis(world::between(100, 2_000)), ATTEMPT).await;
                 continue;
             }
@@ -121,7 +121,7 @@ impl Client {
         self
     }
 
-    /// Puts a key that ends.
+    /// Puts a key that expires.
     async fn put_for(&mut self, ttl: Duration, patience: Duration) -> Answer {
         self.count += 1;
         let (rid, began) = (format!("rid-{}-{}", self.number, self.count), world::now());
@@ -138,15 +138,15 @@ impl Client {
         }
     }
 
-    /// The key that is only ever put for a time.
+    /// Returns the key that is only ever put with a ttl.
     fn lasting(&self) -> ObjectKey {
         let partitions = u32::try_from(self.cluster.around.plan.shards).unwrap_or(1);
         let names = (0..).filter_map(|number| ObjectId::parse(&format!("lasting{number}")).ok());
         let mut ours = names.filter(|id| partition_of(id, partitions) == partition(self.group));
-        ObjectKey { object: ours.next().expect("some name is of this partition"), entry: None }
+        ObjectKey { object: ours.next().expect("some name maps to this partition"), entry: None }
     }
 
-    /// Whether a key ends in time, now that all is well.
+    /// Checks that a key expires on time after the cluster has healed.
     pub(crate) async fn look_at_ttl(&mut self) {
         let written = self.put_for(Duration::from_secs(1), PATIENCE).await;
         SimulatedRuntime::sleep(Duration::from_secs(5)).await;
@@ -194,7 +194,8 @@ impl Client {
         }
     }
 
-    /// Repeats an operation until it is decided, as clients are told to, and tells what came of it.
+    /// Retries an operation until it is decided, as clients are advised to, and reports the result to the
+    /// oracle.
     async fn operate(&mut self, object: &str, action: Action) {
         self.count += 1;
         let rid = format!("rid-{}-{}", self.number, self.count);
@@ -212,7 +213,7 @@ impl Client {
             }
             SimulatedRuntime::sleep(Duration::from_millis(world::between(5, 150))).await;
             if action == Action::Read {
-                // A read that was not answered is as if it never was.
+                // An unanswered read is treated as if it never happened.
                 called = world::now();
             }
         };
@@ -255,7 +256,7 @@ impl Client {
             let since = *self.silent.entry(object.to_owned()).or_insert(since);
             let serving = self.cluster.serving_since(self.group);
             let reachable = serving.is_some_and(|serving| serving <= since);
-            // Silence counts from where somebody began to serve, when that was later.
+            // Measure the silence from the time a replica started serving, if that is later.
             let waited = world::now() - serving.map_or(since, |serving| serving.max(since));
             let object = object.to_owned();
             if serving.is_some() && waited >= Duration::from_secs(3) && !reachable {
@@ -276,7 +277,7 @@ impl Client {
     }
 
     fn call(&self, object: &str, action: &Action, rid: &str, consistency: Consistency) -> Call {
-        let object = ObjectId::parse(object).expect("its name was made of letters and digits");
+        let object = ObjectId::parse(object).expect("the name consists of letters and digits");
         let key = ObjectKey { object, entry: None };
         let (collection, partition) = (&self.cluster.around.collection, partition(self.group));
         let change = match action {
@@ -315,7 +316,7 @@ impl Client {
         call
     }
 
-    /// Whether there was any answer, and what the best of them says.
+    /// Returns whether any reply arrived, and the most conclusive outcome.
     async fn ask(&self, call: Call) -> (bool, Attempt) {
         let read = !call.key.as_str().contains("@cmd");
         let Ok(mut replies) = self.session.call(call) else { return (false, Attempt::Silence) };
@@ -358,8 +359,8 @@ impl Client {
         (answered, best)
     }
 
-    /// Watches the events of the group for as long as the result lives. Those of divergent replicas, each with an
-    /// order of its own, are seen where they are made.
+    /// Watches the events of the group until the result is dropped. The events of divergent replicas, which
+    /// each have their own order, are observed at their source instead.
     pub(crate) fn watch_events(&self) -> Option<Box<dyn Declaration>> {
         if self.diverges() {
             return None;

@@ -1,4 +1,4 @@
-//! The cluster as faults and clients see it: nodes that come and go, and who serves what.
+//! The cluster as seen by faults and clients: nodes that stop and start, and the replica serving each group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,12 +19,12 @@ use crate::object::{NodeId, ReplicaId};
 use crate::planted::{Bug, planted};
 use crate::replication::Role;
 
-/// How often the cluster is looked at.
+/// Interval at which the cluster is polled.
 const LOOK: Duration = Duration::from_millis(20);
-/// How long a process that failed stays away.
+/// Delay before a failed process restarts.
 const RESTART_AFTER: Duration = Duration::from_millis(300);
 
-/// All nodes, and what is wrong with them.
+/// All nodes and their active faults.
 pub(crate) struct Cluster {
     pub(crate) around: Surroundings,
     state: Mutex<State>,
@@ -33,22 +33,23 @@ pub(crate) struct Cluster {
 #[derive(Default)]
 struct State {
     nodes: BTreeMap<u64, Node>,
-    /// Ways that are blocked between nodes.
+    /// Blocked directed links between nodes.
     blocked: BTreeSet<(u64, u64)>,
-    /// Who serves a group, and since when it does so in the reach of all clients.
+    /// The node serving each group, and since when it has been serving and reachable by all clients.
     serving: BTreeMap<u64, (u64, Duration)>,
-    /// Groups that were ever served: before that, the only disk that knows the members may be that of the first replica.
+    /// Groups that have been served at least once. Before that, the membership may be stored only on the
+    /// first replica's disk.
     served_once: BTreeSet<u64>,
     fired: BTreeMap<Kind, u64>,
-    /// Nodes whose process ended, and when they come back.
+    /// Nodes whose process has exited, with their restart times.
     down: BTreeMap<u64, Duration>,
     /// The call at which a disk will fail.
     armed: BTreeMap<u64, (u64, Kind)>,
     over: bool,
     rebuilding: bool,
-    /// Clients only read for now.
+    /// Whether clients currently issue only reads.
     only_reads: bool,
-    /// Clients ask for nothing for now.
+    /// Whether clients currently issue no requests.
     idle: bool,
     next_replica: u64,
 }
@@ -64,15 +65,15 @@ impl Cluster {
         self.state.lock().unpoisoned()
     }
 
-    /// Starts all nodes, and makes all groups.
+    /// Starts all nodes and creates all groups.
     pub(crate) async fn bootstrap(self: &Arc<Self>) {
         for node in 1..=self.around.plan.nodes {
-            self.lock().nodes.get_mut(&node).expect("it was made").start(&self.around);
+            self.lock().nodes.get_mut(&node).expect("the node exists").start(&self.around);
         }
         let members: BTreeMap<ReplicaId, NodeId> =
             (1..=self.around.plan.nodes).map(|id| (ReplicaId(id), NodeId(id))).collect();
         for group in 1..=self.around.plan.shards {
-            // Until the process has started the replica.
+            // Wait until the process has started the replica.
             let running = loop {
                 match self.running(Spot { node: 1, group }) {
                     Some(running) => break running,
@@ -81,7 +82,7 @@ impl Cluster {
             };
             let Some(raft) = running.raft() else { continue };
             if let Err(error) = raft.initialize(members.clone()).await {
-                let reason = format!("the group was not made: {error}");
+                let reason = format!("failed to create the group: {error}");
                 self.around.oracle.see(Spot { node: 1, group }, Seen::Failed { reason });
             }
         }
@@ -106,19 +107,19 @@ impl Cluster {
         all
     }
 
-    /// The replica that says it serves a group.
+    /// Returns the replica that reports serving a group.
     pub(crate) fn serving(&self, group: u64) -> Option<(u64, Running)> {
         let all = self.all_running().into_iter().filter(|(at, _)| at.group == group);
         let mut serving = all.filter(|(_, running)| running.status().role == Role::Serving);
         serving.next().map(|(at, running)| (at.node, running))
     }
 
-    /// Since when the same replica serves a group, in the reach of clients.
+    /// Returns the time since which the same replica has been serving a group and reachable by clients.
     pub(crate) fn serving_since(&self, group: u64) -> Option<Duration> {
         self.lock().serving.get(&group).map(|(_, since)| *since)
     }
 
-    /// Restarts what has failed, and notes who serves, until the end.
+    /// Restarts failed nodes and records the serving replicas until the simulation ends.
     async fn look_after(self: Arc<Self>) {
         let mut rounds = 0_u64;
         let mut disks = DiskWatch::default();
@@ -154,14 +155,14 @@ impl Cluster {
             .values()
             .filter_map(|node| {
                 let process = node.process.as_ref()?;
-                let gone = || node.disk.is_dark().then(|| "the power is gone".to_owned());
+                let gone = || node.disk.is_dark().then(|| "power lost".to_owned());
                 Some((node.id, process.failure().or_else(gone)?))
             })
             .collect();
         for (id, reason) in failed {
-            let node = state.nodes.get_mut(&id).expect("it is one of them");
-            self.around.oracle.note(|| format!("node {id} ends: {reason}"));
-            // A panic is a fault of ours, whatever the disk does.
+            let node = state.nodes.get_mut(&id).expect("the node exists");
+            self.around.oracle.note(|| format!("node {id} exits: {reason}"));
+            // A panic is always a bug, regardless of disk faults.
             if !node.tainted || reason.contains("panicked") {
                 self.around.oracle.see(Spot { node: id, group: 0 }, Seen::Failed { reason });
             }
@@ -177,7 +178,7 @@ impl Cluster {
         for id in due {
             state.down.remove(&id);
             self.around.oracle.note(|| format!("node {id} starts"));
-            let node = state.nodes.get_mut(&id).expect("it is one of them");
+            let node = state.nodes.get_mut(&id).expect("the node exists");
             if node.process.is_none() {
                 node.start(&self.around);
             }
@@ -222,15 +223,15 @@ impl Cluster {
         self.lock().fired.clone()
     }
 
-    /// Some node; each as likely.
+    /// Returns a uniformly random node.
     pub(crate) fn any_node(&self) -> u64 {
         world::between(1, self.around.plan.nodes)
     }
 
-    /// Ends a process; it comes back after a while. Says whether it ran.
+    /// Crashes a process, which restarts after `away`. Returns whether it was running.
     pub(crate) fn crash(&self, id: u64, power: Power, away: Duration) -> bool {
         let mut state = self.lock();
-        let node = state.nodes.get_mut(&id).expect("it is one of them");
+        let node = state.nodes.get_mut(&id).expect("the node exists");
         let ran = node.process.is_some();
         if ran {
             node.stop(&self.around, power);
@@ -239,42 +240,42 @@ impl Cluster {
         ran
     }
 
-    /// Changes something about a node whose process runs.
+    /// Applies `change` to a node if its process is running.
     pub(crate) fn with_node<T>(&self, id: u64, change: impl FnOnce(&mut Node) -> T) -> Option<T> {
         let mut state = self.lock();
         let node = state.nodes.get_mut(&id).filter(|node| node.process.is_some())?;
         Some(change(node))
     }
 
-    /// Sets the wall clock of a node, whether its process runs or not: how far it is off, in nanoseconds.
+    /// Sets the wall clock offset of a node, in nanoseconds, whether or not its process is running.
     pub(crate) fn set_clock(&self, id: u64, offset: i64) {
         let mut state = self.lock();
-        let node = state.nodes.get_mut(&id).expect("it is one of them");
+        let node = state.nodes.get_mut(&id).expect("the node exists");
         node.wall_offset = offset;
         node.process.iter().for_each(|process| process.life.set_wall_offset(offset));
     }
 
-    /// Has all clients only read, or write again. Says whether that changed anything.
+    /// Restricts all clients to reads, or lifts the restriction. Returns whether the setting changed.
     pub(crate) fn hold_writes(&self, only_reads: bool) -> bool {
         std::mem::replace(&mut self.lock().only_reads, only_reads) != only_reads
     }
 
-    /// Whether clients only read for now.
+    /// Returns whether clients currently issue only reads.
     pub(crate) fn only_reads(&self) -> bool {
         self.lock().only_reads
     }
 
-    /// Has all clients ask for nothing, or go on. Says whether that changed anything.
+    /// Pauses or resumes all client requests. Returns whether the setting changed.
     pub(crate) fn hold_requests(&self, idle: bool) -> bool {
         std::mem::replace(&mut self.lock().idle, idle) != idle
     }
 
-    /// Whether clients ask for nothing for now.
+    /// Returns whether client requests are paused.
     pub(crate) fn is_idle(&self) -> bool {
         self.lock().idle
     }
 
-    /// Nothing arrives any more from one node at another.
+    /// Blocks all messages from one node to another.
     pub(crate) fn block(&self, from: u64, to: u64) {
         if self.lock().blocked.insert((from, to)) {
             self.around.network.block(&name(from), &name(to));
@@ -289,7 +290,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a disk fail a few calls from now.
+    /// Makes a disk fail a few calls from now.
     pub(crate) fn arm(&self, id: u64, kind: Kind, fault: odgm_storage::disk::Fault) {
         let mut state = self.lock();
         let Some(node) = state.nodes.get_mut(&id).filter(|node| node.process.is_some()) else { return };
@@ -299,12 +300,12 @@ impl Cluster {
         state.armed.insert(id, (call, kind));
     }
 
-    /// Lets a disk grow again, whether its process runs or not.
+    /// Removes the capacity limit of a node's disk, whether or not its process is running.
     pub(crate) fn make_room(&self, id: u64) {
-        self.lock().nodes.get_mut(&id).expect("it is one of them").set_room(None);
+        self.lock().nodes.get_mut(&id).expect("the node exists").set_room(None);
     }
 
-    /// Begins a rebuild, of which there is one at a time: the new id of the replicas.
+    /// Begins a rebuild; only one runs at a time. Returns the old and new ids of the replicas.
     pub(crate) fn begin_rebuild(&self, id: u64) -> Option<(u64, u64)> {
         let mut state = self.lock();
         let all_run = state.nodes.values().all(|node| node.process.is_some());
@@ -313,7 +314,7 @@ impl Cluster {
             return None;
         }
         let fresh = state.next_replica;
-        let node = state.nodes.get_mut(&id).expect("it is one of them");
+        let node = state.nodes.get_mut(&id).expect("the node exists");
         let old = node.replica;
         let new = if planted(Bug::ReuseReplicaId) { old } else { fresh };
         node.stop(&self.around, Power::Lost);
@@ -324,16 +325,17 @@ impl Cluster {
         Some((old, new))
     }
 
-    /// Begins a restore, which counts as a rebuild: a group survives the loss of one disk at a time.
+    /// Begins a restore. It counts as a rebuild, because a group survives the loss of only one disk at a
+    /// time.
     pub(crate) fn begin_restore(&self) -> bool {
         let mut state = self.lock();
         state.served_once.len() as u64 == self.around.plan.shards
             && !std::mem::replace(&mut state.rebuilding, true)
     }
 
-    /// Changes something about a node, whether its process runs or not.
+    /// Applies `change` to a node, whether or not its process is running.
     pub(crate) fn with_machine<T>(&self, id: u64, change: impl FnOnce(&mut Node) -> T) -> T {
-        change(self.lock().nodes.get_mut(&id).expect("it is one of them"))
+        change(self.lock().nodes.get_mut(&id).expect("the node exists"))
     }
 
     pub(crate) fn end_rebuild(&self) {
@@ -344,7 +346,7 @@ impl Cluster {
         self.lock().rebuilding
     }
 
-    /// Ends all that is wrong.
+    /// Clears all faults.
     pub(crate) fn heal(&self) {
         let mut state = self.lock();
         state.blocked.clear();
@@ -365,7 +367,7 @@ impl Cluster {
         }
     }
 
-    /// Nobody looks after it any more.
+    /// Stops the supervision and all nodes.
     pub(crate) fn finish(&self) {
         let mut state = self.lock();
         state.over = true;

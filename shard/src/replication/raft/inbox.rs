@@ -1,7 +1,8 @@
-//! The messages that a replica receives from the others: appends one after the other, all other requests side by side.
+//! Handles the messages that a replica receives from its peers: appends sequentially, all other requests
+//! concurrently.
 //!
-//! Appends of one stream reach openraft in order and many at a time, so that one fsync serves them all; the
-//! answers go back as they become durable.
+//! The appends of a stream reach openraft in order and in batches, so that one fsync covers them all. Replies
+//! are sent as the appends become durable.
 
 use std::sync::Arc;
 
@@ -29,11 +30,11 @@ use super::status::LeaderContact;
 use super::types::Types;
 use crate::runtime::Runtime;
 
-/// Appends that may wait inside one stream.
+/// Capacity of the append queue of a stream.
 const STREAM_QUEUE: usize = 64;
-/// Requests other than appends that are handled at once.
+/// Maximum number of requests other than appends that are handled concurrently.
 const AT_ONCE: usize = 64;
-/// The largest range of a snapshot that is answered.
+/// Maximum size of a snapshot range in a reply.
 const MAX_PULL: u32 = 4 << 20;
 
 /// One stream of appends from one leader.
@@ -41,7 +42,7 @@ struct AppendStream<R: Runtime> {
     sender: u64,
     stream: u64,
     requests: mpsc::Sender<Box<AppendEntriesRequest<Types<R>>>>,
-    /// In the order of the requests.
+    /// Reply tokens, in request order.
     replies: mpsc::Sender<ReplyToken>,
     answering: R::JoinHandle<()>,
 }
@@ -49,7 +50,7 @@ struct AppendStream<R: Runtime> {
 impl<R: Runtime> AppendStream<R> {
     fn open(raft: &Raft<R>, sender: u64, stream: u64) -> Self {
         let (requests, receiver) = mpsc::channel(STREAM_QUEUE);
-        // More than the requests that openraft has taken and not answered, so that it never waits for this.
+        // Exceeds the number of requests pending in openraft, so that this channel never blocks it.
         let (replies, mut tokens) = mpsc::channel::<ReplyToken>(4 * STREAM_QUEUE);
         let input =
             futures_util::stream::unfold(receiver, |mut receiver: mpsc::Receiver<Box<_>>| async move {
@@ -69,22 +70,22 @@ impl<R: Runtime> AppendStream<R> {
         AppendStream { sender, stream, requests, replies, answering }
     }
 
-    /// Answers what openraft has taken, then ends.
+    /// Replies to the requests that openraft has accepted, then closes the stream.
     async fn close(self) {
         let AppendStream { requests, replies, answering, .. } = self;
         drop((requests, replies));
         if let Err(error) = answering.await {
-            tracing::error!(%error, "a stream of appends failed");
+            tracing::error!(%error, "append stream task failed");
         }
     }
 
     async fn push(&mut self, request: AppendEntriesRequest<Types<R>>, reply: ReplyToken) -> bool {
-        // The token first: its answer may come as soon as the request is in.
+        // Queue the token first: the reply may be ready as soon as the request is queued.
         self.replies.send(reply).await.is_ok() && self.requests.send(Box::new(request)).await.is_ok()
     }
 }
 
-/// Takes appends until the mailbox is closed.
+/// Serves appends until the mailbox is closed.
 pub(crate) async fn serve_appends<R: Runtime>(
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
@@ -105,10 +106,10 @@ pub(crate) async fn serve_appends<R: Runtime>(
                 continue;
             }
         };
-        // Later appends of a stream that was refused once would leave a gap.
+        // Once an append is rejected, later appends of the same stream would leave a gap.
         if quarantine.refuses_appends() || paused == Some((sender, stream)) {
             paused = Some((sender, stream));
-            request.reply.refuse("the replica is quarantined and waits for a snapshot".to_owned());
+            request.reply.refuse("replica is quarantined and waiting for a snapshot".to_owned());
             continue;
         }
         if let Err(reason) = forks.admit_append(&append).await {
@@ -116,7 +117,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
             continue;
         }
         if !admission.admits((sender, stream), &append) {
-            request.reply.refuse("the disk of this node has no room".to_owned());
+            request.reply.refuse("node is out of disk space".to_owned());
             continue;
         }
         contact.note();
@@ -129,7 +130,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
                 AppendStream::open(&raft, sender, stream)
             }
         };
-        // A stream that ended at a conflict refuses later appends: the leader begins another one.
+        // A stream that ended with a conflict rejects later appends: the leader opens a new stream.
         open.push(append, request.reply).await;
         hibernation.wake();
         current = Some(open);
@@ -143,7 +144,7 @@ fn with_own_clock<R: Runtime>(answer: &Bytes) -> Bytes {
     message::with_clock(R::wall_clock(), answer)
 }
 
-/// Answers all requests but appends.
+/// Handles all requests except appends.
 pub(crate) struct RpcHandler<R: Runtime> {
     pub(crate) raft: Raft<R>,
     pub(crate) heartbeats: Heartbeats<R>,
@@ -151,13 +152,13 @@ pub(crate) struct RpcHandler<R: Runtime> {
     pub(crate) snapshots: Arc<SnapshotSet>,
     pub(crate) puller: Puller<R>,
     pub(crate) started: R::Instant,
-    /// When this replica begins to vote; a transfer of leadership needs no delay.
+    /// Time from which this replica votes. The delay does not apply to a leadership transfer.
     pub(crate) votes_from: Option<R::Instant>,
     pub(crate) recovery: Arc<Recovery>,
     pub(crate) forks: Arc<ForkCheck<R>>,
 }
 
-/// Handles everything but appends until the mailbox is closed.
+/// Serves all requests except appends until the mailbox is closed.
 pub(crate) async fn serve_requests<R: Runtime>(
     handler: RpcHandler<R>,
     mut mailbox: mpsc::Receiver<Box<Request>>,
@@ -188,7 +189,7 @@ impl<R: Runtime> RpcHandler<R> {
     async fn handle(&self, request: Request) {
         let Request { header, body, from, reply } = request;
         let answer = match header.kind {
-            Kind::Append => Err("an append beside its stream".to_owned()),
+            Kind::Append => Err("append received outside its stream".to_owned()),
             Kind::Heartbeat => match message::decode_append(body) {
                 Ok((stream, request)) => {
                     if let Err(reason) = self.forks.admit_append(&request).await {
@@ -199,9 +200,9 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Vote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("no vote now".to_owned()),
+                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
                 Ok(request) => {
-                    // An election needs a replica that is awake.
+                    // An election requires the replica to be awake.
                     self.hibernation.wake();
                     match self.raft.vote(request).await {
                         Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
@@ -211,7 +212,7 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::PreVote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("no vote now".to_owned()),
+                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
                 Ok(request) => match self.raft.pre_vote(request).await {
                     Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
                     Err(error) => Err(error.to_string()),
@@ -240,7 +241,8 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Hibernate => match message::decode_hibernate(body) {
-                // One that has heard of no leader since its start would sleep on without ever hearing of one.
+                // A replica that has not heard from a leader since startup would never hear from one if it
+                // hibernated.
                 Ok(_) if !self.recovery.check(&*self.raft.metrics().borrow_watched()) => {
                     Err("this replica has not caught up".to_owned())
                 }
@@ -250,7 +252,7 @@ impl<R: Runtime> RpcHandler<R> {
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
-            Kind::Pulse | Kind::Wake => Err("this message has no answer".to_owned()),
+            Kind::Pulse | Kind::Wake => Err("one-way message sent as a request".to_owned()),
             Kind::Pull => match message::decode_pull(body) {
                 Ok(pull) => {
                     let (set, now) = (self.snapshots.clone(), self.started.elapsed());
@@ -267,8 +269,8 @@ impl<R: Runtime> RpcHandler<R> {
         }
     }
 
-    /// A lease that this replica granted before its start is not on disk. It keeps it by giving no vote until the lease
-    /// would be over. A replica that may lack entries gives no vote at all.
+    /// Leases granted before startup are not persisted, so the replica honors them by not voting until they
+    /// would have expired. A replica that may be missing entries does not vote at all.
     fn withholds_vote(&self, request: &VoteRequest<Types<R>>) -> bool {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
         self.recovery.part() < Part::Votes

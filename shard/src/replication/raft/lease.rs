@@ -1,16 +1,18 @@
-//! The evidence that a leader still leads: which messages its followers have answered, and what they promised.
+//! Evidence that a replica is still the leader: the messages its followers have acknowledged, and their
+//! promises.
 //!
-//! Every append and heartbeat gets a [`Stamp`] before it is sent, and its answer is recorded with that stamp. A read is
-//! confirmed by a follower in one of two ways:
+//! Every append and heartbeat gets a [`Stamp`] before it is sent, and its reply is recorded with that stamp.
+//! A follower confirms a read in one of two ways:
 //!
-//! - **ReadIndex.** The follower answered a message that was stamped after the read arrived. Stamps are ordered by a
-//!   counter, so no clock is involved.
-//! - **Lease.** The follower answered a heartbeat with a promise to give no vote for some time, and three quarters of that
-//!   time have not passed since the heartbeat was stamped. The remaining quarter allows for clocks of different rates.
+//! - **ReadIndex.** The follower acknowledged a message that was stamped after the read arrived. Stamps are
+//!   ordered by a counter, so no clock is involved.
+//! - **Lease.** The follower replied to a heartbeat with a promise not to vote for some time, and less than
+//!   three quarters of that time have passed since the heartbeat was stamped. The remaining quarter allows
+//!   for clock drift.
 //!
-//! openraft's own record can't be used for this. It credits an answer to the last append with the same position, which may
-//! have been sent much later. It assumes that followers have the leader's election timeout. And it measures with a clock
-//! that stops while the machine is suspended.
+//! openraft's own record cannot be used for this. It credits a reply to the last append with the same
+//! position, which may have been sent much later. It assumes that followers use the leader's election
+//! timeout. Its clock also stops while the machine is suspended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -24,18 +26,18 @@ use super::options::{RaftShardOptions, ReadMode, lease_of};
 use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;
 
-/// A point in the sequence of the messages that a replica sends.
+/// A position in the sequence of messages that a replica sends.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Sequence(u64);
 
-/// When a message was sent, at the earliest.
+/// A lower bound on the time at which a message was sent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Stamp {
     sequence: Sequence,
     uptime: Duration,
 }
 
-/// What is to be confirmed: that this replica still led in `term` when a read arrived.
+/// The claim to confirm: this replica was still the leader in `term` when a read arrived.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Claim {
     pub(crate) leader: u64,
@@ -44,7 +46,7 @@ pub(crate) struct Claim {
     pub(crate) mode: ReadMode,
 }
 
-/// The answers that the followers of one replica have given.
+/// The acknowledgements that a replica has received from its followers.
 pub(crate) struct Acknowledgements<R: Runtime> {
     sent: AtomicU64,
     record: Mutex<Record>,
@@ -63,17 +65,17 @@ impl<R: Runtime> Acknowledgements<R> {
         Stamp { sequence: Sequence(self.sent.fetch_add(1, Ordering::SeqCst) + 1), uptime: self.now() }
     }
 
-    /// Messages that are stamped from now on come after this.
+    /// Returns the current position. Messages stamped later are ordered after it.
     pub(crate) fn sequence(&self) -> Sequence {
         Sequence(self.sent.load(Ordering::SeqCst))
     }
 
-    /// Records that a follower accepted the leader of `term` in its answer to the message with this stamp.
+    /// Records that a follower accepted the leader of `term` in its reply to the message with this stamp.
     pub(crate) fn record(&self, follower: u64, term: u64, stamp: Stamp, promise: Option<Duration>) {
         let (stamp, promise) = if planted(Bug::CreditLateAnswers) {
             (self.stamp(), promise.or_else(|| Some(RaftShardOptions::default().election_max)))
         } else if planted(Bug::LeaseByOwnSetting) {
-            // Only openraft's limit remains, which is the leader's own.
+            // Leaves only openraft's limit, which is based on the leader's own setting.
             (stamp, promise.map(|_| Duration::from_secs(60)))
         } else {
             (stamp, promise)
@@ -81,7 +83,7 @@ impl<R: Runtime> Acknowledgements<R> {
         self.record.lock().unpoisoned().add(follower, term, stamp, promise);
     }
 
-    /// Whether a majority of each set of voters confirms the claim.
+    /// Returns whether a majority of each voter set confirms the claim.
     pub(crate) fn confirms(&self, claim: Claim, voters: &[BTreeSet<u64>]) -> bool {
         let record = self.record.lock().unpoisoned();
         record.confirms(claim, voters, self.now())
@@ -92,7 +94,7 @@ impl<R: Runtime> Acknowledgements<R> {
     }
 }
 
-/// The answers of the latest term.
+/// The acknowledgements of the latest term.
 #[derive(Debug, Default)]
 struct Record {
     term: u64,
@@ -101,9 +103,9 @@ struct Record {
 
 #[derive(Debug, Default)]
 struct Follower {
-    /// The latest message that it answered.
+    /// The latest message that the follower acknowledged.
     answered: Sequence,
-    /// The uptime until which the leader may rely on its promises.
+    /// The uptime until which the leader may rely on the follower's promises.
     lease_until: Duration,
 }
 
@@ -122,8 +124,8 @@ impl Record {
     }
 
     fn confirms(&self, claim: Claim, voters: &[BTreeSet<u64>], now: Duration) -> bool {
-        // A replica that becomes the only voter elects itself at once, whatever it promised. That can happen only while the
-        // voters change or after the leader has removed itself.
+        // A replica that becomes the only voter elects itself immediately, regardless of its promises. That
+        // can happen only during a change of voters or after the leader has removed itself.
         let is_settled = matches!(voters, [voters] if voters.contains(&claim.leader));
         let by_lease = claim.mode == ReadMode::Lease && is_settled;
         let confirms = |voter: &&u64| {
@@ -149,7 +151,7 @@ mod tests {
         Stamp { sequence: Sequence(sequence), uptime: ms(at) }
     }
 
-    /// A read at replica 1 in term 7 that arrives after so many messages.
+    /// A read at replica 1 in term 7 that arrives after `arrived` messages.
     fn read(mode: ReadMode, arrived: u64) -> Claim {
         Claim { leader: 1, term: 7, arrived: Sequence(arrived), mode }
     }
@@ -194,7 +196,7 @@ mod tests {
         assert!(!record.confirms(read(ReadMode::Lease, 0), &three(), ms(1_000)));
         record.add(4, 7, stamp(6, 1_000), Some(ms(600)));
         record.add(3, 6, stamp(7, 1_000), Some(ms(600)));
-        assert!(!record.confirms(read(ReadMode::Lease, 0), &three(), ms(1_000)), "4 is no voter");
+        assert!(!record.confirms(read(ReadMode::Lease, 0), &three(), ms(1_000)), "4 is not a voter");
     }
 
     #[test]

@@ -1,8 +1,8 @@
-//! The log of a group as openraft writes and reads it, over [`odgm_storage::log::RaftLogStorage`].
+//! The log of a group as openraft accesses it, implemented on [`odgm_storage::log::RaftLogStorage`].
 //!
-//! An append returns when it is queued and visible, and reports durability through openraft's callback;
-//! votes and truncations are durable on return. Whatever may wait for the disk does so off the runtime's threads.
-//! The log is never purged past what the last durable snapshot restores.
+//! An append returns once it is queued and visible, and reports durability through openraft's callback. Votes
+//! and truncations are durable on return. Calls that may block on disk I/O run off the runtime's threads. The
+//! log is never purged past the position that the last durable snapshot restores.
 
 use std::fmt::Debug;
 use std::io;
@@ -22,7 +22,7 @@ use super::types::{Entry, LogId, Types, Vote, io_error, log_id, position};
 use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;
 
-/// Bytes of entries that are read at once, to send them or to apply them.
+/// Maximum bytes of entries per read, for replication or for applying.
 const READ_BYTES: u64 = 512 << 10;
 
 /// The log of one group.
@@ -39,7 +39,7 @@ impl<R> Clone for Log<R> {
 }
 
 impl<R: Runtime> Log<R> {
-    /// Over the log of a group; purged at most up to `restorable`.
+    /// Wraps the log of a group. The log is never purged past `restorable`.
     pub(crate) fn new(
         storage: Arc<dyn odgm_storage::log::RaftLogStorage>,
         restorable: DurablePosition,
@@ -61,7 +61,7 @@ impl<R: Runtime> Log<R> {
         entries.map_err(io_error)?.into_iter().map(decode).collect()
     }
 
-    /// The part of a range that exists.
+    /// Clamps a range to the existing entries.
     fn bounds(&self, range: &impl RangeBounds<u64>) -> (u64, u64) {
         let from = match range.start_bound() {
             Bound::Included(index) => *index,
@@ -80,11 +80,11 @@ impl<R: Runtime> Log<R> {
     }
 }
 
-/// Runs a call that is durable when its callback fires, and waits for that.
+/// Runs a call and waits until its callback reports durability.
 async fn durable(call: impl FnOnce(Durable) -> odgm_storage::Result<()>) -> io::Result<()> {
     let (tx, rx) = oneshot::channel();
     call(Box::new(move |outcome| {
-        // The group may have been stopped meanwhile.
+        // The group may have been stopped in the meantime.
         let _ = tx.send(outcome);
     }))
     .map_err(io_error)?;
@@ -112,8 +112,8 @@ impl<R: Runtime> RaftLogReader<Types<R>> for Log<R> {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         let entries = self.read(start, end, READ_BYTES).await?;
-        // openraft may purge entries that a stream is about to read, and would then send an append with a gap. Without
-        // entries it sends a heartbeat and tries again.
+        // openraft may purge entries that a stream is about to read, and would then send an append with a
+        // gap. Given no entries, it sends a heartbeat and retries.
         Ok(if entries.first().is_some_and(|first| first.log_id.index == start) {
             entries
         } else {

@@ -1,4 +1,4 @@
-//! Membership and elections of the group, as the node asks for them. Every call may be repeated.
+//! Membership changes and elections requested by the node. Every call can be retried safely.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -20,11 +20,11 @@ use crate::runtime::Runtime;
 use crate::{Error, Result};
 
 impl<R: Runtime> RaftShard<R> {
-    /// Bootstraps the group with these voters. It changes nothing when the group exists. Called on one of them, or on all of
-    /// them with the same members.
+    /// Bootstraps the group with these voters. Does nothing if the group exists. Call it on one of the
+    /// voters, or on all of them with the same members.
     ///
     /// # Errors
-    /// [`Error::Invalid`] when this replica is none of them.
+    /// [`Error::Invalid`] if this replica is not one of `members`.
     pub async fn initialize(&self, members: BTreeMap<ReplicaId, NodeId>) -> Result<()> {
         match self.raft.initialize(Self::members(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -35,9 +35,10 @@ impl<R: Runtime> RaftShard<R> {
         }
     }
 
-    /// Makes this replica the likely first leader of a new group. All replicas vote for themselves when they bootstrap it, so
-    /// nobody wins. This one stands again before the others do: the group serves sooner, and leadership need not move later.
-    /// Call it before [`RaftShard::initialize`]. A replica that has voted before does nothing.
+    /// Makes this replica the likely first leader of a new group. All replicas vote for themselves at
+    /// bootstrap, so none wins. This replica campaigns again before the others do, so the group is available
+    /// sooner and leadership need not be transferred later. Call it before [`RaftShard::initialize`]. Does
+    /// nothing if the replica has voted before.
     pub(crate) fn campaign_early(&self) {
         if self.log.vote().is_some() || self.recovery.part() < Part::Campaigns {
             return;
@@ -57,11 +58,11 @@ impl<R: Runtime> RaftShard<R> {
         }));
     }
 
-    /// Adds a replica that learns and has no vote, and begins to send to it; does not wait until it has
-    /// caught up (see [`RaftShard::progress`]). Idempotent. On the leader only.
+    /// Adds a non-voting replica and starts replicating to it. Does not wait for it to catch up (see
+    /// [`RaftShard::progress`]). Idempotent. Leader only.
     ///
     /// # Errors
-    /// As [`RaftShard::change_membership`].
+    /// Same as [`RaftShard::change_membership`].
     pub async fn add_learner(&self, replica: ReplicaId, node: NodeId) -> Result<()> {
         let member = Member { node: node.0 };
         if self.member(replica) == Some(member) {
@@ -70,20 +71,21 @@ impl<R: Runtime> RaftShard<R> {
         self.within_deadline(self.raft.add_learner(replica.0, member, false)).await
     }
 
-    /// Gives votes to learners and removes voters, in one change. Removed voters leave the group.
-    /// Idempotent. On the leader only; a leader that removes itself steps down afterwards.
+    /// Promotes learners and removes voters in one change. Removed voters leave the group. Idempotent. Leader
+    /// only; a leader that removes itself steps down afterwards.
     ///
     /// # Errors
-    /// [`Error::Busy`] while another change is under way, [`Error::Invalid`] for a replica that is no learner yet
-    /// and when no voter would be left, [`Error::NotLeader`]; [`Error::Timeout`] and
-    /// [`Error::Unavailable`] leave it open whether it happened.
+    /// [`Error::Busy`] while another change is in progress, [`Error::Invalid`] if a replica is not yet a
+    /// learner or no voter would remain, and [`Error::NotLeader`]. After [`Error::Timeout`] or
+    /// [`Error::Unavailable`] the outcome is unknown.
     pub async fn change_membership(
         &self,
         add: BTreeSet<ReplicaId>,
         remove: BTreeSet<ReplicaId>,
     ) -> Result<()> {
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
-        // The voters of both sets, as the status shows them: an interrupted change may have to be taken back.
+        // Start from the voters of both sets, as the status reports them: an interrupted change may have to
+        // be reverted.
         let mut target: BTreeSet<u64> = membership.membership().voter_ids().collect();
         target.extend(add.iter().map(|replica| replica.0));
         target.retain(|replica| !remove.contains(&ReplicaId(*replica)));
@@ -94,10 +96,10 @@ impl<R: Runtime> RaftShard<R> {
         self.within_deadline(self.raft.change_membership(change, false)).await
     }
 
-    /// Removes a learner. Idempotent. On the leader only.
+    /// Removes a learner. Idempotent. Leader only.
     ///
     /// # Errors
-    /// As [`RaftShard::change_membership`]; [`Error::Invalid`] for a voter.
+    /// Same as [`RaftShard::change_membership`], and [`Error::Invalid`] if the replica is a voter.
     pub async fn remove_learner(&self, replica: ReplicaId) -> Result<()> {
         if self.member(replica).is_none() {
             return Ok(());
@@ -106,8 +108,8 @@ impl<R: Runtime> RaftShard<R> {
         self.within_deadline(self.raft.change_membership(change, false)).await
     }
 
-    /// Whether this replica leads the group, and the removal of another one is committed: no later leader counts on that
-    /// one again.
+    /// Returns whether this replica is the leader and the removal of `replica` is committed, so that no later
+    /// leader relies on `replica`.
     pub fn is_without(&self, replica: ReplicaId) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -116,7 +118,7 @@ impl<R: Runtime> RaftShard<R> {
         is_agreed && membership.get_node(&replica.0).is_none() && self.serves()
     }
 
-    /// The voters of the group; `None` unless this replica leads it.
+    /// Returns the voters of the group, or `None` if this replica is not the leader.
     pub fn votes(&self) -> Option<Votes> {
         if !self.serves() {
             return None;
@@ -139,15 +141,15 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
-    /// Stands for election now (with pre-vote), without waiting for the election timeout: for when the leader's node is
-    /// known to be gone. The others refuse while their leader's lease lasts. Shortly after its start this replica does
-    /// nothing, since it may have granted a lease before.
+    /// Starts an election (with pre-vote) without waiting for the election timeout. Use it when the leader's
+    /// node is known to be down. The other replicas refuse to vote until their leader's lease expires. Does
+    /// nothing shortly after startup, because this replica may have granted a lease before.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when the replica is stopped.
+    /// [`Error::Unavailable`] if the replica is stopped.
     pub async fn campaign(&self) -> Result<()> {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
-        // A replica that hibernates wakes by itself: a node that is gone may have led thousands of groups.
+        // A hibernating replica is left to wake on its own: the lost node may have led thousands of groups.
         if holds_lease || self.recovery.part() < Part::Campaigns || self.hibernates() {
             return Ok(());
         }
@@ -155,10 +157,10 @@ impl<R: Runtime> RaftShard<R> {
         asked.map_err(|fatal| Error::Unavailable(fatal.to_string()))
     }
 
-    /// Sends to a replica again without waiting: for when its node is known to be back.
+    /// Resumes sending to a replica without backoff. Use it when the replica's node is known to be up again.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] when the replica is stopped.
+    /// [`Error::Unavailable`] if the replica is stopped.
     pub async fn retry_now(&self, replica: ReplicaId) -> Result<()> {
         let asked = self.raft.trigger().reset_backoff([replica.0]).await;
         asked.map_err(|fatal| Error::Unavailable(fatal.to_string()))
@@ -173,7 +175,8 @@ impl<R: Runtime> RaftShard<R> {
         change: impl Future<Output = std::result::Result<T, RaftError<Types<R>, ClientWriteError<Types<R>>>>>
         + Send,
     ) -> Result<()> {
-        // A leader that was removed leads until the others know of it. openraft takes no change from it then.
+        // A removed leader remains the leader until the others learn of its removal, but openraft rejects its
+        // changes.
         if self.member(self.replica).is_none() {
             return Err(Error::NotLeader { serving: None });
         }
@@ -184,7 +187,7 @@ impl<R: Runtime> RaftShard<R> {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
-            )))) => Err(Error::Busy("another change of membership is under way")),
+            )))) => Err(Error::Busy("another membership change is in progress")),
             Ok(Err(RaftError::APIError(error))) => Err(refusal(error)),
             Ok(Err(RaftError::Fatal(fatal))) => Err(Error::Unavailable(fatal.to_string())),
             Err(_) => Err(Error::Timeout(deadline)),

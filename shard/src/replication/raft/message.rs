@@ -1,7 +1,7 @@
-//! The messages between replicas, and their bytes. See `docs/formats/raft.md`.
+//! The messages between replicas and their wire encoding. See `docs/formats/raft.md`.
 //!
-//! A message is a header (what it is, for which replica of which group, from which) and a body. The payload
-//! of an entry is copied into a frame and sliced out of it, never encoded again.
+//! A message consists of a header (kind, group, target replica, sender) and a body. The payload of an entry
+//! is copied into a frame and sliced out of it, never re-encoded.
 
 use std::time::Duration;
 
@@ -20,40 +20,40 @@ use super::types::{LogId, SnapshotMeta, Types, Vote};
 use crate::object::GroupId;
 use crate::runtime::Runtime;
 
-/// First byte of every message of this module on a link.
+/// First byte of every Raft message on a link.
 pub const RAFT_MESSAGE: u8 = 1;
-/// The version of the messages.
+/// Version of the message format.
 const VERSION: u8 = 1;
-/// Bytes of a header.
+/// Size of a header, in bytes.
 const HEADER_BYTES: usize = 27;
 
-/// The stream number of a heartbeat whose answer is to include the follower's promise. Leaders that can't read one give
-/// their heartbeats random numbers.
+/// Stream number with which a heartbeat requests the follower's promise in the reply. Leaders that cannot
+/// decode a promise use random stream numbers for their heartbeats.
 pub(crate) const ASKS_FOR_PROMISE: u64 = 0;
 
-/// What a message asks.
+/// The type of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Append entries, in order within a stream of one leader.
+    /// Appends entries. Ordered within one stream of one leader.
     Append = 1,
-    /// Append nothing: the leader lives.
+    /// An empty append that shows that the leader is alive.
     Heartbeat = 2,
     Vote = 3,
     PreVote = 4,
     Transfer = 5,
-    /// Take over a snapshot, by pulling it from the sender.
+    /// Installs a snapshot by pulling it from the sender.
     Install = 6,
-    /// Bytes of a snapshot.
+    /// Requests a byte range of a snapshot.
     Pull = 7,
-    /// Hibernate together with the leader.
+    /// Asks a follower to hibernate together with the leader.
     Hibernate = 8,
-    /// The node lives; for all of its groups that hibernate. One-way.
+    /// Shows that the node is alive, on behalf of all its hibernating groups. One-way.
     Pulse = 9,
-    /// Do not hibernate any longer: the leader stops, or a replica has not heard of it. One-way.
+    /// Ends hibernation because the leader is stopping or a replica has not heard from it. One-way.
     Wake = 10,
 }
 
-/// For whom a message is, and from whom.
+/// The kind, target and sender of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) kind: Kind,
@@ -74,16 +74,16 @@ impl Header {
         bytes
     }
 
-    /// A message without a body.
+    /// Encodes a message without a body.
     pub(crate) fn alone(self) -> Bytes {
         self.start(0).freeze()
     }
 
-    /// Takes the header off a message; the body is left.
+    /// Splits a message into its header and body.
     pub(crate) fn decode(message: Bytes) -> Result<(Header, Reader), Malformed> {
         let mut reader = Reader(message);
         if reader.u8()? != RAFT_MESSAGE || reader.u8()? != VERSION {
-            return Err(Malformed("version of a message"));
+            return Err(Malformed("message version"));
         }
         let kind = match reader.u8()? {
             1 => Kind::Append,
@@ -96,14 +96,14 @@ impl Header {
             8 => Kind::Hibernate,
             9 => Kind::Pulse,
             10 => Kind::Wake,
-            _ => return Err(Malformed("kind of message")),
+            _ => return Err(Malformed("message kind")),
         };
         let group = GroupId(reader.u64()?);
         Ok((Header { kind, group, target: reader.u64()?, sender: reader.u64()? }, reader))
     }
 }
 
-/// Entries, or none, behind a stream id.
+/// Encodes a stream id followed by zero or more entries.
 pub(crate) fn encode_append<R: Runtime>(
     header: Header,
     stream: u64,
@@ -137,7 +137,7 @@ pub(crate) fn decode_append<R: Runtime>(
     let prev_log_id = body.optional_log_id()?;
     let leader_commit = body.optional_log_id()?;
     let count = body.u32()?;
-    // Never trust a count with memory.
+    // Do not size an allocation by an untrusted count.
     let mut entries = Vec::with_capacity(count.min(1024) as usize);
     for _ in 0..count {
         entries.push(get_entry(&mut body)?);
@@ -165,7 +165,7 @@ pub(crate) fn encode_append_result<R: Runtime>(result: &StreamAppendResult<Types
     bytes.freeze()
 }
 
-/// An answer with the wall clock of its sender in front, NTP64.
+/// Prefixes a reply with the sender's wall clock time (NTP64).
 pub(crate) fn with_clock(wall: u64, answer: &Bytes) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + answer.len());
     bytes.put_u64_le(wall);
@@ -173,13 +173,13 @@ pub(crate) fn with_clock(wall: u64, answer: &Bytes) -> Bytes {
     bytes.freeze()
 }
 
-/// The wall clock in front of an answer, and the answer.
+/// Splits a reply into its wall clock prefix and the remainder.
 pub(crate) fn split_clock(bytes: Bytes) -> Result<(u64, Bytes), Malformed> {
     let mut reader = Reader(bytes);
     Ok((reader.u64()?, reader.0))
 }
 
-/// An append result, followed by the time for which the follower gives no vote.
+/// Encodes an append result followed by the duration for which the follower will not vote.
 pub(crate) fn with_promise(result: &Bytes, promise: Duration) -> Bytes {
     let mut bytes = BytesMut::with_capacity(result.len() + 4);
     bytes.put_slice(result);
@@ -187,7 +187,7 @@ pub(crate) fn with_promise(result: &Bytes, promise: Duration) -> Bytes {
     bytes.freeze()
 }
 
-/// An append result, and the promise if the follower made one.
+/// Decodes an append result, and the promise if the follower made one.
 pub(crate) fn decode_append_result<R: Runtime>(
     bytes: Bytes,
 ) -> Result<(StreamAppendResult<Types<R>>, Option<Duration>), Malformed> {
@@ -196,7 +196,7 @@ pub(crate) fn decode_append_result<R: Runtime>(
         0 => Ok(reader.optional_log_id()?),
         1 => Err(StreamAppendError::Conflict(reader.log_id()?)),
         2 => Err(StreamAppendError::HigherVote(reader.vote()?)),
-        _ => return Err(Malformed("answer to an append")),
+        _ => return Err(Malformed("append response")),
     };
     let promise = if reader.0.is_empty() { None } else { Some(Duration::from_millis(reader.u32()?.into())) };
     reader.finish()?;
@@ -301,13 +301,13 @@ pub(crate) fn decode_transfer_result<R: Runtime>(
             expected: reader.optional_log_id()?,
             actual: reader.optional_log_id()?,
         }),
-        _ => return Err(Malformed("answer to a transfer")),
+        _ => return Err(Malformed("leadership transfer response")),
     };
     reader.finish()?;
     Ok(result)
 }
 
-/// A snapshot that a follower is to pull and take over.
+/// A snapshot for a follower to pull and install.
 #[derive(Debug, Clone)]
 pub(crate) struct Install {
     pub(crate) vote: Vote,
@@ -316,14 +316,14 @@ pub(crate) struct Install {
     pub(crate) meta: SnapshotMeta,
 }
 
-/// How far the follower is.
+/// The progress of a snapshot installation on a follower.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum InstallState {
-    /// It has pulled so many bytes.
+    /// The number of bytes pulled so far.
     Working(u64),
-    /// It is done, or refused because it has seen this vote.
+    /// The follower has installed the snapshot, or rejected it because it has seen this vote.
     Done(Vote),
-    /// It could not; the next request begins again where it stood.
+    /// The installation failed. The next request resumes it.
     Failed(String),
 }
 
@@ -371,7 +371,7 @@ pub(crate) fn decode_install_state(bytes: Bytes) -> Result<InstallState, Malform
         0 => InstallState::Working(reader.u64()?),
         1 => InstallState::Done(reader.vote()?),
         2 => InstallState::Failed(String::from_utf8_lossy(&reader.bytes()?).into_owned()),
-        _ => return Err(Malformed("answer to an install")),
+        _ => return Err(Malformed("snapshot install response")),
     };
     reader.finish()?;
     Ok(state)

@@ -1,4 +1,4 @@
-//! Waits for a state of openraft, as its metrics show it.
+//! Waits for openraft to reach a state, as reported by its metrics.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::{Error, Result};
 /// Waits until the metrics meet a condition.
 ///
 /// # Errors
-/// [`Error::Timeout`], and [`Error::Unavailable`] when the replica stops.
+/// [`Error::Timeout`], or [`Error::Unavailable`] if the replica stops.
 pub(super) async fn wait_until<R: Runtime>(
     raft: &Raft<R>,
     timeout: Duration,
@@ -32,7 +32,7 @@ pub(super) async fn wait_until<R: Runtime>(
                 }
             }
             if metrics.changed().await.is_err() {
-                return Err(Error::Unavailable("the replica stops".to_owned()));
+                return Err(Error::Unavailable("replica is stopping".to_owned()));
             }
         }
     };

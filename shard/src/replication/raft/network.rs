@@ -1,7 +1,9 @@
-//! The messages that a replica sends to another one: appends in a pipeline, heartbeats, votes, transfers, snapshots.
+//! The messages that a replica sends to its peers: pipelined appends, heartbeats, votes, transfers and
+//! snapshots.
 //!
-//! Appends of one stream are queued in order on the links and answered in any order. openraft gets the answers in order,
-//! and the first error ends the stream: openraft then finds out again which entries the follower has.
+//! The appends of a stream are queued on the links in order, but replies may arrive in any order. openraft
+//! receives the replies in order, and the first error ends the stream. openraft then probes again which
+//! entries the follower has.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,37 +42,37 @@ use super::types::{Member, Snapshot, Types};
 use crate::object::{GroupId, NodeId};
 use crate::runtime::{Runtime, unix_ms};
 
-/// How long a follower may take to answer an append, beside the time for its bytes: a disk may be slow, and a peer that
-/// left fails at once. The time on the link to the follower is not counted.
+/// Timeout of an append, in addition to the allowance for its size. It is long because a disk may be slow; a
+/// request to a disconnected peer fails immediately. Time spent on the link to the follower is not counted.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an append without entries waits for some. Followers learn of a commit so much later.
+/// How long an empty append is held to wait for entries. Followers learn of a commit that much later.
 const HOLD_EMPTY: Duration = Duration::from_millis(5);
-/// How often appends with entries tell a follower of a commit.
+/// Interval at which non-empty appends carry a new commit index.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest that entries or a commit are kept from a follower to gather more. When a follower of the majority stands still,
-/// writes wait this long for the next one.
+/// Maximum time for which entries or a commit are withheld from a follower for batching. If a follower in the
+/// majority stalls, writes wait this long for the next follower.
 const LONGEST_DELAY: Duration = Duration::from_millis(30);
-/// How long one request about a snapshot may wait.
+/// Timeout of a single snapshot install request.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a follower is asked how far it is with a snapshot.
+/// Interval at which a follower is polled for its snapshot progress.
 const INSTALL_POLL: Duration = Duration::from_millis(100);
 
-/// Makes the clients of one replica.
+/// Creates the RPC clients of a replica.
 pub(crate) struct Network<R: Runtime> {
     pub(crate) router: Arc<RaftRouter<R>>,
     pub(crate) group: GroupId,
     pub(crate) replica: u64,
     pub(crate) window_bytes: usize,
     pub(crate) committed: Committed,
-    /// How long the answer to a heartbeat is waited for.
+    /// Timeout of a heartbeat.
     pub(crate) heartbeat_timeout: Duration,
-    /// What the followers have answered, for reads.
+    /// The followers' acknowledgements, used to confirm reads.
     pub(crate) acknowledgements: Arc<Acknowledgements<R>>,
-    /// Tells the append streams of this process apart.
+    /// Source of append stream ids that are unique within this process.
     pub(crate) streams: Arc<AtomicU64>,
-    /// What the others' clocks show.
+    /// The clock readings of the other voters.
     pub(crate) clocks: Arc<VoterClocks<R>>,
-    /// Says when a leader sends no heartbeats; set once the replica runs.
+    /// Decides when a leader suppresses heartbeats. Set once the replica is running.
     pub(crate) quorum_loss: Arc<OnceLock<QuorumLoss<R>>>,
 }
 
@@ -113,7 +115,7 @@ pub(crate) struct Peer<R: Runtime> {
     replica: u64,
     target: u64,
     to: PeerId,
-    /// [`Kind::Append`] or [`Kind::Heartbeat`]: what its append streams are.
+    /// The kind of its append streams: [`Kind::Append`] or [`Kind::Heartbeat`].
     kind: Kind,
     window_bytes: usize,
     committed: Committed,
@@ -132,7 +134,8 @@ impl<R: Runtime> Peer<R> {
     }
 
     fn request(&self, class: Class, message: Bytes, timeout: Duration) -> Answer {
-        // The heartbeats of all groups share a flow. Entries and snapshots of a group do not wait for those of another one.
+        // The heartbeats of all groups share a flow. Entries and snapshots use one flow per group, so that
+        // groups do not block each other.
         let flow = if class == Class::Control { class.into() } else { class.flow(self.group.0) };
         Box::pin(self.router.links().request(self.to, flow, message, timeout))
     }
@@ -141,7 +144,7 @@ impl<R: Runtime> Peer<R> {
         self.failed(action)(error)
     }
 
-    /// The error of a request as openraft takes it.
+    /// Returns a function that converts a transport error to an openraft error.
     fn failed(
         &self,
         action: RPCTypes,
@@ -175,8 +178,9 @@ impl<R: Runtime> Peer<R> {
 
 impl<R: Runtime> NetBackoff<Types<R>> for Peer<R> {
     fn backoff(&self) -> Option<Backoff> {
-        // Short: a message to an absent peer fails at once and costs nothing. And a replica that is back counts in a quorum
-        // only once it is sent to, while the next node of a rolling restart may stop already.
+        // The backoff is short because a message to an absent peer fails immediately and costs nothing. Also,
+        // a restarted replica counts toward a quorum only once it receives messages, and a rolling restart
+        // may already be stopping the next node.
         let pauses = [50, 100].into_iter().chain(std::iter::repeat(200));
         Some(Backoff::new(pauses.map(Duration::from_millis)))
     }
@@ -217,7 +221,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let (term, stamp) = (request.vote.leader_id.term, acknowledgements.stamp());
             let message = message::encode_append(peer.header(peer.kind), stream, request);
             let bytes = message.len();
-            // A node with a slow link may have a disk that is no faster.
+            // A node with a slow link may have an equally slow disk.
             let timeout = if beats { timeout } else { timeout + longest_way(bytes) };
             let (failed, answer) =
                 (peer.failed(RPCTypes::AppendEntries), peer.request(class, message, timeout));
@@ -225,7 +229,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let sent = R::Instant::now();
             let answer = async move {
                 let bytes = answer.await.map_err(|error| failed(&error))?;
-                // A heartbeat comes back with the follower's clock.
+                // A heartbeat reply includes the follower's clock.
                 let result = if beats { clocks.take_clock(target, bytes, sent) } else { Ok(bytes) };
                 let result = result.and_then(message::decode_append_result);
                 let (result, promise) =
@@ -302,7 +306,7 @@ impl<R: Runtime> NetSnapshot<Types<R>> for Peer<R> {
 }
 
 impl<R: Runtime> Peer<R> {
-    /// Offers a snapshot until the follower has it; gives up when it makes no progress for `idle`.
+    /// Offers a snapshot until the follower has installed it. Fails if there is no progress for `idle`.
     async fn offer(
         &self,
         vote: VoteOf<Types<R>>,
@@ -311,13 +315,13 @@ impl<R: Runtime> Peer<R> {
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
         if self.router.room().is_without_room(self.group, NodeId(self.to.0)) {
             return Err(StreamingError::Unreachable(Unreachable::from_string(
-                "it has no room for a snapshot",
+                "follower has insufficient disk space for a snapshot",
             )));
         }
         let (set, id) = (snapshot.snapshot.set.clone(), snapshot.snapshot.meta.id);
         let created = unix_ms(R::wall_clock());
         let portable = R::blocking(move || set.portable(id, created)).await;
-        // A full disk here is no reason to stop the group: openraft asks again later.
+        // A full local disk must not stop the group: openraft retries later.
         let info = portable.map_err(|error| StreamingError::Unreachable(Unreachable::new(&error)))?;
         let install = Install { vote, id, stored_bytes: info.stored_bytes, meta: snapshot.meta };
         let message = message::encode_install(self.header(Kind::Install), &install);
@@ -335,7 +339,8 @@ impl<R: Runtime> Peer<R> {
                 InstallState::Failed(reason) => {
                     return Err(StreamingError::Unreachable(Unreachable::from_string(reason)));
                 }
-                // Importing takes its time after the last byte: only a transfer can be idle.
+                // The import continues after the last byte has arrived, so the idle timeout applies only to
+                // the transfer.
                 InstallState::Working(offset) if offset < install.stored_bytes => {
                     let polls = match progress {
                         Some((last, polls)) if last == offset => polls + 1,

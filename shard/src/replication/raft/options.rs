@@ -1,4 +1,4 @@
-//! Options of a Raft shard: timing, batches, budgets, and when it takes a snapshot.
+//! Options of a Raft shard: timing, batching, budgets and snapshot thresholds.
 
 use std::time::Duration;
 
@@ -7,68 +7,71 @@ use serde::{Deserialize, Serialize};
 use crate::planted::{Bug, planted};
 use crate::{Error, Result};
 
-/// How a leader makes sure that it still leads before it reads.
+/// How a leader confirms its leadership before a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ReadMode {
-    /// By its lease: a majority has recently promised to give no vote. Needs clocks whose rates differ by less than a
-    /// tenth, and that keep running while the machine is paused. Without a lease, as `Index`.
+    /// Uses the leader's lease: a majority has recently promised not to vote. Requires clocks whose rates
+    /// differ by less than 10% and that keep running while the machine is paused. Falls back to `Index`
+    /// without a lease.
     #[default]
     Lease,
-    /// By a round to a quorum for each batch of reads (Raft §6.4, ReadIndex): needs no clock.
+    /// Uses one round trip to a quorum per batch of reads (Raft §6.4, ReadIndex). Does not depend on clocks.
     Index,
 }
 
-/// The part of a follower's promise that its leader relies on.
+/// Returns the part of a follower's promise that the leader relies on.
 pub(super) fn lease_of(promise: Duration) -> Duration {
     promise * 3 / 4
 }
 
-/// How a Raft shard behaves.
+/// Options of a Raft shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftShardOptions {
-    /// How often a leader tells its followers that it lives. Stretch it with the number of shards.
+    /// Interval between a leader's heartbeats. Increase it with the number of shards.
     pub heartbeat: Duration,
-    /// The shortest time without a leader after which a replica campaigns.
+    /// Minimum election timeout: the time without a leader after which a replica campaigns.
     pub election_min: Duration,
-    /// The longest. A follower also promises its leader to give no vote for this long after each message.
+    /// Maximum election timeout. A follower also promises its leader not to vote for this long after each
+    /// message.
     pub election_max: Duration,
-    /// After how long without a write or a linearizable read a group hibernates.
+    /// Time without a write or a linearizable read after which a group hibernates.
     pub hibernate_after: Duration,
-    /// How many replicas of a node stand for election at a time; the others wait. The same for all replicas of a node.
+    /// Maximum number of a node's replicas that campaign concurrently; the others wait. Must be the same for
+    /// all replicas of a node.
     pub seekers: usize,
     /// How linearizable reads are confirmed. A replica that reads by `Index` still honours the leases of the others.
     pub reads: ReadMode,
-    /// After how long a change of membership gives up; its outcome is unknown then.
+    /// Timeout of a membership change. The outcome of a change that times out is unknown.
     pub deadline: Duration,
-    /// The same for writes and barriers. Longer than what their callers may ask for, where those have deadlines.
+    /// Timeout of writes and barriers. Must exceed any deadline that their callers can request.
     pub request_deadline: Duration,
-    /// Bytes of commands that may be under way in this shard; more is refused as busy.
+    /// Maximum bytes of in-flight commands in this shard. Further commands are rejected as busy.
     pub inflight_bytes: u64,
-    /// The most commands in one log entry.
+    /// Maximum number of commands in one log entry.
     pub batch_commands: usize,
-    /// Bytes of commands after which a log entry is full; one command always fits.
+    /// Bytes of commands at which a log entry is full. A single command always fits.
     pub batch_bytes: usize,
-    /// How many log entries may be proposed and not yet applied.
+    /// Maximum number of log entries that are proposed but not yet applied.
     pub batches_inflight: usize,
-    /// How long the state machine remembers answers by request id.
+    /// How long the state machine retains responses by request id.
     pub rid_window: Duration,
     /// Applied log entries after which a snapshot is taken and the log purged.
     pub snapshot_entries: u64,
     /// Applied bytes after which a snapshot is taken and the log purged.
     pub snapshot_bytes: u64,
-    /// Log entries kept behind a snapshot, for followers that lag a little.
+    /// Number of log entries retained behind a snapshot, for slightly lagging followers.
     pub keep_entries: u64,
-    /// Bytes of log entries that may be under way to one follower.
+    /// Maximum bytes of log entries in flight to one follower.
     pub window_bytes: usize,
-    /// This replica's log may lack entries that it acknowledged: they were not synced, and its machine stopped. It gives
-    /// no vote and does not stand for election until it has caught up with a leader, or until
-    /// [`super::RaftShard::vote_incomplete`]. A single replica continues at once.
+    /// Whether this replica's log may be missing acknowledged entries because its machine stopped before they
+    /// were synced. The replica neither votes nor campaigns until it has caught up with a leader, or until
+    /// [`super::RaftShard::vote_incomplete`] is called. A sole replica continues immediately.
     #[serde(skip)]
     pub incomplete: bool,
-    /// The longest `election_max` that this replica ran with shortly before its start. It keeps the promises that it made
-    /// then, also when `election_max` is lower now.
+    /// The largest `election_max` that this replica used shortly before this start. The replica honors the
+    /// promises that it made then, even if `election_max` is now lower.
     #[serde(skip)]
     pub earlier_election_max: Duration,
 }
@@ -100,36 +103,36 @@ impl Default for RaftShardOptions {
 }
 
 impl RaftShardOptions {
-    /// The longest lease that this replica uses as a leader. A follower that promises less shortens it.
+    /// Returns the longest lease that this replica uses as leader. A follower that promises less shortens it.
     pub(super) fn lease(&self) -> Duration {
         lease_of(self.election_max)
     }
 
-    /// After how long without a message from its leader a replica calls itself leaderless: by then the others could elect
-    /// a new leader, and tell it.
+    /// Returns the time without a message from the leader after which a replica considers itself leaderless.
+    /// By then the others could have elected a new leader and notified it.
     pub(super) fn patience(&self) -> Duration {
         self.election_max * 2
     }
 
-    /// How long after its start a replica takes no part in elections: the lease that it may have granted before is not on
-    /// disk.
+    /// Returns how long after startup a replica abstains from elections, because a lease that it may have
+    /// granted earlier is not persisted.
     pub(super) fn vote_delay(&self) -> Duration {
         let earlier =
             if planted(Bug::ForgetEarlierPromise) { Duration::ZERO } else { self.earlier_election_max };
         self.election_max.max(earlier) * 11 / 10
     }
 
-    /// Refuses values that cannot work together.
+    /// Rejects invalid combinations of values.
     ///
     /// # Errors
-    /// [`Error::Invalid`] names the option and what is allowed.
+    /// [`Error::Invalid`], naming the option and its allowed values.
     pub fn validate(&self) -> Result<()> {
         let refuse = |what: &str| Err(Error::Invalid(what.to_owned()));
         if self.heartbeat < Duration::from_millis(10) {
             return refuse("raft.heartbeat must be at least 10ms");
         }
         if self.election_min < self.heartbeat * 2 {
-            return refuse("raft.election must begin at two heartbeats or more");
+            return refuse("raft.election must start at two heartbeats or more");
         }
         if self.election_max <= self.election_min {
             return refuse("raft.election must be a range, such as 400ms..600ms");

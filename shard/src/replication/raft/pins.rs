@@ -1,7 +1,8 @@
 //! Views of a replica at a known log position, for comparing replicas while writes continue.
 //!
-//! A [`Pin`] holds the view of the moment at which it was made, and the view at each *marker* that is applied afterwards.
-//! A marker is a log entry with an empty batch: it changes no object, and every released version can apply it.
+//! A [`Pin`] holds the view at the time of its creation, and the view at each *marker* that is applied
+//! afterwards. A marker is a log entry with an empty batch: it changes no object, and every released version
+//! can apply it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,14 +17,14 @@ use crate::Result;
 use crate::state::view::read_counters;
 use crate::state::{Batch, Position};
 
-/// Views that a pin holds at most. It sees more than one marker only when several checks overlap.
+/// Maximum number of views in a pin. A pin sees more than one marker only when several checks overlap.
 const MAX_VIEWS: usize = 8;
 
 /// The payload of a marker. Time 0 does not advance the log time.
 pub(super) static MARKER: LazyLock<Payload> =
     LazyLock::new(|| encode_batch(&Batch { time: 0, rid_window_ms: 0, commands: Vec::new() }));
 
-/// Views of one replica by log position. Drop it soon: views keep old versions on disk.
+/// Views of one replica by log position. Drop it promptly: views retain old versions on disk.
 pub struct Pin {
     first: Option<Position>,
     views: Mutex<VecDeque<PinnedView>>,
@@ -32,13 +33,13 @@ pub struct Pin {
 type PinnedView = (Option<Position>, Box<dyn DataView>);
 
 impl Pin {
-    /// The position that was applied when the pin was made.
+    /// Returns the applied position at the time the pin was created.
     pub fn position(&self) -> Option<Position> {
         self.first
     }
 
-    /// Takes the view at a position: that of [`Pin::position`], or of a marker. `None` until the marker is applied, and
-    /// for a marker that the replica skipped by installing a snapshot.
+    /// Takes the view at [`Pin::position`] or at the position of a marker. Returns `None` until the marker is
+    /// applied, and for a marker that the replica skipped by installing a snapshot.
     pub fn take(&self, position: Position) -> Option<Box<dyn DataView>> {
         let mut views = self.views.lock().unpoisoned();
         let found = views.iter().position(|(at, _)| *at == Some(position))?;
@@ -57,7 +58,7 @@ impl fmt::Debug for Pin {
 pub(crate) struct Pins(Mutex<Vec<Weak<Pin>>>);
 
 impl Pins {
-    /// Pins the present view. May wait for the disk.
+    /// Pins the current view. May block on disk I/O.
     pub(super) fn pin(&self, data: &dyn ApplicationDataStorage) -> Result<Arc<Pin>> {
         let view = data.view();
         let first = read_counters(view.as_ref())?.applied;
@@ -68,7 +69,7 @@ impl Pins {
         Ok(pin)
     }
 
-    /// Gives each pin the view at a marker. The marker must be the last entry that is applied.
+    /// Adds the view at a marker to each pin. The marker must be the last applied entry.
     pub(super) fn marker_applied(&self, position: Position, data: &dyn ApplicationDataStorage) {
         let pins: Vec<Arc<Pin>> = self.0.lock().unpoisoned().iter().filter_map(Weak::upgrade).collect();
         for pin in pins {

@@ -1,14 +1,17 @@
-//! The appends under way to one follower: sent as they come, answered in order.
+//! The in-flight appends to one follower. Appends are sent as they arrive, and replies are delivered in
+//! order.
 //!
-//! It changes the appends of openraft in three ways:
+//! The pipeline alters openraft's appends in three ways:
 //!
-//! 1. openraft tells its followers of each commit by an append without entries. Under load that costs as much as one with
-//!    entries. So it waits a moment for the next entries, which carry the same commit.
-//! 2. No client waits until a follower has applied an entry, and many entries applied at once cost less than one at a time.
-//!    So while entries follow each other, only some of them carry a new commit. The last commit comes with an append
-//!    without entries, or with a heartbeat.
-//! 3. A commit needs only a majority. A follower whose answer comes after the commit gets its next entries after a pause,
-//!    many in one append and one sync. As soon as one of its answers is needed, it gets them at once again.
+//! 1. openraft announces each commit to its followers with an empty append. Under load that costs as much as
+//!    an append with entries, so the empty append is held briefly for the next entries, which carry the same
+//!    commit.
+//! 2. No client waits for a follower to apply an entry, and applying entries in batches is cheaper. So during
+//!    a run of entries, only some appends carry a new commit. The last commit is sent with an empty append or
+//!    a heartbeat.
+//! 3. A commit needs only a majority. A follower that replies after the commit receives its next entries
+//!    after a pause, batched into one append and one sync. As soon as one of its replies is needed, the
+//!    pauses stop.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -27,52 +30,53 @@ use openraft_rt::Instant;
 use super::types::Types;
 use crate::runtime::Runtime;
 
-/// What nobody waits for is put off by so many round trips. On a busy node they take longer, and more is gathered.
+/// Delay of non-urgent appends, in round trips. On a busy node round trips take longer, so batches grow.
 const ROUND_TRIPS: u32 = 8;
-/// An append of this size gains nothing from more entries, and its follower may be catching up: no pause follows it.
+/// No pause follows an append of this size: it gains nothing from more batching, and the follower may be
+/// catching up.
 const LARGE_BYTES: usize = 64 << 10;
 
-/// The index up to which the leader has committed.
+/// Returns the leader's commit index.
 pub(crate) type Committed = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
-/// The answer to an append, or why there is none.
+/// The reply to an append, or the RPC error.
 pub(crate) type Answer<R> = Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>;
 
-/// An append under way.
+/// An in-flight append.
 pub(crate) struct Sent<R: Runtime> {
-    /// What it takes of the window.
+    /// Bytes that the append occupies in the window.
     pub(crate) bytes: usize,
     pub(crate) answer: BoxFuture<'static, Answer<R>>,
 }
 
-/// How a pipeline behaves.
+/// Options of a pipeline.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PipelineOptions {
-    /// Bytes that may be under way.
+    /// Maximum bytes in flight.
     pub(crate) window_bytes: usize,
-    /// How long an append without entries waits for some, at least.
+    /// Minimum time for which an empty append is held to wait for entries.
     pub(crate) hold: Duration,
-    /// How often appends with entries tell of a commit, at most.
+    /// Minimum interval at which non-empty appends carry a new commit.
     pub(crate) commit_interval: Duration,
-    /// The most that [`ROUND_TRIPS`] count for.
+    /// Upper bound on the delay derived from [`ROUND_TRIPS`].
     pub(crate) longest_delay: Duration,
 }
 
-/// An append that waits for its answer.
+/// An append that is awaiting its reply.
 struct Waiting<R: Runtime> {
     sent: Sent<R>,
     at: R::Instant,
-    /// It has no entries.
+    /// Whether the append has no entries.
     is_empty: bool,
 }
 
-/// An append without entries that waits for some.
+/// An empty append that is held to wait for entries.
 struct HeldAppend<R: Runtime> {
     request: AppendEntriesRequest<Types<R>>,
     end: Pin<Box<R::Sleep>>,
 }
 
-/// The last commit that a follower was told of.
+/// The last commit that was sent to the follower.
 struct KnownCommit<R: Runtime> {
     commit: Option<LogIdOf<Types<R>>>,
     at: R::Instant,
@@ -81,7 +85,7 @@ struct KnownCommit<R: Runtime> {
 /// The appends of one stream.
 pub(crate) struct Pipeline<R: Runtime, S, T> {
     options: PipelineOptions,
-    /// `None` once it has ended.
+    /// `None` once the input stream has ended.
     input: Option<S>,
     transmit: T,
     held: Option<HeldAppend<R>>,
@@ -89,9 +93,9 @@ pub(crate) struct Pipeline<R: Runtime, S, T> {
     bytes: usize,
     known: Option<KnownCommit<R>>,
     committed: Committed,
-    /// [`ROUND_TRIPS`] times what the last answer took.
+    /// [`ROUND_TRIPS`] times the last round-trip time.
     delay: Duration,
-    /// Nothing is sent until it ends.
+    /// Nothing is sent until this timer fires.
     pause: Option<Pin<Box<R::Sleep>>>,
 }
 
@@ -123,7 +127,7 @@ where
         }
     }
 
-    /// The next answer; `None` when all are answered and no append comes any more.
+    /// Returns the next reply, or `None` once the input has ended and all replies have been returned.
     pub(crate) async fn next(&mut self) -> Option<Answer<R>> {
         loop {
             match self.event().await {
@@ -138,7 +142,7 @@ where
                 }
                 Event::HeldLongEnough => self.release(),
                 Event::Answer(answer) => {
-                    let done = self.waiting.pop_front().expect("an answer came, so one was waited for");
+                    let done = self.waiting.pop_front().expect("a reply implies a waiting append");
                     self.bytes -= done.sent.bytes;
                     if let Ok(Ok(Some(matched))) = &answer
                         && !done.is_empty
@@ -178,7 +182,7 @@ where
         .await
     }
 
-    /// Learns from an append whose entries, up to `matched`, the follower has now.
+    /// Adjusts the pacing after the follower has acknowledged entries up to `matched`.
     fn pace(&mut self, done: &Waiting<R>, matched: u64) {
         self.delay = (done.at.elapsed() * ROUND_TRIPS).min(self.options.longest_delay);
         let was_needed = (self.committed)() < Some(matched);
@@ -189,7 +193,7 @@ where
         }
     }
 
-    /// Replaces one that is held already: this one tells of a later commit.
+    /// Holds an empty append. It replaces any append already held, because it carries a later commit.
     fn hold(&mut self, request: AppendEntriesRequest<Types<R>>) {
         if self.options.hold.is_zero() {
             return self.send(request);

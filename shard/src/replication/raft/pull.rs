@@ -1,8 +1,8 @@
-//! A follower takes over a snapshot: it pulls the stored form in ranges, verifies it, reads it into an
-//! import beside the data that serve, and then lets openraft switch over.
+//! Snapshot installation on a follower. The follower pulls the stored form in ranges, verifies it, imports it
+//! alongside the live data, and then lets openraft switch over.
 //!
-//! One transfer at a time. What is here already is kept over errors and restarts of the transfer. A snapshot for which
-//! the disk has no room is not pulled.
+//! Only one transfer runs at a time. Received data is kept across errors and restarts of the transfer. A
+//! snapshot that does not fit on the disk is not pulled.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,20 +28,20 @@ use crate::object::GroupId;
 use crate::replication::room::SnapshotRoom;
 use crate::runtime::Runtime;
 
-/// Bytes of one range.
+/// Size of a range, in bytes.
 const RANGE_BYTES: u32 = 1 << 20;
-/// Ranges under way at once.
+/// Maximum number of ranges in flight.
 const RANGES: usize = 3;
-/// How long a peer may take to read one range.
+/// Timeout for a peer to read one range.
 const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a range is asked for again before the transfer fails.
+/// Number of attempts per range before the transfer fails.
 const ATTEMPTS: u32 = 5;
-/// The pause before that.
+/// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The least pause after a snapshot did not fit: the leader offers it again at once.
+/// Minimum delay after a snapshot did not fit on the disk, because the leader offers it again immediately.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(2);
 
-/// Why a snapshot was not taken over.
+/// The reason why a snapshot was not installed.
 enum Failure {
     NoRoom,
     Other(String),
@@ -91,8 +91,8 @@ impl<R: Runtime> Puller<R> {
         }
     }
 
-    /// Answers an offer with the progress, and begins the transfer when it is a new one. It waits while another transfer is
-    /// under way.
+    /// Replies to an offer with the current progress, and starts the transfer if the snapshot is new. The new
+    /// transfer is deferred while another one is in progress.
     pub(crate) fn offer(&self, raft: &Raft<R>, install: Install, from: PeerId, sender: u64) -> InstallState {
         let own = raft.metrics().borrow_watched().vote;
         // A former leader must not make this replica pull gigabytes.
@@ -106,7 +106,7 @@ impl<R: Runtime> Puller<R> {
                 InstallState::Working(_) if running.id != install.id => return InstallState::Working(0),
                 InstallState::Working(_) => return state,
                 InstallState::Done(_) | InstallState::Failed(_) if running.id == install.id => {
-                    // Told once: the next offer begins again.
+                    // The outcome is reported once. The next offer starts again.
                     *transfer = None;
                     return state;
                 }
@@ -131,14 +131,14 @@ impl<R: Runtime> Puller<R> {
         InstallState::Working(0)
     }
 
-    /// Breaks off what runs and waits until it has ended; what is here already is kept.
+    /// Cancels the running transfer and waits for it to finish. Received data is kept.
     pub(crate) async fn stop(&self) {
         self.stop.cancel();
         let running = self.transfer.lock().unpoisoned().take();
         if let Some(running) = running
             && let Err(error) = running.task.await
         {
-            tracing::error!(%error, "the transfer of a snapshot failed");
+            tracing::error!(%error, "snapshot transfer task failed");
         }
     }
 }
@@ -160,10 +160,10 @@ impl<R: Runtime> Job<R> {
             Err(Failure::NoRoom) => {
                 self.router.room().falls_behind(self.header.group);
                 R::sleep(NO_ROOM_PAUSE.max(begun.elapsed())).await;
-                InstallState::Failed("the disk of this node has no room for the snapshot".to_owned())
+                InstallState::Failed("node has insufficient disk space for the snapshot".to_owned())
             }
             Err(Failure::Other(reason)) => {
-                tracing::warn!(%id, reason, "a snapshot was not taken over");
+                tracing::warn!(%id, reason, "failed to install snapshot");
                 InstallState::Failed(reason)
             }
         };
@@ -178,14 +178,15 @@ impl<R: Runtime> Job<R> {
         let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
         match installed {
             Ok(response) if response.vote == vote => Ok(vote),
-            // The same leader may have come back in a new term, and ask about the same file: it would take an answer
-            // with its own vote for a success.
-            Ok(_) => Err(Failure::Other("the term ended meanwhile".to_owned())),
+            // The same leader may return in a new term and query the same file. It would mistake a reply with
+            // its own vote for success.
+            Ok(_) => Err(Failure::Other("term changed during snapshot installation".to_owned())),
             Err(fatal) => Err(Failure::Other(fatal.to_string())),
         }
     }
 
-    /// Downloads the part of the file that is still missing; gives the room for it, and for its import.
+    /// Downloads the missing part of the file. Returns the disk space reservation for the file and its
+    /// import.
     async fn pull(&self, install: &Install) -> Result<SnapshotRoom, Failure> {
         let (store, id, total) = (self.snapshots.store().clone(), install.id, install.stored_bytes);
         let opened = R::blocking(move || {
@@ -193,7 +194,7 @@ impl<R: Runtime> Job<R> {
             if present { Ok(None) } else { store.receive(id, total).map(Some) }
         });
         let receiver = opened.await?;
-        // A byte of a snapshot is written twice: to its file, and to the import.
+        // Each byte of a snapshot is written twice: to the snapshot file and to the import.
         let present = receiver.as_ref().map_or(total, |receiver| receiver.offset());
         let room = self.router.room().reserve(total - present / 2).ok_or(Failure::NoRoom)?;
         let Some(mut receiver) = receiver else { return Ok(room) };
@@ -213,7 +214,7 @@ impl<R: Runtime> Job<R> {
         Ok(room)
     }
 
-    /// Pulls with a few ranges under way until the end or the first failure.
+    /// Pulls with several ranges in flight until the end of the file or the first failure.
     async fn pull_from(
         &self,
         mut receiver: Box<dyn SnapshotReceiver>,
@@ -255,7 +256,7 @@ impl<R: Runtime> Job<R> {
             .await;
         let bytes = answer.map_err(|error| error.to_string())?;
         if bytes.len() != pull.len as usize {
-            return Err(format!("asked for {} bytes of a snapshot, got {}", pull.len, bytes.len()));
+            return Err(format!("requested {} bytes of a snapshot, received {}", pull.len, bytes.len()));
         }
         Ok(bytes)
     }

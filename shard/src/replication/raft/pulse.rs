@@ -1,7 +1,7 @@
-//! Pulses: one sign of life between two nodes for all groups that hibernate.
+//! Pulses: a single liveness message between two nodes on behalf of all hibernating groups.
 //!
-//! While replicas of a node hibernate, the node sends pulses to the nodes of their groups, and wakes the replicas whose
-//! other node falls silent.
+//! While a node has hibernating replicas, it sends pulses to the other nodes of their groups. When one of
+//! those nodes goes silent, the affected replicas are woken.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -15,22 +15,23 @@ use super::message::{Header, Kind};
 use crate::object::GroupId;
 use crate::runtime::Runtime;
 
-/// A node counts as silent after so many missed pulses.
+/// Number of missed pulses after which a node is considered silent.
 const MISSED: u32 = 4;
-/// The most replicas that wake at one pulse: the other node may only be slow, and would get slower if all woke at once.
+/// Maximum number of replicas woken per pulse. The other node may just be slow, and waking all at once would
+/// slow it further.
 const WAKES: usize = 16;
 
-/// Sends and hears the pulses of a node.
+/// Sends and receives the pulses of a node.
 pub(crate) struct Pulses<R: Runtime> {
     links: Arc<Links>,
     sleepers: Mutex<Sleepers<R>>,
 }
 
-/// The replicas of this node that hibernate, by the other nodes of their groups.
+/// The hibernating replicas of this node, indexed by the other nodes of their groups.
 struct Sleepers<R: Runtime> {
-    /// How many hibernate.
+    /// Number of hibernating replicas.
     count: usize,
-    /// Whether a task sends pulses.
+    /// Whether the task that sends pulses is running.
     sends: bool,
     peers: BTreeMap<PeerId, Peer<R>>,
 }
@@ -41,20 +42,20 @@ struct Peer<R: Runtime> {
     sleepers: BTreeMap<GroupId, Sleeper>,
 }
 
-/// A replica that hibernates.
+/// A hibernating replica.
 #[derive(Clone)]
 pub(crate) struct Sleeper {
     pub(crate) group: GroupId,
-    /// For how long another node of its group may be silent.
+    /// How long another node of the group may be silent before the replica is woken.
     pub(crate) patience: Duration,
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
 }
 
-/// What to do at one pulse.
+/// The actions due at one pulse.
 struct Due {
-    /// The nodes that get a pulse.
+    /// The nodes to send a pulse to.
     nodes: Vec<PeerId>,
-    /// The replicas that wake, since a node is silent.
+    /// The replicas to wake because a node is silent.
     woken: Vec<Sleeper>,
 }
 
@@ -68,12 +69,12 @@ impl<R: Runtime> Pulses<R> {
         self.sleepers.lock().unpoisoned()
     }
 
-    /// How many replicas hibernate.
+    /// Returns the number of hibernating replicas.
     pub(crate) fn asleep(&self) -> usize {
         self.lock().count
     }
 
-    /// Wakes a replica that hibernates from now on when one of these nodes falls silent.
+    /// Registers a hibernating replica, to be woken when one of `nodes` goes silent.
     pub(crate) fn watch(self: &Arc<Self>, sleeper: &Sleeper, nodes: &[PeerId], interval: Duration) {
         let mut sleepers = self.lock();
         let now = R::Instant::now();
@@ -91,7 +92,7 @@ impl<R: Runtime> Pulses<R> {
         }
     }
 
-    /// The replica of a group here is awake again.
+    /// Unregisters the local replica of a group after it has woken.
     pub(crate) fn forget(&self, group: GroupId, nodes: &[PeerId]) {
         let mut sleepers = self.lock();
         for node in nodes {
@@ -102,14 +103,14 @@ impl<R: Runtime> Pulses<R> {
         sleepers.count -= 1;
     }
 
-    /// A pulse came.
+    /// Records a received pulse.
     pub(crate) fn hear(&self, from: PeerId) {
         if let Some(peer) = self.lock().peers.get_mut(&from) {
             peer.heard = R::Instant::now();
         }
     }
 
-    /// Another node says that the replica of a group here is to wake.
+    /// Wakes the local replica of a group at the request of another node.
     pub(crate) fn wake(&self, group: GroupId) {
         let sleeper = self.lock().peers.values().find_map(|peer| peer.sleepers.get(&group).cloned());
         if let Some(sleeper) = sleeper {
@@ -117,14 +118,14 @@ impl<R: Runtime> Pulses<R> {
         }
     }
 
-    /// Whether a pulse of a node came within this time.
+    /// Returns whether a pulse from `node` arrived within the given time.
     pub(crate) fn hears(&self, node: PeerId, within: Duration) -> bool {
         let sleepers = self.lock();
         let peer = sleepers.peers.get(&node).filter(|peer| !peer.sleepers.is_empty());
         peer.is_some_and(|peer| peer.heard.elapsed() < within)
     }
 
-    /// `None` when no replica hibernates: no pulse is sent until one does.
+    /// Returns `None` if no replica is hibernating. Pulses then stop until a replica hibernates.
     fn due(&self, interval: Duration) -> Option<Due> {
         let mut sleepers = self.lock();
         if sleepers.count == 0 {
@@ -149,7 +150,7 @@ async fn send_pulses<R: Runtime>(pulses: Arc<Pulses<R>>, interval: Duration) {
     while let Some(Due { nodes, woken }) = pulses.due(interval) {
         let pulse = Header { kind: Kind::Pulse, group: GroupId(0), target: 0, sender: 0 }.alone();
         for node in nodes {
-            // A node that can't be reached hears nothing, and wakes its replicas.
+            // An unreachable node misses the pulse and wakes its replicas.
             let _ = pulses.links.send(node, Class::Control, pulse.clone());
         }
         woken.iter().for_each(|sleeper| (sleeper.wake)());

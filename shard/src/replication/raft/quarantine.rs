@@ -1,10 +1,11 @@
-//! The quarantine of a replica whose data differ from those of the majority.
+//! Quarantine of a replica whose data differs from the majority's.
 //!
-//! A quarantined replica serves no clients. Its log and its vote are intact, so it stays a member of its group. The
-//! quarantine is a row of the data layer: it survives a restart, and ends atomically when a snapshot replaces the data.
+//! A quarantined replica serves no clients. Its log and vote are intact, so it remains a member of its group.
+//! The quarantine is stored as a row in the data layer: it survives a restart, and ends atomically when a
+//! snapshot replaces the data.
 //!
-//! openraft installs only a snapshot that is ahead of the follower. To get one, the replica refuses appends while the
-//! leader writes a marker and purges its log up to there.
+//! openraft installs a snapshot only if it is ahead of the follower. To obtain one, the replica rejects
+//! appends while the leader writes a marker and purges its log up to the marker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -15,35 +16,34 @@ use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatc
 use crate::Result;
 use crate::replication::{Role, ShardStatus};
 
-/// `Meta`: present while the replica is quarantined. Its value is empty.
+/// Key in `Meta` that is present while the replica is quarantined. Its value is empty.
 const QUARANTINED: &[u8] = b"quarantined";
-/// The failure in the status of a quarantined replica.
-const FAILURE: &str =
-    "its data differ from those of the majority: the replica is quarantined until it is rebuilt";
+/// The failure reported in the status of a quarantined replica.
+const FAILURE: &str = "data differs from the majority: the replica is quarantined until it is rebuilt";
 
 impl ShardStatus {
-    /// Whether the replica serves no clients because its data differ from those of the majority.
+    /// Returns whether the replica serves no clients because its data differs from the majority's.
     pub fn is_quarantined(&self) -> bool {
         self.failure.as_deref() == Some(FAILURE)
     }
 }
 
-/// Whether one replica is quarantined.
+/// The quarantine state of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct Quarantine {
     active: AtomicBool,
-    /// The number of [`AppendsPaused`].
+    /// The number of live [`AppendsPaused`] guards.
     pauses: AtomicUsize,
 }
 
 impl Quarantine {
-    /// Reads the state from data that were opened or replaced.
+    /// Loads the state after the data was opened or replaced.
     pub(super) fn load(&self, data: &dyn ApplicationDataStorage) -> Result<()> {
         self.active.store(data.view().exists(Keyspace::Meta, QUARANTINED)?, Ordering::Release);
         Ok(())
     }
 
-    /// Begins the quarantine. It is in effect even if the row cannot be written. Waits for the disk.
+    /// Starts the quarantine. It takes effect even if the row cannot be written. Blocks on disk I/O.
     pub(super) fn begin(&self, data: &dyn ApplicationDataStorage) -> Result<()> {
         self.active.store(true, Ordering::Release);
         let mut batch = WriteBatch::default();
@@ -55,18 +55,18 @@ impl Quarantine {
         self.active.load(Ordering::Acquire)
     }
 
-    /// Whether appends are refused so that the leader sends a snapshot.
+    /// Returns whether appends are rejected to make the leader send a snapshot.
     pub(super) fn refuses_appends(&self) -> bool {
         self.is_active() && self.pauses.load(Ordering::Acquire) > 0
     }
 
-    /// Refuses appends until the result is dropped or the quarantine ends.
+    /// Rejects appends until the returned guard is dropped or the quarantine ends.
     pub(super) fn pause_appends(self: &Arc<Self>) -> AppendsPaused {
         self.pauses.fetch_add(1, Ordering::AcqRel);
         AppendsPaused(self.clone())
     }
 
-    /// Makes the status of a quarantined replica show a failure, and never the role [`Role::Serving`].
+    /// Makes the status of a quarantined replica report a failure, and never the role [`Role::Serving`].
     pub(super) fn restrict(&self, status: &mut ShardStatus) {
         if !self.is_active() {
             return;
@@ -78,7 +78,7 @@ impl Quarantine {
     }
 }
 
-/// A quarantined replica refuses appends while this exists.
+/// Guard that makes a quarantined replica reject appends.
 #[derive(Debug)]
 pub struct AppendsPaused(Arc<Quarantine>);
 

@@ -1,8 +1,9 @@
-//! When a leader without a quorum sends no heartbeats.
+//! Suppresses the heartbeats of a leader that has lost its quorum.
 //!
-//! A leader whose heartbeats arrive, but who hears no answers, would lead for ever and write nothing. So it stays silent
-//! for a while, in which the others can elect another one, then asks again, and so on. openraft has such a rule too, but
-//! takes a group that hibernated for one that lost its quorum.
+//! A leader whose heartbeats arrive but which receives no replies would remain leader forever without
+//! committing anything. It therefore alternates between silence, during which the others can elect a new
+//! leader, and probing. openraft has a similar rule, but mistakes a group that hibernated for one that lost
+//! its quorum.
 
 use std::sync::{Mutex, Weak};
 use std::time::Duration;
@@ -18,11 +19,11 @@ use crate::runtime::Runtime;
 /// Applies the rule to one replica.
 pub(crate) struct QuorumLoss<R: Runtime> {
     hibernation: Weak<Hibernation<R>>,
-    /// How long after the last answer of a quorum the leader is silent for the first time.
+    /// Time from the last quorum acknowledgement to the first silent period.
     patience: Duration,
-    /// How long it is silent, and then how long it asks again.
+    /// Length of each silent period and each probing period.
     turn: Duration,
-    /// Since when it leads, while no quorum has answered it yet.
+    /// The vote and start of a leadership that no quorum has acknowledged yet.
     unanswered: Mutex<Option<(Vote, R::Instant)>>,
 }
 
@@ -36,7 +37,7 @@ impl<R: Runtime> QuorumLoss<R> {
         }
     }
 
-    /// Whether the leader sends no heartbeats now.
+    /// Returns whether the leader currently suppresses heartbeats.
     pub(crate) fn keeps_quiet(&self) -> bool {
         let Some(hibernation) = self.hibernation.upgrade() else { return false };
         let (vote, answered) = {
@@ -52,7 +53,7 @@ impl<R: Runtime> QuorumLoss<R> {
         lost.is_some_and(|lost| (lost.as_nanos() / self.turn.as_nanos()).is_multiple_of(2))
     }
 
-    /// For how long the leader of this vote has asked without an answer.
+    /// Returns how long the leader with this vote has gone unacknowledged.
     fn leads_for(&self, vote: Vote) -> Duration {
         let mut unanswered = self.unanswered.lock().unpoisoned();
         let since = unanswered.filter(|(of, _)| *of == vote).map(|(_, since)| since);

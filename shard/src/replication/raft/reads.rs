@@ -1,6 +1,6 @@
-//! Read barriers: by the leader's lease while it has one, else by ReadIndex (Raft §6.4), with one round for all barriers
-//! that were queued before it began. openraft supplies the read index and sends the heartbeats; whether their answers
-//! confirm a read is decided in [`lease`](super::lease).
+//! Read barriers. They use the leader's lease while it is valid, and otherwise ReadIndex (Raft §6.4), with
+//! one round for all barriers queued before the round began. openraft supplies the read index and sends the
+//! heartbeats; [`lease`](super::lease) decides whether their replies confirm a read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,20 +23,20 @@ use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
-/// Reads that may wait for a round.
+/// Maximum number of reads waiting for a round.
 const QUEUE: usize = 65_536;
-/// Rounds under way at once: a read that comes during one need not wait for its end.
+/// Maximum number of concurrent rounds. A read that arrives during a round need not wait for it to finish.
 const ROUNDS: usize = 2;
 
 type Waiter = oneshot::Sender<Result<()>>;
 
-/// Takes barriers.
+/// The sending side of the barrier queue.
 #[derive(Debug)]
 pub(crate) struct Reads {
     queue: mpsc::Sender<Waiter>,
 }
 
-/// Where the barriers come out again, for [`confirm`].
+/// The receiving side of the barrier queue, for [`confirm`].
 pub(crate) struct Barriers {
     queue: mpsc::Receiver<Waiter>,
 }
@@ -51,7 +51,9 @@ impl Reads {
         let (waiter, done) = oneshot::channel();
         match self.queue.try_send(waiter) {
             Ok(()) => Ok(done),
-            Err(mpsc::error::TrySendError::Full(_)) => Err(Error::Busy("too many reads wait in this shard")),
+            Err(mpsc::error::TrySendError::Full(_)) => {
+                Err(Error::Busy("too many pending reads in this shard"))
+            }
             Err(mpsc::error::TrySendError::Closed(_)) => Err(Error::NotLeader { serving: None }),
         }
     }
@@ -95,7 +97,8 @@ pub(crate) async fn confirm<R: Runtime>(
     while rounds.next().await.is_some() {}
 }
 
-/// Waits until a quorum confirms that this replica leads, and until it has applied all that was committed before the call.
+/// Waits until a quorum confirms this replica's leadership and the replica has applied everything committed
+/// before the call.
 async fn round<R: Runtime>(
     raft: &Raft<R>,
     acknowledgements: &Acknowledgements<R>,
@@ -115,7 +118,7 @@ async fn round<R: Runtime>(
         let is_applied = move |metrics: &RaftMetrics<Types<R>>| {
             metrics.last_applied.is_some_and(|applied| applied.index >= read_index.index)
         };
-        // From then on the metrics also show voters that are at least as new as the committed ones.
+        // After this wait, the voters in the metrics are at least as recent as the committed ones.
         if !is_applied(&metrics.borrow_watched()) {
             wait_until(raft, options.request_deadline, is_applied).await?;
         }
@@ -127,13 +130,13 @@ async fn round<R: Runtime>(
         if term == claim.term && acknowledgements.confirms(claim, membership.get_joint_config()) {
             return Ok(());
         }
-        // Makes openraft send heartbeats and wait for further answers.
+        // Makes openraft send heartbeats and wait for new replies.
         max_age = Duration::ZERO;
     }
 }
 
-/// The last entry that a read must see. Fails when this replica does not lead or transfers its leadership. Asks the
-/// followers first when openraft knows of no quorum that answered within `max_age`.
+/// Returns the last entry that a read must see. Fails if this replica is not the leader or is transferring
+/// leadership. Contacts the followers first if openraft has no quorum acknowledgement within `max_age`.
 async fn read_index<R: Runtime>(raft: &Raft<R>, max_age: Duration) -> Result<LogId> {
     match raft.get_read_linearizer(LinearizerOption::new(Some(max_age), true)).await {
         Ok(linearizer) => Ok(*linearizer.read_log_id().log_id()),

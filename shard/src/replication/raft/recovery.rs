@@ -1,12 +1,13 @@
-//! Recovery of a replica after its start: whether it has caught up with its group, and which part it takes in elections
-//! until then if its log may lack entries that it acknowledged.
+//! Recovery of a replica after startup: whether it has caught up with its group and, if its log may be
+//! missing acknowledged entries, how it participates in elections until then.
 //!
-//! Such a replica must not help to elect a leader that lacks them too. It gives no vote and does not stand for election
-//! until it has all that a leader had committed after it came back. If a majority is in this state, no leader can be
-//! elected. Then the node decides that the replicas continue with what they have.
+//! Such a replica must not help elect a leader that is also missing those entries. It neither votes nor
+//! campaigns until it has everything that a leader had committed after the replica returned. If a majority is
+//! in this state, no leader can be elected, and the node decides that the replicas continue with the entries
+//! they have.
 //!
-//! A replica from a restored data directory has also lost its votes, so it could help a deposed leader to commit. It follows
-//! no leader until the node has found one that a quorum confirms.
+//! A replica from a restored data directory has also lost its votes, so it could help a deposed leader
+//! commit. It follows no leader until the node has found one that a quorum confirms.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, OnceLock};
@@ -21,34 +22,36 @@ use super::types::{Types, position};
 use crate::runtime::Runtime;
 use crate::state::Position;
 
-/// The part of a replica in elections; each includes the one before.
+/// A replica's level of participation in elections. Each level includes the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
-    /// None.
+    /// Does not participate.
     None,
-    /// It votes.
+    /// Votes.
     Votes,
-    /// It stands for election too.
+    /// Votes and campaigns.
     Campaigns,
 }
 
 /// Which leaders a replica follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trust {
-    /// Any: it has all of its votes.
+    /// Any leader: the replica has lost no votes.
     Any,
-    /// None yet: it was restored.
+    /// No leader yet: the replica was restored.
     Unconfirmed,
-    /// It was restored, and follows leaders from this term on. It has caught up when it has applied this position.
+    /// The replica was restored and follows leaders of this term or later. It has caught up once it has
+    /// applied this position.
     From(Position),
-    /// None any more: the group has abandoned its history.
+    /// No leader: the group has abandoned the replica's history.
     Forked,
 }
 
-/// How far a replica has come since its start.
+/// The recovery progress of a replica since startup.
 #[derive(Debug)]
 pub(crate) struct Recovery {
-    /// The first index that it heard a leader commit in its own term: with it, all that was committed before.
+    /// The first index that the replica saw a leader commit in the leader's own term. It covers everything
+    /// committed earlier.
     pub(super) target: OnceLock<u64>,
     reached: AtomicBool,
     part: watch::Sender<Part>,
@@ -73,7 +76,7 @@ impl Recovery {
         *self.trust.lock().unpoisoned()
     }
 
-    /// Whether the replica may answer a leader of this term.
+    /// Returns whether the replica may reply to a leader of this term.
     pub(super) fn follows(&self, term: u64) -> bool {
         match self.trust() {
             Trust::Any => true,
@@ -82,7 +85,8 @@ impl Recovery {
         }
     }
 
-    /// Takes the replica out of its group, unless it has caught up already. Returns whether it did.
+    /// Suspends the replica's participation in its group, unless it has already caught up. Returns whether it
+    /// was suspended.
     pub(super) fn set_restored(&self) -> bool {
         let mut trust = self.trust.lock().unpoisoned();
         if self.reached.load(Ordering::Relaxed) || *trust == Trust::Forked {
@@ -93,7 +97,7 @@ impl Recovery {
         true
     }
 
-    /// Lets a restored replica follow the leaders from `confirmed.term` on.
+    /// Lets a restored replica follow leaders of `confirmed.term` or later.
     pub(super) fn follow_from(&self, confirmed: Position) {
         let mut trust = self.trust.lock().unpoisoned();
         if *trust == Trust::Unconfirmed {
@@ -105,7 +109,7 @@ impl Recovery {
         *self.trust.lock().unpoisoned() = Trust::Forked;
     }
 
-    /// Takes a larger part; never a smaller one.
+    /// Raises the level of participation. Never lowers it.
     pub(super) fn raise(&self, part: Part) {
         self.part.send_if_modified(|present| {
             let more = part > *present;
@@ -114,13 +118,14 @@ impl Recovery {
         });
     }
 
-    /// Completes when the replica may stand for election.
+    /// Completes when the replica may campaign.
     pub(crate) async fn campaigns(&self) {
-        // The sender is this one's own.
+        // Cannot fail: `self` owns the sender.
         let _ = self.part.subscribe().wait_for(|part| *part == Part::Campaigns).await;
     }
 
-    /// Whether the replica has applied what a leader had committed when it was first heard; once so, always.
+    /// Returns whether the replica has applied everything that a leader had committed at first contact. Once
+    /// true, it stays true.
     fn has_reached(&self, term: u64, committed: Option<Position>, applied: Option<Position>) -> bool {
         if self.reached.load(Ordering::Relaxed) {
             return true;
@@ -140,13 +145,15 @@ impl Recovery {
         reached
     }
 
-    /// openraft takes `cluster_committed` from leaders alone, never from the disk.
+    /// Returns whether the replica has caught up. openraft sets `cluster_committed` only from leaders, never
+    /// from disk.
     pub(super) fn check<R: Runtime>(&self, metrics: &RaftMetrics<Types<R>>) -> bool {
         let committed = metrics.cluster_committed.as_ref().map(position);
         self.has_reached(metrics.current_term, committed, metrics.last_applied.as_ref().map(position))
     }
 
-    /// Takes full part in elections once the replica has caught up, or when openraft stops.
+    /// Enables full participation in elections once the replica has caught up. Returns early if openraft
+    /// stops.
     pub(crate) async fn follow<R: Runtime>(&self, raft: Raft<R>) {
         let mut metrics = raft.metrics();
         while !self.check(&*metrics.borrow_and_update()) {
@@ -169,14 +176,14 @@ mod tests {
     #[test]
     fn a_replica_has_caught_up_when_it_applied_what_its_leader_had_committed_at_first() {
         let recovery = Recovery::new(Part::Campaigns);
-        assert!(!recovery.has_reached(3, None, at(2, 90)), "nobody was heard");
+        assert!(!recovery.has_reached(3, None, at(2, 90)), "no leader has been heard from");
         assert!(
             !recovery.has_reached(3, at(2, 80), at(2, 90)),
             "the leader has not committed in its term yet"
         );
         assert!(!recovery.has_reached(3, at(3, 100), at(2, 90)));
         assert!(!recovery.has_reached(3, at(3, 500), at(3, 99)));
-        assert!(recovery.has_reached(3, at(3, 900), at(3, 100)), "what came later does not count");
+        assert!(recovery.has_reached(3, at(3, 900), at(3, 100)), "later commits do not count");
         assert!(recovery.has_reached(4, None, None), "an election changes nothing");
     }
 
@@ -188,7 +195,7 @@ mod tests {
         recovery.follow_from(Position { term: 3, index: 120 });
         assert_eq!([2, 3, 4].map(|term| recovery.follows(term)), [false, true, true]);
         assert!(!recovery.has_reached(3, at(3, 100), at(3, 100)), "it may have acknowledged more");
-        assert!(recovery.has_reached(4, at(4, 110), at(4, 110)), "a later leader has dropped the rest");
+        assert!(recovery.has_reached(4, at(4, 110), at(4, 110)), "a later leader has discarded the rest");
         assert!(!recovery.set_restored());
     }
 

@@ -1,4 +1,4 @@
-//! The groups of a node whose replicas were restored from an earlier copy, and have not rejoined yet.
+//! The groups whose local replicas were restored from an earlier copy and have not yet rejoined.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -7,14 +7,14 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use crate::object::GroupId;
 
-/// A set of groups. After a restore it also holds the groups that the node does not know yet: it may have had a replica of
-/// one, which is missing from the copy.
+/// A set of groups. After a restore it also contains the groups that the node does not know yet, because the
+/// node may have had replicas that are missing from the copy.
 #[derive(Debug, Default)]
 pub(crate) struct RestoredGroups(Mutex<Groups>);
 
 #[derive(Debug, Default)]
 struct Groups {
-    /// Whether the set holds all groups except the listed ones, or only those.
+    /// Whether the set contains all groups except the listed ones, rather than only the listed ones.
     all_except: bool,
     listed: BTreeSet<GroupId>,
 }
@@ -37,7 +37,7 @@ impl RestoredGroups {
         *self.0.lock().unpoisoned() = Groups { all_except: true, listed: BTreeSet::new() };
     }
 
-    /// Removes all groups but these.
+    /// Removes all groups except `kept`.
     pub(crate) fn retain_only(&self, mut kept: BTreeSet<GroupId>) {
         kept.retain(|group| self.contains(*group));
         *self.0.lock().unpoisoned() = Groups { all_except: false, listed: kept };

@@ -1,6 +1,6 @@
-//! The router: delivers the messages of the links to the replicas that they are for, and refuses the rest.
+//! The router delivers messages from the links to their target replicas, and rejects all other messages.
 //!
-//! It runs on the receiving thread of the links: it only decodes the header and queues the message.
+//! It runs on the receiving thread of the links, so it only decodes the header and queues the message.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -21,10 +21,10 @@ use crate::object::GroupId;
 use crate::replication::{DiskPolicy, Room};
 use crate::runtime::Runtime;
 
-/// Messages that may wait for one replica: appends, and the others.
+/// Capacity of each of a replica's two queues: appends and other requests.
 const QUEUE: usize = 1024;
 
-/// A request for a replica, its header read.
+/// A request for a replica, with its header decoded.
 pub(crate) struct Request {
     pub(crate) header: Header,
     pub(crate) body: Reader,
@@ -32,7 +32,8 @@ pub(crate) struct Request {
     pub(crate) reply: ReplyToken,
 }
 
-/// Where the requests for a replica come out. In boxes, since a channel keeps room for dozens.
+/// The receiving side of a replica's queues. Requests are boxed because a channel preallocates dozens of
+/// slots.
 pub(crate) struct Mailbox {
     pub(crate) appends: mpsc::Receiver<Box<Request>>,
     pub(crate) others: mpsc::Receiver<Box<Request>>,
@@ -48,7 +49,7 @@ struct Slot {
 pub struct RaftRouter<R: Runtime> {
     links: Arc<Links>,
     slots: RwLock<HashMap<GroupId, Slot>>,
-    /// The disk of this node is full.
+    /// Whether the disk of this node is full.
     disk_full: AtomicBool,
     refuses_commands: AtomicBool,
     room: Arc<Room>,
@@ -58,8 +59,8 @@ pub struct RaftRouter<R: Runtime> {
 }
 
 impl<R: Runtime> RaftRouter<R> {
-    /// A router without groups, over the links of this node. The caller sets the links' handler and
-    /// passes to [`RaftRouter::receive`] what begins with [`RAFT_MESSAGE`](super::RAFT_MESSAGE).
+    /// Creates a router without groups on the links of this node. The caller sets the links' handler and
+    /// passes messages that start with [`RAFT_MESSAGE`](super::RAFT_MESSAGE) to [`RaftRouter::receive`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
         Arc::new(RaftRouter {
             pulses: Pulses::new(links.clone()),
@@ -73,12 +74,12 @@ impl<R: Runtime> RaftRouter<R> {
         })
     }
 
-    /// The links it sends over.
+    /// Returns the links used for sending.
     pub fn links(&self) -> &Arc<Links> {
         &self.links
     }
 
-    /// The room for the entries and snapshots that come.
+    /// Returns the disk space budget for incoming entries and snapshots.
     pub fn room(&self) -> &Arc<Room> {
         &self.room
     }
@@ -91,25 +92,25 @@ impl<R: Runtime> RaftRouter<R> {
         &self.turns
     }
 
-    /// The groups whose replicas start as restored.
+    /// Returns the groups whose replicas start as restored.
     pub(crate) fn restored(&self) -> &Arc<RestoredGroups> {
         &self.restored
     }
 
-    /// How many replicas this node has.
+    /// Returns the number of replicas on this node.
     pub(crate) fn replicas(&self) -> usize {
         self.slots.read().unpoisoned().len()
     }
 
-    /// Applies what the policy says about commands, entries and snapshots.
+    /// Applies the disk policy for commands, entries and snapshots.
     pub fn apply_disk_policy(&self, policy: &DiskPolicy) {
         self.set_disk_full(!policy.accepts_entries);
         self.refuse_commands(!policy.accepts_commands);
         self.room.allow(policy.allowance.clone());
     }
 
-    /// While the disk of this node is full its replicas take no entries. They fall behind, and catch up when there is room;
-    /// their groups continue with the other replicas.
+    /// Sets whether the disk of this node is full. While it is, the node's replicas reject entries and their
+    /// groups continue with the other replicas. They catch up once there is free space.
     pub fn set_disk_full(&self, full: bool) {
         self.disk_full.store(full, Ordering::Relaxed);
     }
@@ -118,8 +119,8 @@ impl<R: Runtime> RaftRouter<R> {
         self.disk_full.load(Ordering::Relaxed)
     }
 
-    /// While the disk has no room for a single row, commands are refused, deletes too: they could not be applied, and
-    /// linearizable reads would wait behind them.
+    /// Sets whether commands, including deletes, are rejected because the disk cannot hold a single row. They
+    /// could not be applied, and linearizable reads would wait behind them.
     pub fn refuse_commands(&self, refuse: bool) {
         self.refuses_commands.store(refuse, Ordering::Relaxed);
     }
@@ -128,8 +129,8 @@ impl<R: Runtime> RaftRouter<R> {
         self.refuses_commands.load(Ordering::Relaxed)
     }
 
-    /// Takes a message whose payload begins with [`RAFT_MESSAGE`](super::RAFT_MESSAGE). Never blocks: what finds its queue
-    /// full, an unknown group or another replica is refused.
+    /// Handles a message whose payload starts with [`RAFT_MESSAGE`](super::RAFT_MESSAGE). Never blocks: the
+    /// message is rejected if its queue is full, its group is unknown, or it targets a different replica.
     pub fn receive(&self, incoming: Incoming) {
         let Some(reply) = incoming.reply else {
             return self.receive_one_way(incoming.from, incoming.payload);
@@ -140,11 +141,12 @@ impl<R: Runtime> RaftRouter<R> {
         };
         let slots = self.slots.read().unpoisoned();
         let Some(slot) = slots.get(&header.group) else {
-            return reply.refuse(format!("no replica of group {} here", header.group));
+            return reply.refuse(format!("no replica of group {} on this node", header.group));
         };
         if slot.replica != header.target {
             let present = slot.replica;
-            return reply.refuse(format!("replica {present} of the group is here, not {}", header.target));
+            return reply
+                .refuse(format!("this node has replica {present} of the group, not {}", header.target));
         }
         let queue = if header.kind == Kind::Append { &slot.appends } else { &slot.others };
         let request = Box::new(Request { header, body, from: incoming.from, reply });
@@ -153,7 +155,7 @@ impl<R: Runtime> RaftRouter<R> {
         }
     }
 
-    /// Takes a one-way message.
+    /// Handles a one-way message.
     fn receive_one_way(&self, from: PeerId, payload: Bytes) {
         match Header::decode(payload) {
             Ok((Header { kind: Kind::Pulse, .. }, _)) => self.pulses.hear(from),
@@ -162,7 +164,7 @@ impl<R: Runtime> RaftRouter<R> {
         }
     }
 
-    /// Opens the mailbox of a replica; `None` when the group has a replica here already.
+    /// Opens the mailbox of a replica. Returns `None` if the group already has a replica on this node.
     pub(crate) fn register(&self, group: GroupId, replica: u64) -> Option<Mailbox> {
         let mut slots = self.slots.write().unpoisoned();
         if slots.contains_key(&group) {
@@ -174,7 +176,7 @@ impl<R: Runtime> RaftRouter<R> {
         Some(Mailbox { appends, others })
     }
 
-    /// Closes the mailbox of a group: its receivers end.
+    /// Closes the mailbox of a group, which closes its receivers.
     pub(crate) fn unregister(&self, group: GroupId) {
         self.slots.write().unpoisoned().remove(&group);
     }

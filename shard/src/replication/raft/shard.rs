@@ -1,4 +1,4 @@
-//! A replica of a Raft group as the rest of the crate sees it.
+//! The interface of a Raft replica to the rest of the crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -29,34 +29,35 @@ use crate::runtime::{Runtime, unix_ms};
 use crate::state::{Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 
-/// How many entries a busy group has under way.
+/// Typical number of in-flight entries in a busy group.
 const ENTRIES_UNDER_WAY: u64 = 256;
 
-/// How far a replica is behind, as its leader knows.
+/// The replication progress of a replica, as known to its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The replica.
     pub replica: ReplicaId,
-    /// Its last log index known to be there; `None` before its first answer.
+    /// The last log index known to be replicated; `None` before the replica's first reply.
     pub matched: Option<u64>,
-    /// Entries it lacks.
+    /// The number of entries that the replica is missing.
     pub lag: u64,
 }
 
 impl Progress {
-    /// Whether it lacks no more entries than a busy group has under way: then it can get a vote, and the group can count on
-    /// it.
+    /// Returns whether the lag is within the number of entries that a busy group has in flight. The replica
+    /// can then be promoted to a voter, and the group can rely on it.
     pub fn has_caught_up(&self) -> bool {
         self.matched.is_some() && self.lag <= ENTRIES_UNDER_WAY
     }
 }
 
-/// One replica of a Raft group. Close it before its layers; dropped without that, it keeps running.
+/// A replica of a Raft group. Close it before its storage layers. If it is dropped without being closed, it
+/// keeps running.
 pub struct RaftShard<R: Runtime> {
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(super) options: RaftShardOptions,
-    /// When it begins to take part in elections.
+    /// Time from which the replica participates in elections.
     pub(super) votes_from: Option<R::Instant>,
     pub(super) recovery: Arc<Recovery>,
     pub(super) forks: Arc<ForkCheck<R>>,
@@ -75,61 +76,65 @@ pub struct RaftShard<R: Runtime> {
 }
 
 impl<R: Runtime> RaftShard<R> {
-    /// The group.
+    /// Returns the id of the group.
     pub fn group(&self) -> GroupId {
         self.group
     }
 
-    /// This replica.
+    /// Returns the id of this replica.
     pub fn replica(&self) -> ReplicaId {
         self.replica
     }
 
-    /// The last entry applied here, as of now; the status may be some milliseconds older.
+    /// Returns the last locally applied entry. The status may lag behind it by a few milliseconds.
     pub fn applied(&self) -> Option<Position> {
         self.state.applied()
     }
 
-    /// The status, with the bounds of the log as of now: it has a snapshot that was just taken.
+    /// Returns the status with the current log bounds, so that it reflects a snapshot that was just taken.
     pub fn present_status(&self) -> ShardStatus {
         let published = self.status.borrow().clone();
         super::status::with_present_log(&self.raft, published)
     }
 
-    /// Whether the group hibernates: nobody uses it, and its replicas send nothing until the next request.
+    /// Returns whether the group is hibernating: it is idle, and its replicas send nothing until the next
+    /// request.
     pub fn hibernates(&self) -> bool {
         self.hibernation.is_asleep()
     }
 
-    /// Takes a snapshot of all that is applied, and purges the log behind it, but for the last entries that a
-    /// follower still lacks. Completes when the snapshot is there.
+    /// Takes a snapshot of all applied entries and purges the log behind it, except for recent entries that a
+    /// follower still needs. Completes when the snapshot exists.
     ///
     /// # Errors
-    /// [`Error::Timeout`] when it was not within the options' deadline: the reason is logged.
+    /// [`Error::Timeout`] if the snapshot is not complete within the configured deadline. The reason is
+    /// logged.
     pub fn snapshot(&self) -> BoxFuture<'static, Result<()>> {
         self.snapshot_for(&[])
     }
 
-    /// As [`RaftShard::snapshot`], and keeps no entries for these followers: so they are sent the snapshot.
+    /// Like [`RaftShard::snapshot`], but retains no entries for these followers, so that they are sent the
+    /// snapshot.
     ///
     /// # Errors
-    /// As there.
+    /// Same as [`RaftShard::snapshot`].
     pub fn snapshot_for(&self, followers: &[ReplicaId]) -> BoxFuture<'static, Result<()>> {
         let (raft, state, deadline) = (self.raft.clone(), self.state.clone(), self.options.deadline);
         let (keep_entries, followers) = (self.options.keep_entries, followers.to_vec());
         Box::pin(async move { compaction::compact(&raft, &state, keep_entries, &followers, deadline).await })
     }
 
-    /// Frees disk space: as [`RaftShard::snapshot`], and removes older snapshots that nobody has read for some seconds, also
-    /// those that are to be retained. A snapshot that takes room of its own is taken again, also when nothing was applied.
+    /// Reclaims disk space. Like [`RaftShard::snapshot`], but also removes older snapshots that have not been
+    /// read for a few seconds, regardless of the retention policy. A snapshot that occupies extra space is
+    /// taken again even if nothing was applied since.
     ///
     /// # Errors
-    /// As there.
+    /// Same as [`RaftShard::snapshot`].
     pub fn give_back(&self) -> BoxFuture<'static, Result<()>> {
         let (raft, before) = (self.raft.clone(), self.state.snapshots.current());
         let (taken, snapshots, started) = (self.snapshot(), self.state.snapshots.clone(), self.started);
         Box::pin(async move {
-            // Without room for a new snapshot the older ones are removed all the same: that frees some.
+            // Remove the older snapshots even if there was no space for a new one, since that frees some.
             let taken = taken.await;
             let swept = move || {
                 snapshots.sweep_soon(started.elapsed())?;
@@ -142,20 +147,20 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
-    /// The portable snapshots that this replica holds, oldest first.
+    /// Returns the portable snapshots of this replica, oldest first.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the snapshot store fails.
     pub fn snapshots(&self) -> BoxFuture<'static, Result<Vec<SnapshotInfo>>> {
         let snapshots = self.state.snapshots.clone();
         Box::pin(async move { Ok(R::blocking(move || snapshots.store().list()).await?) })
     }
 
-    /// Takes a snapshot and writes its portable form, for [`RaftShard::read_snapshot`]. It stays for a minute
-    /// after the last read of it, and as long as it is to be retained.
+    /// Takes a snapshot and writes its portable form, for [`RaftShard::read_snapshot`]. The snapshot is kept
+    /// for a minute after its last read, and as long as the retention policy requires.
     ///
     /// # Errors
-    /// As [`RaftShard::snapshot`], or when the disk refuses.
+    /// Same as [`RaftShard::snapshot`], or a disk error.
     pub fn export(&self) -> BoxFuture<'static, Result<SnapshotInfo>> {
         let taken = self.snapshot();
         let snapshots = self.state.snapshots.clone();
@@ -164,18 +169,20 @@ impl<R: Runtime> RaftShard<R> {
             let created = unix_ms(R::wall_clock());
             R::blocking(move || {
                 let current = snapshots.current();
-                let id =
-                    current.ok_or_else(|| Error::Internal("a snapshot was taken and is gone".to_owned()))?.id;
+                let id = current
+                    .ok_or_else(|| Error::Internal("snapshot disappeared after it was taken".to_owned()))?
+                    .id;
                 Ok(snapshots.portable(id, created)?)
             })
             .await
         })
     }
 
-    /// Bytes of the stored form of a snapshot from `offset` on; `None` when it is not here (any more).
+    /// Reads the stored form of a snapshot, starting at `offset`. Returns `None` if the snapshot does not
+    /// exist locally.
     ///
     /// # Errors
-    /// When the store fails.
+    /// Fails if the snapshot store fails.
     pub fn read_snapshot(
         &self,
         id: Uuid,
@@ -192,16 +199,16 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
-    /// Waits until the entry at `index` is applied here.
+    /// Waits until the entry at `index` is applied locally.
     ///
     /// # Errors
-    /// [`Error::Timeout`], and [`Error::Unavailable`] when the replica stops.
+    /// [`Error::Timeout`], or [`Error::Unavailable`] if the replica stops.
     pub async fn wait_applied(&self, index: u64, timeout: Duration) -> Result<()> {
         let reached = |applied: Option<u64>| applied.is_some_and(|at| at >= index);
         wait_until(&self.raft, timeout, move |metrics| reached(metrics.last_applied.map(|id| id.index))).await
     }
 
-    /// How far the other replicas are; empty on a follower.
+    /// Returns the progress of the other replicas. Empty on a follower.
     pub fn progress(&self) -> Vec<Progress> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -221,7 +228,7 @@ impl<R: Runtime> RaftShard<R> {
             .collect()
     }
 
-    /// The first members of the group, as openraft takes them.
+    /// Converts the initial members of the group to openraft's representation.
     pub(super) fn members(members: BTreeMap<ReplicaId, NodeId>) -> BTreeMap<u64, super::types::Member> {
         let member =
             |(replica, node): (ReplicaId, NodeId)| (replica.0, super::types::Member { node: node.0 });
@@ -232,7 +239,7 @@ impl<R: Runtime> RaftShard<R> {
         self.status.borrow().role == Role::Serving
     }
 
-    /// The voters now, while no change is under way.
+    /// Returns the current voters, or `None` while a membership change is in progress.
     pub(super) fn settled_voters(&self) -> Option<BTreeSet<u64>> {
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();
         match membership.get_joint_config().as_slice() {
@@ -253,7 +260,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
         Box::pin(async move {
             match R::timeout(deadline, submitted?).await {
                 Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) => Err(Error::Unavailable("the shard stops".to_owned())),
+                Ok(Err(_)) => Err(Error::Unavailable("shard is stopping".to_owned())),
                 Err(_) => Err(Error::Timeout(deadline)),
             }
         })
@@ -266,7 +273,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
         Box::pin(async move {
             match R::timeout(deadline, submitted?).await {
                 Ok(Ok(confirmed)) => confirmed,
-                Ok(Err(_)) => Err(Error::Unavailable("the shard stops".to_owned())),
+                Ok(Err(_)) => Err(Error::Unavailable("shard is stopping".to_owned())),
                 Err(_) => Err(Error::Timeout(deadline)),
             }
         })
@@ -280,7 +287,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
         self.state.view()
     }
 
-    /// 0 until a leader knows the clocks of the others: no key expires before.
+    /// Returns 0 until a leader knows the clocks of the other voters, so no key expires before then.
     fn log_time(&self) -> LogTime {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -303,7 +310,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
             hibernation.stop();
             if !stop.is_cancelled() {
                 stop.cancel();
-                // Ends the two inboxes once they have handled what they hold.
+                // Stops both inboxes once they have handled their queued requests.
                 router.unregister(group);
             }
             if let Err(error) = raft.shutdown().await {
@@ -312,7 +319,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
             let tasks = std::mem::take(&mut *tasks.lock().unpoisoned());
             for task in tasks {
                 if let Err(error) = task.await {
-                    tracing::error!(%group, %error, "a task of the replica failed");
+                    tracing::error!(%group, %error, "replica task failed");
                 }
             }
             router.room().goes_on(group);

@@ -1,11 +1,11 @@
-//! Answers to heartbeats that take longer than the heartbeat interval.
+//! Handles heartbeat replies that take longer than the heartbeat interval.
 //!
-//! openraft waits one interval for the answer to a heartbeat, and then sends the next. On a slow link or a busy machine it
-//! would never see an answer, and a group whose replicas are all connected would lose one leader after the other. So an
-//! answer that is late for its own heartbeat is passed on as the answer to the current one.
+//! openraft waits one interval for a heartbeat reply, and then sends the next heartbeat. On a slow link or a
+//! busy machine it would never see a reply, and a fully connected group would keep losing its leaders. So a
+//! late reply to an earlier heartbeat is passed on as the reply to the current one.
 //!
-//! openraft then overestimates how recently it heard from the follower. That affects only when it gives up its leadership:
-//! reads are confirmed by the true times, see [`lease`](super::lease).
+//! openraft then overestimates how recently it heard from the follower. That affects only when the leader
+//! steps down: reads are confirmed with the true times, see [`lease`](super::lease).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -26,10 +26,10 @@ struct Heartbeat<R: Runtime> {
     answer: BoxFuture<'static, Answer<R>>,
 }
 
-/// The heartbeats to one follower that are in flight, oldest first.
+/// The in-flight heartbeats to one follower, oldest first.
 pub(crate) struct HeartbeatsInFlight<R: Runtime> {
     heartbeats: Mutex<VecDeque<Heartbeat<R>>>,
-    /// How long an answer is waited for.
+    /// Timeout of a reply.
     pub(crate) timeout: Duration,
 }
 
@@ -38,14 +38,14 @@ impl<R: Runtime> HeartbeatsInFlight<R> {
         Arc::new(HeartbeatsInFlight { heartbeats: Mutex::default(), timeout })
     }
 
-    /// Adds a heartbeat that was just sent. The result completes with its answer, or with the next one that arrives for an
-    /// earlier heartbeat. The previous result must have been dropped.
+    /// Adds a heartbeat that was just sent. The returned future completes with its reply, or with the next
+    /// reply to an earlier heartbeat. The previously returned future must have been dropped.
     pub(crate) fn add(
         self: &Arc<Self>,
         answer: BoxFuture<'static, Answer<R>>,
     ) -> BoxFuture<'static, Answer<R>> {
         let mut heartbeats = self.heartbeats.lock().unpoisoned();
-        // Answers that have arrived already are not passed on, or every later one would be a heartbeat behind.
+        // Discard replies that have already arrived, or every later reply would lag by one heartbeat.
         let mut context = Context::from_waker(Waker::noop());
         heartbeats.retain_mut(|earlier| {
             earlier.sent.elapsed() < self.timeout && earlier.answer.as_mut().poll(&mut context).is_pending()
@@ -61,7 +61,7 @@ impl<R: Runtime> HeartbeatsInFlight<R> {
         for index in (0..count).rev() {
             let Poll::Ready(answer) = heartbeats[index].answer.as_mut().poll(context) else { continue };
             heartbeats.remove(index);
-            // openraft would take a conflict as one at the position of the current heartbeat.
+            // openraft would attribute a conflict to the position of the current heartbeat.
             if index + 1 == count || matches!(answer, Ok(Ok(_) | Err(StreamAppendError::HigherVote(_)))) {
                 return Poll::Ready(answer);
             }

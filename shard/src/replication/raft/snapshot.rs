@@ -1,9 +1,11 @@
-//! The snapshot of a replica: taken without copying, written as a portable file when a follower asks.
+//! The snapshots of a replica. A snapshot is taken without copying, and written as a portable file when a
+//! follower needs it.
 //!
-//! The current snapshot is a checkpoint on disk with a manifest beside it, or a complete file of the snapshot
-//! store; after a restart the newest one is found again. A superseded checkpoint is removed after some seconds: it
-//! pins what compactions dropped since. A superseded file stays until nobody has read it for a minute, and as long as the
-//! [`RetainPolicy`] says; on a nearly full disk only while it is read. All calls may wait for the disk: they belong off the runtime's threads.
+//! The current snapshot is either an on-disk checkpoint with a manifest next to it, or a complete file in the
+//! snapshot store. After a restart the newest one is used. A superseded checkpoint is removed after a few
+//! seconds, because it pins files that compactions have since dropped. A superseded file is kept until it has
+//! not been read for a minute, and as long as the [`RetainPolicy`] requires; on a nearly full disk it is kept
+//! only while it is being read. All calls may block on disk I/O, so they must run off the runtime's threads.
 
 use std::fmt;
 use std::fs::Metadata;
@@ -23,22 +25,23 @@ use uuid::Uuid;
 
 use crate::state::ObjectTable;
 
-/// A superseded snapshot that nobody has read for this long is removed.
+/// Time without reads after which a superseded snapshot is removed.
 const LINGER: Duration = Duration::from_secs(60);
-/// The same for its checkpoint, and for its file when the disk is nearly full.
+/// The same timeout for its checkpoint, and for its file when the disk is nearly full.
 const SHORT_LINGER: Duration = Duration::from_secs(5);
 
 /// The data layer of a replica, and how a snapshot of it is taken.
 #[derive(Debug, Clone)]
 pub enum ReplicaData {
-    /// By a checkpoint on disk, without copying; the portable file is written from it when a follower asks.
+    /// Takes an on-disk checkpoint without copying. The portable file is written from it when a follower
+    /// needs it.
     Checkpointed(Arc<dyn SnapshotCapableStorage>),
-    /// By exporting a view into the snapshot store at once: for data in memory.
+    /// Exports a view to the snapshot store immediately. Used for in-memory data.
     Exported(Arc<dyn ApplicationDataStorage>),
 }
 
 impl ReplicaData {
-    /// The data, whatever its kind.
+    /// Returns the data layer, regardless of its kind.
     pub fn storage(&self) -> Arc<dyn ApplicationDataStorage> {
         match self {
             ReplicaData::Checkpointed(data) => data.clone(),
@@ -47,18 +50,18 @@ impl ReplicaData {
     }
 }
 
-/// What a snapshot of data says about itself, for a tool that has them while no replica does; `None` for data
-/// that no log was applied to.
+/// Returns the snapshot metadata for `data`, for tools that open it while no replica is running. Returns
+/// `None` if no log was ever applied to it.
 ///
 /// # Errors
-/// As [`ObjectTable::open`].
+/// Same as [`ObjectTable::open`].
 pub fn describe(data: Arc<dyn ApplicationDataStorage>, id: Uuid) -> crate::Result<Option<SnapshotMeta>> {
     let table = ObjectTable::open(data)?;
-    // The first entry of every log is a membership, and only a log has one.
+    // Every log starts with a membership entry, and a membership can only come from a log.
     Ok(table.membership().map(|membership| SnapshotMeta { id, position: table.applied(), membership }))
 }
 
-/// The last position that a restart can restore without the log: the log is never purged past it.
+/// The last position that a restart can restore without the log. The log is never purged past it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DurablePosition(Arc<Mutex<Option<LogPosition>>>);
 
@@ -72,7 +75,7 @@ impl DurablePosition {
     }
 }
 
-/// A snapshot as openraft passes it around.
+/// The snapshot handle that openraft passes around.
 #[derive(Clone)]
 pub(crate) struct SnapshotHandle {
     pub(crate) set: Arc<SnapshotSet>,
@@ -85,8 +88,8 @@ impl SnapshotHandle {
         SnapshotHandle { set, meta, staged: Arc::default() }
     }
 
-    /// Reads a received snapshot into an import, so that installing it only has to switch over. When the disk has no room for
-    /// that, the snapshot is removed: it would take the room that a smaller one needs.
+    /// Reads a received snapshot into an import, so that installing it only has to switch over. If the disk
+    /// runs out of space, the snapshot is removed to leave space for a smaller one.
     pub(crate) fn stage(&self) -> Result<()> {
         let import = self.read_into(&self.set.data.storage());
         if matches!(import, Err(Error::Full { .. })) && self.set.held(self.meta.id).is_none() {
@@ -96,7 +99,7 @@ impl SnapshotHandle {
         Ok(())
     }
 
-    /// Replaces all of `data` by this snapshot.
+    /// Replaces all of `data` with this snapshot.
     pub(crate) fn install(&self, data: &Arc<dyn ApplicationDataStorage>) -> Result<()> {
         let staged = self.staged.lock().unpoisoned().take();
         let import = match staged {
@@ -119,11 +122,11 @@ impl fmt::Debug for SnapshotHandle {
     }
 }
 
-/// One snapshot that this replica holds.
+/// A snapshot that this replica holds.
 #[derive(Debug, Clone)]
 struct HeldSnapshot {
     meta: SnapshotMeta,
-    /// The checkpoint; `None` when there is only the file in the store.
+    /// The checkpoint; `None` if only the file in the store exists.
     checkpoint: Option<PathBuf>,
 }
 
@@ -136,11 +139,11 @@ impl HeldSnapshot {
 #[derive(Debug, Default)]
 struct State {
     current: Option<HeldSnapshot>,
-    /// With the moment of the last read, or of being superseded.
+    /// Superseded snapshots, each with the time at which it was last read or superseded.
     superseded: Vec<(HeldSnapshot, Duration)>,
-    /// The size of the data when the last checkpoint was taken; not known after a start.
+    /// The size of the data when the last checkpoint was taken; unknown after startup.
     checkpoint_bytes: Option<u64>,
-    /// Bytes that only that checkpoint held when it was taken.
+    /// Bytes held exclusively by that checkpoint when it was taken.
     unshared_bytes: u64,
 }
 
@@ -153,12 +156,12 @@ pub(crate) struct SnapshotSet {
     retain: RetainPolicy,
     restorable: DurablePosition,
     state: Mutex<State>,
-    /// HeldSnapshot while a portable file is written: one at a time.
+    /// Held while a portable file is written, so that only one is written at a time.
     writing: Mutex<()>,
 }
 
 impl SnapshotSet {
-    /// Finds the newest complete snapshot, and removes what is not complete.
+    /// Finds the newest complete snapshot and removes incomplete ones.
     pub(crate) fn open(
         dir: PathBuf,
         data: ReplicaData,
@@ -170,7 +173,7 @@ impl SnapshotSet {
             .into_iter()
             .map(|info| HeldSnapshot { meta: info.meta, checkpoint: None })
             .collect();
-        // Only a checkpoint is a directory of its own.
+        // Only checkpoints have their own directories.
         let frozen = match &data {
             ReplicaData::Checkpointed(_) => {
                 checkpoints::list(&dir)?.into_iter().map(HeldSnapshot::frozen).collect()
@@ -200,7 +203,7 @@ impl SnapshotSet {
         Ok(set)
     }
 
-    /// The position behind which the log may be purged.
+    /// Returns the position up to which the log may be purged.
     pub(crate) fn restorable(&self) -> DurablePosition {
         self.restorable.clone()
     }
@@ -213,33 +216,35 @@ impl SnapshotSet {
         &self.store
     }
 
-    /// What the current snapshot says about itself.
+    /// Returns the metadata of the current snapshot.
     pub(crate) fn current(&self) -> Option<SnapshotMeta> {
         self.state.lock().unpoisoned().current.as_ref().map(|held| held.meta.clone())
     }
 
-    /// Whether a new checkpoint would take less room than the current snapshot: that has a portable file, or keeps files
-    /// that the data no longer use, as after a merge of tables.
+    /// Returns whether a new checkpoint would use less space than the current snapshot. It would if the
+    /// snapshot has a portable file, or retains files that the data no longer uses, such as after a table
+    /// merge.
     pub(crate) fn takes_room(&self) -> Result<bool> {
         let (ReplicaData::Checkpointed(data), Some(current)) = (&self.data, self.current()) else {
             return Ok(false);
         };
         let bytes = data.size_bytes();
         let has_file = self.store.list()?.iter().any(|info| info.meta.id == current.id);
-        // A merge of tables without obsolete rows replaces them, and leaves the size of the data as it was.
+        // Merging tables that have no obsolete rows replaces their files without changing the size of the
+        // data.
         let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
         let state = self.state.lock().unpoisoned();
         Ok(has_file || state.checkpoint_bytes != Some(bytes) || unshared > state.unshared_bytes)
     }
 
-    /// Bytes of the files of the current checkpoint.
+    /// Returns the total file size of the current checkpoint.
     pub(crate) fn checkpoint_bytes(&self) -> u64 {
         let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
         path.map_or(0, |path| directory_bytes(&path, |_| true))
     }
 
-    /// Freezes the data as they are; there must be no writes meanwhile. For data in memory only the view is taken, and
-    /// [`Frozen::finish`] does the work.
+    /// Freezes the current data. There must be no concurrent writes. For in-memory data this only takes a
+    /// view, and [`Frozen::finish`] does the work.
     pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
         match &self.data {
             ReplicaData::Checkpointed(data) => {
@@ -259,7 +264,7 @@ impl SnapshotSet {
         }
     }
 
-    /// The portable form of a snapshot, written from its checkpoint when it does not exist yet.
+    /// Returns the portable form of a snapshot, writing it from the checkpoint if it does not exist yet.
     pub(crate) fn portable(&self, id: Uuid, created_unix_ms: u64) -> Result<SnapshotInfo> {
         let _one = self.writing.lock().unpoisoned();
         if let Some(info) = self.store.list()?.into_iter().find(|info| info.meta.id == id) {
@@ -273,7 +278,7 @@ impl SnapshotSet {
         self.write_portable(&*data.open_checkpoint(checkpoint)?, held.meta, created_unix_ms)
     }
 
-    /// Bytes of the portable form, for a follower that pulls.
+    /// Reads a range of the portable form for a follower.
     pub(crate) fn read_stored(&self, id: Uuid, offset: u64, len: usize, now: Duration) -> Result<Bytes> {
         for (held, read) in &mut self.state.lock().unpoisoned().superseded {
             if held.meta.id == id {
@@ -283,13 +288,14 @@ impl SnapshotSet {
         self.store.read_stored(id, offset, len)
     }
 
-    /// The content of a snapshot from its start.
+    /// Returns a reader over the content of a snapshot.
     pub(crate) fn content(&self, id: Uuid) -> Result<Box<dyn Read + Send>> {
         self.portable(id, 0)?;
         self.store.read(id)
     }
 
-    /// Makes an installed snapshot the current one, copying it into the own store when it came from another.
+    /// Makes an installed snapshot the current one. Copies it into this replica's store if it came from
+    /// another store.
     pub(crate) fn adopt(&self, handle: &SnapshotHandle, now: Duration) -> Result<()> {
         let id = handle.meta.id;
         if self.held(id).is_none_or(|held| held.checkpoint.is_none())
@@ -304,16 +310,16 @@ impl SnapshotSet {
         Ok(())
     }
 
-    /// Removes superseded snapshots that nobody reads any more: their checkpoints, and the files that are not to be
-    /// retained.
+    /// Removes superseded snapshots that are no longer being read: their checkpoints, and the files that the
+    /// retention policy does not keep.
     pub(crate) fn sweep(&self, now: Duration, now_unix_ms: u64) -> Result<()> {
         self.remove_superseded_checkpoints(now)?;
         self.forget_superseded(LINGER, now)?;
         self.delete_files(self.retain.surplus(&self.store.list()?, now_unix_ms))
     }
 
-    /// As [`SnapshotSet::sweep`], for a disk without room: no file is retained. A newer one than the current snapshot stays,
-    /// since it is being installed.
+    /// Like [`SnapshotSet::sweep`], but for a full disk: ignores the retention policy. A file newer than the
+    /// current snapshot is kept because it is being installed.
     pub(crate) fn sweep_soon(&self, now: Duration) -> Result<()> {
         self.forget_superseded(SHORT_LINGER, now)?;
         let Some(current) = self.current() else { return Ok(()) };
@@ -321,7 +327,7 @@ impl SnapshotSet {
         self.delete_files(older.map(|info| info.meta.id))
     }
 
-    /// Followers read the portable file, so a checkpoint is needed only until that is written.
+    /// Followers read the portable file, so a checkpoint is needed only until that file is written.
     fn remove_superseded_checkpoints(&self, now: Duration) -> Result<()> {
         let Ok(_no_writer) = self.writing.try_lock() else { return Ok(()) };
         let mut unused = Vec::new();
@@ -368,7 +374,7 @@ impl SnapshotSet {
         let mut state = self.state.lock().unpoisoned();
         match &state.current {
             Some(held) if held.meta.id == by.meta.id => return,
-            // One that was installed while this one was written is newer.
+            // A newer snapshot was installed while this one was being written.
             Some(held) if held.meta.position > by.meta.position => {
                 state.superseded.push((by, now));
                 return;
@@ -382,12 +388,13 @@ impl SnapshotSet {
     }
 }
 
-/// Whether a file has no other hard link.
+/// Returns whether a file has no other hard link.
 fn is_unshared(file: &Metadata) -> bool {
     file.nlink() == 1
 }
 
-/// Bytes of the files that count below a directory. What is removed meanwhile counts as nothing.
+/// Returns the total size of the files under `dir` that match `counts`. Files removed concurrently count as
+/// zero.
 fn directory_bytes(dir: &Path, counts: fn(&Metadata) -> bool) -> u64 {
     let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
         Ok(found) if found.is_dir() => directory_bytes(&entry.path(), counts),
@@ -409,7 +416,7 @@ pub(crate) struct Frozen {
 }
 
 impl Frozen {
-    /// Completes it.
+    /// Completes the snapshot and makes it the current one.
     pub(crate) fn finish(self, now: Duration, created_unix_ms: u64) -> Result<SnapshotHandle> {
         let checkpoint = match self.data {
             FrozenData::Checkpoint(path) => Some(path),
@@ -455,7 +462,7 @@ mod tests {
         set.sweep(Duration::from_secs(200), 200).unwrap();
         assert_eq!(kept(), taken[2..]);
         set.sweep_soon(Duration::from_secs(200)).unwrap();
-        assert_eq!(kept(), taken[3..], "a disk without room retains none");
+        assert_eq!(kept(), taken[3..], "a full disk retains no superseded snapshot");
         assert_eq!(set.current().unwrap().id, taken[3]);
     }
 }

@@ -1,4 +1,4 @@
-//! Starts a replica: opens its layers, openraft over them, and its tasks.
+//! Starts a replica: opens its storage layers, starts openraft on them, and spawns its tasks.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -37,15 +37,15 @@ use crate::runtime::Runtime;
 use crate::{Error, Result};
 
 impl<R: Runtime> RaftShard<R> {
-    /// Opens the replica from its layers and takes part in its group. A replica without any log or
-    /// data waits for [`RaftShard::initialize`] or for a leader that adds it. Its id was never used before by another
-    /// replica of the group, nor by this one before it lost its disk. `router`: that of this node.
+    /// Opens the replica from its storage layers and joins its group. A replica without a log or data waits
+    /// for [`RaftShard::initialize`] or for a leader to add it. Its id must never have been used by another
+    /// replica of the group, or by this one before it lost its disk. `router` is the router of this node.
     ///
     /// # Errors
-    /// When the options are invalid, a layer fails, or log and data do not belong together.
+    /// Fails if the options are invalid, a storage layer fails, or the log does not match the data.
     ///
-    /// Boxed, as [`RaftShard::snapshot`]: the compiler can't see through the runtime's own futures that what
-    /// awaits them may move between threads.
+    /// The future is boxed, like that of [`RaftShard::snapshot`], because the compiler cannot prove that a
+    /// future awaiting the runtime's own futures is `Send`.
     pub fn start(
         parts: ReplicaParts,
         router: Arc<RaftRouter<R>>,
@@ -72,13 +72,14 @@ async fn open<R: Runtime>(
     let clocks = Arc::new(VoterClocks::<R>::new(state.log_time()));
     let mut machine = StateMachine::new(state.clone(), sink, clocks.clone(), started);
     if state.applied().map(|at| at.index) > log.state().last.map(|at| at.index) {
-        // A process that is killed may lose the end of its log, while its data hold those entries already: an entry is
-        // applied when a majority has it. The log continues after them, so they must be durable.
+        // A killed process may lose the tail of its log although its data already includes those entries,
+        // because an entry is applied once a majority has it. The log continues after those entries, so they
+        // must be durable.
         machine.store_applied().await?;
     }
     let mailbox = router
         .register(group, replica.0)
-        .ok_or_else(|| Error::Invalid(format!("group {group} has a replica on this node already")))?;
+        .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
     let quorum_loss = Arc::new(OnceLock::new());
     let acknowledgements = Arc::default();
     let own_log = log.clone();
@@ -94,7 +95,7 @@ async fn open<R: Runtime>(
         clocks: clocks.clone(),
         quorum_loss: Arc::clone(&quorum_loss),
     };
-    // A replica without a vote on disk never followed a leader, and so granted no lease.
+    // A replica without a persisted vote never followed a leader, so it granted no lease.
     let has_voted = log.vote().filter(|_| !planted(Bug::NoVoteDelay));
     let votes_from = has_voted.map(|_| started + options.vote_delay());
     let adapter = Log::<R>::new(log.clone(), state.snapshots.restorable());
@@ -107,7 +108,7 @@ async fn open<R: Runtime>(
             return Err(Error::Internal(fatal.to_string()));
         }
     };
-    // A restored replica may be alone only in a membership that was changed since.
+    // A restored replica may be the only voter in a membership that has since changed.
     let alone = !is_restored && elect_if_alone(&raft, replica).await?;
     let votes_from = votes_from.filter(|_| !alone);
     let part = if options.incomplete && !alone { Part::None } else { Part::Campaigns };
@@ -178,7 +179,8 @@ async fn open<R: Runtime>(
     Ok(Arc::new(shard))
 }
 
-/// Whether this replica is the only voter. It granted a lease to nobody but itself, so it stands for election at once.
+/// Returns whether this replica is the only voter. If so, it has granted no lease to another replica and
+/// campaigns immediately.
 async fn elect_if_alone<R: Runtime>(raft: &Raft<R>, replica: ReplicaId) -> Result<bool> {
     let fatal = |fatal: openraft::errors::Fatal<_>| Error::Internal(fatal.to_string());
     let alone =
@@ -191,7 +193,7 @@ async fn elect_if_alone<R: Runtime>(raft: &Raft<R>, replica: ReplicaId) -> Resul
     Ok(alone)
 }
 
-/// What the tasks of a replica need.
+/// The state needed by the tasks of a replica.
 struct Work<R: Runtime> {
     mailbox: Mailbox,
     admission: Admission<R>,
@@ -286,11 +288,12 @@ fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
         heartbeat_interval: heartbeat,
         election_timeout_min: ms(options.election_min),
         election_timeout_max: max,
-        // The time without progress; the ranges of several groups may share a quarter of the slowest link.
+        // Limits the time without progress. The ranges of several groups may share a quarter of the slowest
+        // link.
         install_snapshot_timeout: 60_000,
         max_payload_entries: 1024,
         snapshot_policy: SnapshotPolicy::Never,
-        // Only `compaction` purges: openraft's own rule would take back a purge that waits for a follower.
+        // Only `compaction` purges: openraft's own rule would cancel a purge that is waiting for a follower.
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4096),
         notification_channel_size: Some(4096),
@@ -299,8 +302,8 @@ fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
         enable_leader_restore: Some(false),
         // See `QuorumLoss`.
         quorum_loss_probe_interval: None,
-        // Where logs are not synced, a follower may come back with less than it acknowledged. It gets the entries again,
-        // and does not vote meanwhile: see `recovery`.
+        // If logs are not synced, a follower may restart with fewer entries than it acknowledged. It receives
+        // them again and does not vote until then; see `recovery`.
         allow_log_reversion: Some(true),
         ..Config::default()
     };

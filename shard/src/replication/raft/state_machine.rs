@@ -1,7 +1,7 @@
-//! The state machine of a group as openraft drives it: one batch of the data layer for each run of entries.
+//! The state machine of a group, driven by openraft. Each run of entries becomes one data layer batch.
 //!
-//! What may wait for the disk runs off the runtime's threads; openraft serialises the calls, so entries are
-//! applied in order and a snapshot is taken between two of them.
+//! Calls that may block on disk I/O run off the runtime's threads. openraft serializes the calls, so entries
+//! are applied in order and a snapshot is taken between two entries.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,19 +35,19 @@ use crate::state::layout;
 use crate::state::view::{ViewSource, read_counters};
 use crate::state::{Applied, Input, ObjectTable, ObjectView, Position};
 
-/// The most entries in one batch of the data layer.
+/// Maximum number of entries in one data layer batch.
 const CHUNK_ENTRIES: usize = 512;
-/// Bytes of entries after which a batch of the data layer is full.
+/// Bytes of entries at which a data layer batch is full.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// openraft over the state machine and log of this crate.
+/// openraft with the state machine and log of this crate.
 pub(crate) type Raft<R> = openraft::Raft<Types<R>, StateMachine<R>>;
 
-/// The state of a replica, shared between what applies and what reads.
+/// The state of a replica, shared between the state machine and readers.
 pub(crate) struct ReplicaState {
     table: Mutex<ObjectTable>,
     views: RwLock<ViewSource>,
-    /// What the views show, so that asking does not wait for a batch being applied.
+    /// The position visible in the views, cached so that reading it does not wait for a batch to be applied.
     applied: Mutex<Option<Position>>,
     pub(crate) snapshots: Arc<SnapshotSet>,
     pub(crate) growth: Growth,
@@ -65,22 +65,22 @@ impl ReplicaState {
         Ok(ReplicaState { table: Mutex::new(table), views, applied, snapshots, growth, pins, quarantine })
     }
 
-    /// The present state.
+    /// Returns a view of the current state.
     pub(crate) fn view(&self) -> ObjectView {
         self.views.read().unpoisoned().view()
     }
 
-    /// The last position whose effect is in the views.
+    /// Returns the last position that is visible in the views.
     pub(crate) fn applied(&self) -> Option<Position> {
         *self.applied.lock().unpoisoned()
     }
 
-    /// The log time of what is applied, NTP64.
+    /// Returns the log time of the applied state (NTP64).
     pub(crate) fn log_time(&self) -> u64 {
         self.table().log_time()
     }
 
-    /// Applies the first inputs, and takes them from the queue.
+    /// Applies a prefix of the inputs and removes it from the queue.
     fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
         let mut table = self.table();
         let applied = table.apply_some(inputs)?;
@@ -92,7 +92,7 @@ impl ReplicaState {
         self.table.lock().unpoisoned()
     }
 
-    /// Opens the table anew after the data below it were replaced.
+    /// Reopens the table after the underlying data was replaced.
     fn reopen(&self) -> crate::Result<Option<Position>> {
         let table = ObjectTable::open(self.snapshots.data())?;
         let applied = table.applied();
@@ -113,7 +113,7 @@ impl ReplicaState {
     }
 }
 
-/// What was applied since the last snapshot; says when the next one is due.
+/// Tracks the entries applied since the last snapshot, and signals when the next snapshot is due.
 pub(crate) struct Growth {
     entries: AtomicU64,
     bytes: AtomicU64,
@@ -157,7 +157,7 @@ pub(crate) struct StateMachine<R: Runtime> {
     state: Arc<ReplicaState>,
     sink: ChangeSink,
     clocks: Arc<VoterClocks<R>>,
-    /// The replica's start: snapshots count time from it.
+    /// The start time of the replica. Snapshot times are relative to it.
     started: R::Instant,
 }
 
@@ -191,7 +191,7 @@ impl<R: Runtime> StateMachine<R> {
             self.clocks.applied(self.state.log_time());
             if applied.outcomes.len() + inputs.len() != responders.len() {
                 return Err(io::Error::other(
-                    "the state machine gave another number of outcomes than entries",
+                    "state machine returned the wrong number of outcomes for its entries",
                 ));
             }
             for (outcomes, responder) in applied.outcomes.into_iter().zip(responders.by_ref()) {
@@ -271,7 +271,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
             Ok(builder) => Some(builder),
             Err(error) => {
                 // The group keeps its older snapshot, and the log grows until a new one succeeds.
-                tracing::error!(%error, "no snapshot could be taken");
+                tracing::error!(%error, "failed to take snapshot");
                 None
             }
         }
@@ -297,7 +297,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
             let applied = state.reopen().map_err(io_error)?;
             if applied != expected.as_ref().map(position) {
                 return Err(io::Error::other(format!(
-                    "the snapshot holds {applied:?}, and was said to hold {expected:?}"
+                    "snapshot is at position {applied:?}, expected {expected:?}"
                 )));
             }
             state.snapshots.adopt(&handle, now).map_err(io_error)?;
@@ -326,23 +326,25 @@ fn forget_requests(data: &dyn ApplicationDataStorage) -> crate::Result<()> {
     Ok(data.write(batch, Durability::Now)?)
 }
 
-/// What a stored snapshot says, as openraft takes it.
+/// Converts stored snapshot metadata to openraft's representation.
 fn meta(stored: &StoredMeta) -> io::Result<SnapshotMeta> {
     let last_membership = decode_membership(&stored.membership).map_err(io_error)?;
     Ok(SnapshotMeta { last_log_id: stored.position.map(log_id), last_membership })
 }
 
 impl<R: Runtime> StateMachine<R> {
-    /// Takes a snapshot of all that is applied, so that the log may be purged up to there.
+    /// Takes a snapshot of all applied entries, so that the log can be purged up to that position.
     ///
     /// # Errors
-    /// When it can't be stored.
+    /// Fails if the snapshot cannot be stored.
     pub(crate) async fn store_applied(&mut self) -> crate::Result<()> {
-        let failed = |error: io::Error| crate::Error::Internal(format!("storing what is applied: {error}"));
+        let failed = |error: io::Error| {
+            crate::Error::Internal(format!("failed to persist the applied state: {error}"))
+        };
         self.freeze().await.map_err(failed)?.build_snapshot().await.map_err(failed)?;
         let stored = self.state.snapshots.restorable().get();
         if stored.map(|at| at.index) < self.state.applied().map(|at| at.index) {
-            return Err(crate::Error::Internal("what is applied could not be stored".to_owned()));
+            return Err(crate::Error::Internal("failed to persist the applied state".to_owned()));
         }
         Ok(())
     }
@@ -362,7 +364,7 @@ impl<R: Runtime> StateMachine<R> {
     }
 }
 
-/// Names a snapshot; drawn from the runtime, so that a simulation names it from its seed.
+/// Generates a snapshot id from the runtime's random source, so that a simulation derives it from its seed.
 fn random_id<R: Runtime>() -> Uuid {
     let bits = u128::from(R::random()) << 64 | u128::from(R::random());
     uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid()
@@ -380,15 +382,15 @@ impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
     type SnapshotData = SnapshotHandle;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let taken = Err(io::Error::other("a builder builds one snapshot"));
+        let taken = Err(io::Error::other("snapshot builder was already used"));
         let frozen = std::mem::replace(&mut self.frozen, taken)?;
         let (now, created) = (self.started.elapsed(), unix_ms(R::wall_clock()));
         let finished = R::blocking(move || frozen.finish(now, created)).await;
         let handle = match (finished, self.state.snapshots.current()) {
             (Ok(handle), _) => handle,
-            // A full disk is no reason to stop the group while it has an older snapshot.
+            // A full disk need not stop the group as long as an older snapshot exists.
             (Err(error), Some(older)) => {
-                tracing::error!(%error, "no snapshot could be written");
+                tracing::error!(%error, "failed to write snapshot");
                 SnapshotHandle::new(self.state.snapshots.clone(), older)
             }
             (Err(error), None) => return Err(io_error(error)),

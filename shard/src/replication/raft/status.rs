@@ -21,12 +21,13 @@ use crate::planted::{Bug, planted};
 use crate::replication::{Role, ShardStatus};
 use crate::runtime::Runtime;
 
-/// The status is updated at most this often.
+/// Minimum interval between status updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(5);
-/// The same while only its positions change, as they do with every batch. Each update wakes all who watch the status.
+/// Minimum interval while only positions change, as they do with every batch. Each update wakes all status
+/// watchers.
 const POSITIONS_INTERVAL: Duration = Duration::from_millis(50);
 
-/// When a replica last heard from its leader.
+/// The time at which a replica last heard from its leader.
 pub(crate) struct LeaderContact<R: Runtime>(Mutex<R::Instant>);
 
 impl<R: Runtime> Default for LeaderContact<R> {
@@ -36,7 +37,7 @@ impl<R: Runtime> Default for LeaderContact<R> {
 }
 
 impl<R: Runtime> LeaderContact<R> {
-    /// An append or heartbeat came.
+    /// Records the arrival of an append or heartbeat.
     pub(crate) fn note(&self) {
         *self.0.lock().unpoisoned() = R::Instant::now();
     }
@@ -46,9 +47,9 @@ impl<R: Runtime> LeaderContact<R> {
     }
 }
 
-/// Publishes the status as it changes, until openraft stops. A follower that has not heard from its leader for a while,
-/// and a leader without its quorum, is leaderless; openraft still names the last leader then. The replica stands for no
-/// election before `votes_from`.
+/// Publishes status changes until openraft stops. A follower that has not heard from its leader for a while,
+/// or a leader without a quorum, is reported as leaderless, although openraft still names the last leader.
+/// The replica does not campaign before `votes_from`.
 pub(crate) async fn publish<R: Runtime>(
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
@@ -75,7 +76,7 @@ pub(crate) async fn publish<R: Runtime>(
         };
         let stopped = next.role == Role::Stopped;
         let silence = match next.role {
-            // Only the nodes send signs of life then.
+            // During hibernation only the nodes exchange pulses.
             _ if hibernation.is_asleep() => None,
             Role::Following => Some(contact.silence().min(hibernation.awake_for())),
             // A single voter is its own quorum.
@@ -89,10 +90,10 @@ pub(crate) async fn publish<R: Runtime>(
             if left.is_zero() {
                 (next.role, next.serving) = (Role::Leaderless, None);
             }
-            // A leader that is heard again is followed again, soon.
+            // Keep checking, so that the status recovers soon after the leader is heard again.
             left.max(patience / 4)
         });
-        // For how long this replica will not stand for election, at least.
+        // Minimum time for which this replica will not campaign.
         let follows = next.role == Role::Following && !hibernation.is_asleep();
         let trusts = follows.then(|| options.election_min.saturating_sub(contact.silence()));
         let delayed = votes_from.map(|start| start.saturating_duration_since(R::Instant::now()));
@@ -114,7 +115,7 @@ pub(crate) async fn publish<R: Runtime>(
         let reported = async {
             metrics.changed().await?;
             if is_steady {
-                // When openraft has ended, its last metrics say why.
+                // If openraft has stopped, its last metrics contain the reason.
                 let _ = R::timeout(POSITIONS_INTERVAL, roles.changed()).await;
             }
             Ok::<_, RecvError>(())
@@ -145,13 +146,13 @@ pub(crate) async fn publish<R: Runtime>(
     });
 }
 
-/// Whether a replica leads a group without other members.
+/// Returns whether the replica is the leader and the only member of its group.
 fn leads_alone<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> bool {
     let mut members = metrics.membership_config.membership().nodes();
     metrics.state == ServerState::Leader && members.all(|(member, _)| *member == metrics.id)
 }
 
-/// A published status with the bounds of the log as they are now.
+/// Returns a published status updated with the current log bounds.
 pub(super) fn with_present_log<R: Runtime>(raft: &Raft<R>, published: ShardStatus) -> ShardStatus {
     let ShardStatus { last_log_index, purged_log_index, snapshot_index, .. } =
         status_of(&*raft.metrics().borrow_watched());
@@ -163,7 +164,8 @@ fn status_of<R: Runtime>(metrics: &RaftMetrics<Types<R>>) -> ShardStatus {
     let node = |replica: &u64| membership.get_node(replica).map(|member| NodeId(member.node));
     let named = |replica: u64| (ReplicaId(replica), node(&replica).unwrap_or_default());
     let applied = metrics.last_applied.as_ref().map(position);
-    // A leader serves once an entry of its own term is applied: then all that was acknowledged before is.
+    // A leader serves once it has applied an entry of its own term, because all earlier acknowledged entries
+    // are then applied.
     let settled = applied.is_some_and(|at| at.term == metrics.current_term) || planted(Bug::ReadBeforeCommit);
     let serves = metrics.state == ServerState::Leader && settled;
     let role = match (&metrics.running_state, metrics.state, metrics.current_leader) {

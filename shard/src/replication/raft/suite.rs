@@ -1,4 +1,4 @@
-//! openraft's own conformance suite, on each log with each kind of data.
+//! Runs openraft's conformance suite on every combination of log and data layer.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ enum DataKind {
 
 struct Builder(LogKind, DataKind);
 
-/// What must live as long as the stores.
+/// Resources that must outlive the stores.
 struct Guard {
     log: Arc<dyn AppendOnlyLogStorage>,
     _dir: TempDir,

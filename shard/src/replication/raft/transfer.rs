@@ -1,10 +1,11 @@
-//! Transfer of leadership (Raft dissertation, section 3.10): only to a voter that answers and has caught up, and with a
-//! deadline.
+//! Leadership transfer (Raft dissertation, section 3.10). The target must be a responsive voter that has
+//! caught up, and the transfer has a deadline.
 //!
-//! The group serves while the leader waits for a successor to qualify. Once openraft is told to transfer, it refuses reads
-//! and writes and sends no heartbeats for the rest of its term. That must stay so: the successor is elected without waiting
-//! for leases, and the message that tells it to may arrive at any later time. So a leader abandons a transfer by moving to
-//! the next term, where the late message has no effect, and campaigning again.
+//! The group remains available while the leader waits for a successor to qualify. Once openraft starts the
+//! transfer, it rejects reads and writes and sends no heartbeats for the rest of its term. This must not be
+//! undone: the successor is elected without waiting for leases, and the message that triggers its election
+//! may arrive at any later time. So a leader abandons a transfer by moving to the next term, where the late
+//! message has no effect, and campaigning again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,26 +23,27 @@ use crate::object::{NodeId, ReplicaId};
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
-/// For how many election timeouts a leader waits for a successor to qualify.
+/// Number of election timeouts for which a leader waits for a successor to qualify.
 const QUALIFY_TIMEOUTS: u32 = 4;
 
 impl<R: Runtime> RaftShard<R> {
-    /// Transfers leadership to a voter, and waits until that voter leads.
+    /// Transfers leadership to a voter and waits until that voter is the leader.
     ///
     /// # Errors
-    /// As [`RaftShard::transfer_leader_to_any`].
+    /// Same as [`RaftShard::transfer_leader_to_any`].
     pub async fn transfer_leader(&self, to: ReplicaId) -> Result<()> {
         self.transfer_leader_to_any(&[to]).await.map(drop)
     }
 
-    /// Transfers leadership to the first of these voters that answers and has all entries that were logged before the call.
-    /// Waits until one of them leads, and returns it. A transfer that has begun completes or is abandoned even if the future
-    /// is dropped.
+    /// Transfers leadership to the first candidate that responds and has all entries logged before the call.
+    /// Waits until a candidate is the leader, and returns it. Once started, a transfer completes or is
+    /// abandoned even if the future is dropped.
     ///
     /// # Errors
-    /// [`Error::NotLeader`]; [`Error::Invalid`] for a replica that is no voter; [`Error::Unavailable`] when none of them
-    /// qualifies, which changes nothing, or when the successor does not take over within `election_max`, after which the
-    /// group elects a leader as usual; [`Error::Timeout`] when it has none within the options' deadline.
+    /// [`Error::NotLeader`]; [`Error::Invalid`] if a candidate is not a voter; [`Error::Unavailable`] if no
+    /// candidate qualifies, which changes nothing, or if the successor does not take over within
+    /// `election_max`, after which the group elects a leader as usual; [`Error::Timeout`] if the group has no
+    /// leader within the configured deadline.
     pub async fn transfer_leader_to_any(&self, candidates: &[ReplicaId]) -> Result<ReplicaId> {
         let (vote, last) = self.check_candidates(candidates)?;
         if candidates.contains(&self.replica) {
@@ -57,11 +59,11 @@ impl<R: Runtime> RaftShard<R> {
         wait_until(&self.raft, self.options.deadline, has_next_leader).await?;
         let leader = self.raft.metrics().borrow_watched().current_leader.map(ReplicaId);
         leader.filter(|leader| candidates.contains(leader)).ok_or_else(|| {
-            Error::Unavailable("the transfer of leadership failed: its target was not elected".to_owned())
+            Error::Unavailable("leadership transfer failed: the target was not elected".to_owned())
         })
     }
 
-    /// The vote with which this replica leads, and its last log index.
+    /// Validates the candidates. Returns this leader's vote and last log index.
     fn check_candidates(&self, candidates: &[ReplicaId]) -> Result<(Vote, Option<u64>)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -71,13 +73,13 @@ impl<R: Runtime> RaftShard<R> {
             return Err(Error::NotLeader { serving: serving.map(|member| NodeId(member.node)) });
         }
         match candidates.iter().find(|to| !membership.voter_ids().any(|voter| voter == to.0)) {
-            Some(to) => Err(Error::Invalid(format!("replica {to} has no vote"))),
+            Some(to) => Err(Error::Invalid(format!("replica {to} is not a voter"))),
             None => Ok((metrics.vote, metrics.last_log_index)),
         }
     }
 
-    /// Waits until a candidate has answered a message that was sent after this call, and has the log up to `last`. `None`
-    /// when this replica loses its leadership first.
+    /// Waits until a candidate has acknowledged a message sent after this call and has the log up to `last`.
+    /// Returns `None` if this replica loses leadership first.
     async fn await_successor(
         &self,
         candidates: &[ReplicaId],
@@ -109,7 +111,7 @@ impl<R: Runtime> RaftShard<R> {
         let timeout = self.options.deadline.min(self.options.election_max * QUALIFY_TIMEOUTS);
         let is_decided =
             |metrics: &RaftMetrics<Types<R>>| metrics.vote != vote || successor(metrics).is_some();
-        // The metrics below tell the outcome.
+        // The outcome is read from the metrics below.
         let _ = wait_until(&self.raft, timeout, is_decided).await;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -120,30 +122,31 @@ impl<R: Runtime> RaftShard<R> {
     }
 }
 
-/// Tells the voters that `to` is to lead, and abandons the transfer if the term has not ended after `deadline`.
+/// Notifies the voters that `to` is to become leader. Abandons the transfer if the term has not ended after
+/// `deadline`.
 async fn hand_over<R: Runtime>(hibernation: Arc<Hibernation<R>>, to: ReplicaId, deadline: Duration) {
     let (raft, _awake) = (hibernation.raft(), hibernation.stay_awake());
     hibernation.note_use();
     if raft.trigger().transfer_leader(to.0).await.is_err() {
         return;
     }
-    // openraft handles calls in order, so no later term than this one can have the transfer.
+    // openraft handles calls in order, so the transfer cannot belong to a later term than this one.
     let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
     if !vote.committed || vote.leader_id.voted_for != raft.metrics().borrow_watched().id {
         return;
     }
     let term = vote.leader_id.term;
     if let Err(Error::Timeout(_)) = wait_until(raft, deadline, |metrics| metrics.current_term > term).await {
-        tracing::warn!(term, %to, "the transfer of leadership timed out, starting an election");
+        tracing::warn!(term, %to, "leadership transfer timed out; starting an election");
         abandon(raft, term, to).await;
     }
 }
 
-/// Ends the leadership of `term`, and campaigns.
+/// Steps down as the leader of `term` and campaigns.
 ///
-/// openraft has no call for a leader to step down. So the leader casts the vote that the successor would have asked for. That
-/// vote elects nobody by itself: the successor's own request is still checked against the log. It is refused, and nothing
-/// changes, when the replica has moved on meanwhile.
+/// openraft has no call that makes a leader step down, so the leader casts the vote that the successor would
+/// have requested. That vote alone elects no leader: the successor's own request is still checked against the
+/// log. If the replica has moved on in the meantime, the vote is rejected and nothing changes.
 async fn abandon<R: Runtime>(raft: &Raft<R>, term: u64, successor: ReplicaId) {
     let request = VoteRequest {
         vote: Vote::new(term + 1, successor.0),
@@ -151,7 +154,8 @@ async fn abandon<R: Runtime>(raft: &Raft<R>, term: u64, successor: ReplicaId) {
         leadership_transfer: true,
     };
     if raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
-        // With a pre-vote, in case the other voters have elected a leader. It fails only when the replica stops.
+        // Use a pre-vote in case the other voters have elected a leader. Fails only if the replica is
+        // stopping.
         let _ = raft.trigger().elect(true).await;
     }
 }

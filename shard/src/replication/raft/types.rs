@@ -1,7 +1,7 @@
-//! The types of openraft, pinned once. Only the runtime is open, so that the same code runs simulated.
+//! The openraft type configuration. Only the runtime is generic, so that the same code runs in simulation.
 //!
-//! A log position is (term, index): there is one leader a term (`leader_id_std`). A node id of openraft is
-//! a *replica* id here; its `Node` says on which node the replica lives.
+//! A log position is (term, index), with one leader per term (`leader_id_std`). An openraft node id is a
+//! *replica* id here; its `Node` identifies the node that hosts the replica.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -19,7 +19,7 @@ use super::snapshot::SnapshotHandle;
 use crate::runtime::Runtime;
 use crate::state::Outcome;
 
-/// The parameters of openraft.
+/// The type parameters of openraft.
 pub(crate) struct Types<R>(PhantomData<fn() -> R>);
 
 pub(crate) type LeaderId = leader_id_std::LeaderId<u64, u64>;
@@ -55,7 +55,7 @@ impl<R: Runtime> RaftTypeConfig for Types<R> {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// A batch of commands as it travels and is logged: encoded once, by its proposer.
+/// A batch of commands as it is sent and logged. Its proposer encodes it once.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Payload(pub(crate) Bytes);
 
@@ -71,32 +71,32 @@ impl fmt::Debug for Payload {
     }
 }
 
-/// What became of the commands of a batch, in order.
+/// The outcomes of the commands of a batch, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes(pub(crate) Vec<Outcome>);
 
-/// Where a replica lives.
+/// The location of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Member {
     pub(crate) node: u64,
 }
 
-/// The position of a log id.
+/// Converts a log id to a position.
 pub(crate) fn position(id: &LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
-/// The log id of a position.
+/// Converts a position to a log id.
 pub(crate) fn log_id(position: LogPosition) -> LogId {
     LogId { leader_id: Term::new(position.term), index: position.index }
 }
 
-/// An error of this crate or of a layer, as openraft takes it.
+/// Converts an error of this crate or of a storage layer to the type that openraft expects.
 pub(crate) fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::other(error)
 }
 
-// By hand, since a derive would ask the same of the runtime.
+// Implemented manually, because a derive would require the same traits of the runtime.
 
 impl<R> Clone for Types<R> {
     fn clone(&self) -> Self {

@@ -1,4 +1,4 @@
-//! How a write, and a replica that has just started, get a hibernating group to work for them.
+//! Wakes a hibernating group for a write or for a replica that has just started.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,11 @@ use super::recovery::{Part, Recovery};
 use super::types::Types;
 use crate::runtime::Runtime;
 
-/// Waits until a leader that has just woken has its lease again, or counts as leaderless. Other replicas do not wait.
+/// Waits until a leader that has just woken regains its lease or is considered leaderless. Other replicas do
+/// not wait.
 ///
-/// The lease ends while the group hibernates, and openraft refuses writes without one. A client would have to ask again,
-/// and a plain put would be lost.
+/// The lease expires during hibernation, and openraft rejects writes without one. A client would have to
+/// retry, and a plain put would be lost.
 pub(super) async fn wait_for_lease<R: Runtime>(hibernation: &Hibernation<R>, options: &RaftShardOptions) {
     let Some(timeout) = options.patience().checked_sub(hibernation.awake_for()) else { return };
     let lacks_lease = |metrics: &RaftMetrics<Types<R>>| {
@@ -25,14 +26,15 @@ pub(super) async fn wait_for_lease<R: Runtime>(hibernation: &Hibernation<R>, opt
             && metrics.membership_config.membership().voter_ids().any(|voter| voter != metrics.id)
             && silence.is_some_and(|silence| silence > options.lease().max(hibernation.awake_for()))
     };
-    // Without a lease openraft refuses the write, and says why.
+    // If there is still no lease, openraft rejects the write and reports the reason.
     let _ = wait_until(hibernation.raft(), timeout, |metrics| !lacks_lease(metrics)).await;
 }
 
-/// Wakes the group until this replica has caught up. The group may have begun to hibernate while the replica was away.
+/// Keeps waking the group until this replica has caught up. The group may have started hibernating while the
+/// replica was down.
 ///
-/// A replica that stands for election wakes it by asking for votes. A learner, an empty replica and one that may lack
-/// entries never ask.
+/// A campaigning replica wakes the group by requesting votes. Learners, empty replicas and replicas that may
+/// be missing entries never request votes.
 pub(super) async fn wake_until_caught_up<R: Runtime>(
     hibernation: Arc<Hibernation<R>>,
     recovery: Arc<Recovery>,

@@ -1,4 +1,4 @@
-//! Proposes commands as log entries: at once when few are under way, in larger batches when many are.
+//! Proposes commands as log entries: immediately when few are in flight, and in larger batches when many are.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -30,32 +30,34 @@ use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
 use crate::state::{Batch, Command};
 
-/// How long the first command of a new batch may wait for others: clients that were answered together send their next
-/// commands together.
+/// How long the first command of a new batch may wait for others. Clients that receive their responses
+/// together send their next commands together.
 const LINGER: Duration = Duration::from_millis(1);
 
-/// How long to wait for the clocks of the other voters before asking again.
+/// Polling interval while waiting for the clocks of the other voters.
 const CLOCKS_INTERVAL: Duration = Duration::from_millis(2);
 
-/// A replica that no longer leads soon hears from the new leader what became of its last batches, unless it has left the
-/// group: then nobody tells it. After twice this time their callers hear that the outcome is not known.
+/// Interval between leadership checks. A former leader soon learns the outcome of its last batches from the
+/// new leader, unless it has left the group. After two intervals, their callers are notified that the outcome
+/// is unknown.
 const LEADERSHIP_CHECK: Duration = Duration::from_millis(200);
 
-/// When to propose what waits. A log entry costs about the same whatever it holds, so under load few large ones
-/// are better than many small ones: a batch is proposed beside others only once it is as large as
-/// what is under way (the rule of group commit, as PostgreSQL's commit_siblings). A lone client never waits.
+/// Decides when to propose the queued commands. A log entry costs about the same regardless of its size, so
+/// under load a few large entries are better than many small ones. A batch is proposed concurrently with
+/// others only once it has as many commands as are in flight (group commit, like PostgreSQL's
+/// commit_siblings). A single client never waits.
 #[derive(Debug, Default)]
 struct Pace {
-    /// How many commands were under way at a time, lately.
+    /// The recent number of concurrently in-flight commands.
     usual: usize,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Propose,
-    /// For more commands, or the end of a batch.
+    /// Waits for more commands or for a batch to complete.
     Wait,
-    /// As `Wait`, but not for long: nothing is under way.
+    /// Like `Wait`, but only briefly, because nothing is in flight.
     Linger,
 }
 
@@ -70,7 +72,7 @@ impl Pace {
         }
     }
 
-    /// A batch was proposed; this many commands are under way now.
+    /// Records a proposed batch, given the number of commands now in flight.
     fn proposed(&mut self, under_way: usize) {
         self.usual = under_way.max(self.usual * 3 / 4);
     }
@@ -78,7 +80,7 @@ impl Pace {
 
 type Done<R> = (Vec<Waiter>, Option<ClientWriteResult<Types<R>>>);
 
-/// What happens next.
+/// An event of the proposer loop.
 enum Event<R: Runtime> {
     Command(Option<Pending>),
     Done(Option<Done<R>>),
@@ -86,7 +88,7 @@ enum Event<R: Runtime> {
     CheckLeadership,
 }
 
-/// Proposes the queued commands, until the queue is closed and everything is answered.
+/// Proposes the queued commands until the queue is closed and all commands have completed.
 pub(crate) async fn propose<R: Runtime>(
     hibernation: Arc<Hibernation<R>>,
     clocks: Arc<VoterClocks<R>>,
@@ -157,7 +159,7 @@ pub(crate) async fn propose<R: Runtime>(
                 check = None;
                 let leads = raft.metrics().borrow_watched().state.is_leader();
                 if !leads && !led {
-                    // Without its batch a caller hears that the shard stops.
+                    // Dropping a batch reports to its callers that the shard is stopping.
                     batches.clear();
                     under_way = 0;
                 }
@@ -167,7 +169,7 @@ pub(crate) async fn propose<R: Runtime>(
     }
 }
 
-/// The next command, the end of the first batch that ends, of the time to linger, or until the next check.
+/// Waits for the next command, completed batch, linger timeout or leadership check.
 async fn next<R: Runtime>(
     queue: &mut mpsc::UnboundedReceiver<Pending>,
     open: bool,
@@ -198,18 +200,18 @@ async fn next<R: Runtime>(
     .await
 }
 
-/// The time of what is proposed now.
+/// The log time for the next proposal.
 enum Time {
     Known(u64),
-    /// The answers to a leader's first entry bring the others' clocks. Without them a command would bear the time of
-    /// the one before it, and a ttl could be over before it began.
+    /// Waiting for the other voters' clocks, which arrive with the replies to a leader's first entry. Without
+    /// them a command would get the previous command's time, and a ttl could expire before it began.
     Awaited,
-    /// This replica does not lead: nothing will be proposed.
+    /// This replica is not the leader, so nothing will be proposed.
     Unknown,
 }
 
 impl Time {
-    /// 0 moves nothing.
+    /// Returns the time if known, or else 0, which does not advance the log time.
     fn known(&self) -> u64 {
         match self {
             Time::Known(time) => *time,
@@ -228,7 +230,7 @@ fn now<R: Runtime>(raft: &Raft<R>, clocks: &VoterClocks<R>) -> Time {
     }
 }
 
-/// What of the queue fits one entry.
+/// Dequeues as many commands as fit in one entry.
 fn gather(waiting: &mut VecDeque<Pending>, options: &RaftShardOptions) -> (Vec<Command>, Vec<Waiter>) {
     let mut bytes = 0;
     let (mut commands, mut waiters) = (Vec::new(), Vec::new());
@@ -252,8 +254,9 @@ fn answer<R: Runtime>(done: Option<Done<R>>) {
         Some(Ok(response)) => {
             let outcomes = response.data.0;
             if outcomes.len() != waiting.len() {
-                let error =
-                    Error::Internal("a batch has another number of outcomes than commands".to_owned());
+                let error = Error::Internal(
+                    "batch returned the wrong number of outcomes for its commands".to_owned(),
+                );
                 return fail(waiting, &error);
             }
             for (waiter, outcome) in waiting.into_iter().zip(outcomes) {
@@ -271,22 +274,23 @@ fn fail(waiting: Vec<Waiter>, error: &Error) {
     }
 }
 
-/// What openraft refused, for the caller.
+/// Converts an openraft write error to an error for the caller.
 pub(crate) fn refusal<R: Runtime>(error: ClientWriteError<Types<R>>) -> Error {
     match error {
         ClientWriteError::ForwardToLeader(forward) => forward_error(&forward),
         ClientWriteError::LogEntryDiscarded(_) => {
-            Error::Unavailable("the leader changed while the entry was under way".to_owned())
+            Error::Unavailable("leader changed while the entry was in flight".to_owned())
         }
         ClientWriteError::ChangeMembershipError(error) => Error::Invalid(error.to_string()),
         ClientWriteError::PreconditionFailed(error) => Error::Invalid(error.to_string()),
     }
 }
 
-/// Nothing was proposed: another replica leads, or no leader is known.
+/// Returns the error for a request that was not proposed because another replica is the leader or no leader
+/// is known.
 pub(crate) fn forward_error<R: Runtime>(forward: &ForwardToLeader<Types<R>>) -> Error {
     match forward.reason {
-        ForwardReason::LeaseExpired => Error::Unavailable("the leader hears no quorum".to_owned()),
+        ForwardReason::LeaseExpired => Error::Unavailable("leader cannot reach a quorum".to_owned()),
         ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {
             Error::NotLeader { serving: forward.leader_node.map(|member| NodeId(member.node)) }
         }

@@ -1,5 +1,5 @@
-//! The tasks of a [`VolumeGuard`]: they advance the generation while the node writes, compare it with every peer, and answer
-//! probes. An idle node writes and sends nothing.
+//! The tasks of a [`VolumeGuard`]. They advance the generation while the node writes, compare it with every
+//! peer, and reply to probes. An idle node writes and sends nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,29 +21,30 @@ use crate::replication::mst::MstShard;
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
 
-/// How often the generation advances while the node writes. A copy that is younger than this may go unnoticed.
+/// Interval at which the generation advances while the node writes. A copy more recent than this may go
+/// undetected.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The pause after a comparison that did not admit the peer. It grows by as much with each further failure.
+/// Delay after a comparison that did not admit the peer. It grows linearly with each further failure.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// After so many failures the pause stops growing: a node of another cluster never answers.
+/// Number of failures after which the delay stops growing. A node of another cluster never replies.
 const MAX_BACKOFF: u32 = 20;
-/// Probes that are answered at the same time.
+/// Maximum number of probes handled concurrently.
 const CONCURRENT_PROBES: usize = 256;
 
-/// What a [`VolumeGuard`] needs to know of its node.
+/// The interface through which a [`VolumeGuard`] inspects its node.
 pub trait VolumeHost<R: Runtime>: Send + Sync {
-    /// A number that changes when the node writes to its log or data.
+    /// Returns a number that changes whenever the node writes to its log or data.
     fn writes(&self) -> u64;
 
-    /// The Raft replica of a group, if it runs.
+    /// Returns the Raft replica of a group, if it is running.
     fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<R>>>;
 
-    /// The `mst` or `eventual` replica of a group, if it runs.
+    /// Returns the `mst` or `eventual` replica of a group, if it is running.
     fn mst(&self, group: GroupId) -> Option<Arc<MstShard<R>>>;
 }
 
 impl VolumeGuard {
-    /// Runs the tasks; never completes. Called once.
+    /// Runs the tasks and never completes. Call it only once.
     pub fn run<'a, R: Runtime>(self: &'a Arc<Self>, host: &'a dyn VolumeHost<R>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             join3(self.advance_while_writing(host), self.compare_with_peers::<R>(), self.answer_probes(host))
@@ -72,7 +73,7 @@ impl VolumeGuard {
         let mut covered = None;
         loop {
             let present = (host.writes(), self.links.peers());
-            // Without a peer, nobody could remember the generation.
+            // Without a peer, no node could record the generation.
             if !present.1.is_empty() && covered.as_ref() != Some(&present) {
                 self.state().ledger.lineage.advance(self.run);
             }
@@ -94,8 +95,8 @@ impl VolumeGuard {
         }
     }
 
-    /// Compares with each peer that is not admitted yet, or has not been told the current generation. A peer that does not
-    /// answer delays no other.
+    /// Compares generations with each peer that is not yet admitted or has not received the current
+    /// generation. An unresponsive peer does not delay the others.
     async fn compare_with_peers<R: Runtime>(&self) {
         let mut told: BTreeMap<PeerId, Option<Generation>> = BTreeMap::new();
         let mut failures: BTreeMap<PeerId, u32> = BTreeMap::new();
@@ -145,7 +146,7 @@ impl VolumeGuard {
 
     /// Returns whether both nodes found their directories current, or have quarantined their replicas.
     async fn compare_with(&self, peer: PeerId) -> bool {
-        // Only a start that was seen before the request can be the one that answers it.
+        // The reply can only vouch for an epoch that was seen before the request was sent.
         let unchecked = self.peers.read().unpoisoned().get(&peer).and_then(|peer| peer.unchecked);
         let request = Request::Compare(self.generations(peer));
         let is_legacy = match message::ask(&self.links, peer, request).await {

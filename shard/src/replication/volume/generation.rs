@@ -1,21 +1,22 @@
-//! The generations of a data directory, and the rule that tells whether the directory went back in time. Pure.
+//! The generations of a data directory, and the rule that detects a rollback of the directory. Performs no
+//! I/O.
 
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-/// How many runs a lineage keeps. A generation from before the oldest one is not checked.
+/// Maximum number of runs in a lineage. Generations older than the oldest run are not checked.
 const MAX_RUNS: usize = 64;
-/// How far the sequence jumps after a restore: past every generation of the branch that was lost.
+/// Sequence increment after a restore, large enough to skip every generation of the lost branch.
 const RESTORE_JUMP: u64 = 1 << 32;
 
 /// One state of a data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Generation {
-    /// Increases over the whole life of the directory.
+    /// Increases over the lifetime of the directory.
     pub(super) sequence: u64,
-    /// The random id of the process that wrote it. A restored directory reaches the same sequence numbers again, but
-    /// under another id.
+    /// The random id of the process that wrote this generation. A restored directory reaches the same
+    /// sequence numbers again, but under a different id.
     pub(super) run: u64,
 }
 
@@ -31,7 +32,7 @@ pub(super) struct Lineage {
 }
 
 impl Lineage {
-    /// The current generation; `None` before the first one.
+    /// Returns the current generation, or `None` before the first one.
     pub(super) fn current(&self) -> Option<Generation> {
         self.runs.back().map(|last| Generation { sequence: self.sequence, run: last.run })
     }
@@ -48,14 +49,15 @@ impl Lineage {
         }
     }
 
-    /// Whether the directory descends from a generation that another node remembers.
+    /// Returns whether the directory descends from a generation that another node has recorded.
     pub(super) fn contains(&self, remembered: Generation) -> bool {
         let run = self.runs.iter().rev().find(|first| first.sequence <= remembered.sequence);
         remembered.sequence < self.checked_from
             || (remembered.sequence <= self.sequence && run.is_some_and(|first| first.run == remembered.run))
     }
 
-    /// Starts again above a lost sequence number, so that other nodes do not report the same restore again.
+    /// Restarts the lineage above a lost sequence number, so that other nodes do not report the same restore
+    /// again.
     pub(super) fn restart_after(&mut self, lost: u64, run: u64) {
         let sequence = self.sequence.max(lost).saturating_add(RESTORE_JUMP);
         *self = Lineage { runs: [Generation { sequence, run }].into(), sequence, checked_from: sequence };
@@ -86,7 +88,7 @@ mod tests {
     fn a_copy_lacks_later_generations_however_long_it_runs() {
         for copied in [&[][..], &[1], &[1, 1, 2]] {
             let copy = advanced(Lineage::default(), copied);
-            // The original goes on in the same process, or is restarted.
+            // The original continues in the same process, or is restarted.
             for later in [2, 3] {
                 let remembered = advanced(copy.clone(), &[later]).current().unwrap();
                 assert!(!copy.contains(remembered));

@@ -1,6 +1,7 @@
-//! The state that a node keeps about restores: which peers it has compared generations with, and what is left to recover.
+//! A node's state for restore handling: the peers it has compared generations with, and the remaining
+//! recovery work.
 //!
-//! Nothing here runs by itself: `comparison.rs` has the tasks.
+//! This module runs no tasks; they are in `comparison.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -21,17 +22,17 @@ use crate::replication::mst::MST_MESSAGE;
 use crate::replication::raft::{RAFT_MESSAGE, RaftRouter, RestoredGroups};
 use crate::runtime::{Runtime, unix_ms};
 
-/// Probes that may wait for an answer. More are refused, and their senders ask again.
+/// Maximum number of queued probes. Further probes are rejected, and their senders retry.
 const PROBE_QUEUE: usize = 1024;
-/// How many starts of one peer stay admitted: messages of an earlier start may still arrive.
+/// Number of epochs of a peer that remain admitted, because messages from an earlier epoch may still arrive.
 const ADMITTED_STARTS: usize = 4;
 /// Forks that are detected within this time of an incident belong to it.
 const SAME_INCIDENT_MS: u64 = 10 * 60 * 1000;
 
-/// Guards a node against its own data directory going back in time, and against those of its peers. One per node.
+/// Protects a node against a rollback of its own data directory or of a peer's. One per node.
 ///
-/// The owner passes every incoming message through [`VolumeGuard::admit`], runs [`VolumeGuard::run`], and calls
-/// [`VolumeGuard::quarantine`] at the start and after each [`VolumeGuard::changed`].
+/// The owner passes every incoming message through [`VolumeGuard::admit`], runs [`VolumeGuard::run`], and
+/// calls [`VolumeGuard::quarantine`] at startup and after each [`VolumeGuard::changed`].
 #[derive(Debug)]
 pub struct VolumeGuard {
     pub(super) links: Arc<Links>,
@@ -52,22 +53,22 @@ pub struct VolumeGuard {
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) ledger: Ledger,
-    /// The ledger as it is on disk. Only its generation is reported to peers.
+    /// The persisted ledger. Only its generation is reported to peers.
     pub(super) saved: Ledger,
-    /// A restore was detected, and the replicas that run do not know yet.
+    /// Whether a restore was detected and the running replicas have not been notified yet.
     pub(super) exposed: bool,
-    /// The clocks of the restored `mst` and `eventual` replicas that wait for another replica.
+    /// The clocks of the restored `mst` and `eventual` replicas that are waiting for another replica.
     pub(super) waiting: BTreeMap<GroupId, u64>,
 }
 
-/// What is known of another node's process.
+/// The known state of a peer's process.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The starts whose replication messages are accepted, newest last.
+    /// The epochs whose replication messages are accepted, newest last.
     admitted: VecDeque<u64>,
-    /// A start that has sent a message, and is not admitted yet.
+    /// An epoch that has sent a message but is not yet admitted.
     pub(super) unchecked: Option<u64>,
-    /// It runs a version that keeps no generations.
+    /// Whether the peer runs a version that does not track generations.
     pub(super) is_legacy: bool,
 }
 
@@ -82,10 +83,11 @@ impl Peer {
 }
 
 impl VolumeGuard {
-    /// Reads the ledger in a node's data directory. Call it before a replica of `router` starts. Waits for the disk.
+    /// Reads the ledger in a node's data directory. Call it before any replica of `router` starts. Blocks on
+    /// disk I/O.
     ///
     /// # Errors
-    /// When the disk fails. A damaged ledger counts as an empty one, which peers report as a restore.
+    /// Fails on a disk error. A corrupt ledger is treated as empty, which peers then report as a restore.
     pub fn open<R: Runtime>(disk: Arc<dyn Disk>, dir: &Path, router: &RaftRouter<R>) -> Result<Arc<Self>> {
         let (links, groups) = (router.links().clone(), router.restored().clone());
         let (files, ledger) = LedgerFiles::open(disk, dir, NodeId(links.me().0))?;
@@ -111,8 +113,8 @@ impl VolumeGuard {
         }))
     }
 
-    /// Returns a message that the node may handle. Takes those of this module, and refuses replication messages from a
-    /// process that has not compared generations with this one yet. Never blocks.
+    /// Returns the message if the node may handle it. Consumes the messages of this module, and rejects
+    /// replication messages from a process that has not yet compared generations with this one. Never blocks.
     pub fn admit(&self, incoming: Incoming) -> Option<Incoming> {
         let is_admitted = self.is_admitted(incoming.from, incoming.epoch);
         match incoming.payload.first() {
@@ -136,7 +138,7 @@ impl VolumeGuard {
         false
     }
 
-    /// Always replies: a request that is dropped makes this node look like an earlier version.
+    /// Always replies, because a dropped request makes this node look like an earlier version.
     fn receive(&self, incoming: Incoming, is_admitted: bool) {
         let Some(reply) = incoming.reply else { return };
         match message::decode(&incoming.payload) {
@@ -174,8 +176,8 @@ impl VolumeGuard {
         }
     }
 
-    /// Checks this directory against the generation that a peer remembers. Returns whether the peer may rely on the
-    /// replicas here.
+    /// Checks this directory against the generation that a peer has recorded. Returns whether the peer may
+    /// rely on the local replicas.
     pub(super) fn check(&self, peer: PeerId, remembered: Option<Generation>) -> bool {
         let mut state = self.state();
         let lost = remembered.filter(|remembered| !state.ledger.lineage.contains(*remembered));
@@ -184,13 +186,13 @@ impl VolumeGuard {
             self.set_restored(
                 &mut state,
                 lost.sequence,
-                &format!("node {name} has seen a later state of it"),
+                &format!("node {name} has seen a later state of the directory"),
             );
         }
         !state.exposed
     }
 
-    /// Treats the directory as restored because an operator says so.
+    /// Treats the directory as restored at an operator's request.
     pub fn declare_restored(&self) {
         self.set_restored(&mut self.state(), 0, "the operator has marked it as restored");
     }
@@ -209,13 +211,13 @@ impl VolumeGuard {
         Incident { unix_ms: unix_ms((self.wall_clock)()), reason, lost: BTreeSet::new() }
     }
 
-    /// Completes when a restore or a fork was detected, or a replica has recovered. For one caller.
+    /// Completes when a restore or fork is detected, or a replica has recovered. Supports a single caller.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// After a restore was detected: marks all groups as restored, and awaits `stop`, which must take the replicas that run
-    /// out of their groups. No further peer is admitted until then. Does nothing at other times.
+    /// If a restore was detected, marks all groups as restored and awaits `stop`, which must remove the
+    /// running replicas from their groups. No further peer is admitted until then. Otherwise does nothing.
     pub async fn quarantine(&self, stop: impl Future<Output = ()>) {
         if self.state().exposed {
             self.groups.insert_all();
@@ -225,24 +227,25 @@ impl VolumeGuard {
         }
     }
 
-    /// Whether the replica of a group must rejoin it before it counts.
+    /// Returns whether the replica of a group must rejoin the group before it counts.
     pub fn is_restored(&self, group: GroupId) -> bool {
         self.groups.contains(group)
     }
 
-    /// What is left to do, and the last incident.
+    /// Returns the remaining recovery work and the last incident.
     pub fn recovery(&self) -> RecoveryState {
         self.state().ledger.recovery.clone()
     }
 
-    /// Notes that the replica of a group counts again.
+    /// Records that the replica of a group has rejoined.
     pub fn set_rejoined(&self, group: GroupId) {
         self.groups.remove(group);
         self.state().ledger.recovery.rebuilding.remove(&group);
         self.changed.notify_one();
     }
 
-    /// Ends the recovery from a restore if none of `placed`, all groups with a replica here, is left.
+    /// Finishes the recovery from a restore once all groups in `placed` have rejoined. `placed` lists all
+    /// groups with a local replica.
     pub fn finish_restore(&self, mut placed: impl Iterator<Item = GroupId>) {
         let mut state = self.state();
         if !state.ledger.recovery.restored || state.exposed || placed.any(|group| self.is_restored(group)) {
@@ -252,7 +255,7 @@ impl VolumeGuard {
         self.groups.retain_only(state.ledger.recovery.rebuilding.clone());
     }
 
-    /// Notes that the replica of a group holds a history that the group has abandoned.
+    /// Records that the replica of a group holds a history that the group has abandoned.
     pub fn set_forked(&self, group: GroupId) {
         let mut state = self.state();
         let recovery = &mut state.ledger.recovery;
@@ -269,7 +272,7 @@ impl VolumeGuard {
         self.set_lost(group);
     }
 
-    /// Notes that the forked replica of a group was deleted. The next one starts as restored.
+    /// Records that the forked replica of a group was deleted. Its replacement starts as restored.
     pub fn set_discarded(&self, group: GroupId) {
         self.groups.insert(group);
         let recovery = &mut self.state().ledger.recovery;
@@ -277,7 +280,7 @@ impl VolumeGuard {
         recovery.rebuilding.insert(group);
     }
 
-    /// Notes that a group may have lost acknowledged writes.
+    /// Records that a group may have lost acknowledged writes.
     pub fn set_lost(&self, group: GroupId) {
         if let Some(incident) = &mut self.state().ledger.recovery.incident {
             incident.lost.insert(group);
@@ -285,18 +288,18 @@ impl VolumeGuard {
         self.set_renumbered(group);
     }
 
-    /// Notes that revisions of a group will be used again, so that its collection needs a new incarnation.
+    /// Records that revisions of a group will be reused, so its collection needs a new incarnation.
     pub fn set_renumbered(&self, group: GroupId) {
         self.state().ledger.recovery.renew.insert(group);
         self.changed.notify_one();
     }
 
-    /// Notes that the collection of a group has a new incarnation, or needs none.
+    /// Records that the collection of a group has a new incarnation, or does not need one.
     pub fn set_renewed(&self, group: GroupId) {
         self.state().ledger.recovery.renew.remove(&group);
     }
 
-    /// The sequence numbers that are on disk: the own one, or the one that is remembered of a peer.
+    /// Returns the persisted sequence number of `node`, which is either this node or a peer.
     #[cfg(feature = "sim")]
     pub(crate) fn saved_sequence(&self, node: u64) -> u64 {
         let saved = &self.state().saved;
@@ -305,16 +308,16 @@ impl VolumeGuard {
         generation.map_or(0, |generation| generation.sequence)
     }
 
-    /// Whether a restart would find nothing left to recover.
+    /// Returns whether a restart would find nothing left to recover.
     #[cfg(feature = "sim")]
     pub(crate) fn has_saved_recovery(&self) -> bool {
         self.state().saved.recovery.is_complete()
     }
 
-    /// Makes the ledger durable, if it has changed. Waits for the disk.
+    /// Persists the ledger if it has changed. Blocks on disk I/O.
     ///
     /// # Errors
-    /// When the disk fails. Peers are then still told the previous generation.
+    /// Fails on a disk error. The previous generation is then still reported to peers.
     pub fn save(&self) -> Result<()> {
         let mut files = self.files.lock().unpoisoned();
         let state = self.state();

@@ -1,7 +1,8 @@
-//! What a node stores about restores: its own lineage, the generations of its peers, and the recovery in progress.
+//! A node's persistent state for restore handling: its own lineage, the generations of its peers, and the
+//! recovery in progress.
 //!
-//! The ledger is written in place to two files in turn, so a save is one `fdatasync` and needs no free space. A torn write
-//! leaves the other file valid.
+//! The ledger is written in place, alternating between two files, so a save is one `fdatasync` and needs no
+//! free space. A torn write leaves the other file valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,11 +16,11 @@ use crate::object::{GroupId, NodeId};
 use crate::{Error, Result};
 
 const FILES: [&str; 2] = ["generation.0", "generation.1"];
-/// Checksum, length and serial number.
+/// Size of the header: checksum, length and serial number.
 const HEADER_BYTES: usize = 16;
-/// A record is padded to a multiple of this, so that its file seldom grows.
+/// Records are padded to a multiple of this size, so that the files rarely grow.
 const BLOCK_BYTES: usize = 4096;
-/// A larger file is damaged.
+/// Maximum size of a valid file.
 const MAX_BYTES: u64 = 16 << 20;
 
 /// The contents of the ledger.
@@ -32,37 +33,38 @@ pub(super) struct Ledger {
     pub(super) recovery: RecoveryState,
 }
 
-/// What is left to do after a restore. It survives restarts.
+/// The remaining recovery work after a restore. It survives restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RecoveryState {
-    /// The directory went back in time, and not all of its replicas have rejoined their groups yet.
+    /// Whether the directory was rolled back and some of its replicas have not yet rejoined their groups.
     pub restored: bool,
-    /// Groups whose replica here holds a history that the group has abandoned. It is deleted before it starts again.
+    /// Groups whose local replica holds a history that the group has abandoned. The replica is deleted before
+    /// it starts again.
     pub discard: BTreeSet<GroupId>,
-    /// Groups whose replica was discarded, and has not caught up yet.
+    /// Groups whose replica was discarded and has not yet caught up.
     pub rebuilding: BTreeSet<GroupId>,
-    /// Groups whose revisions went back: their collections need a new incarnation.
+    /// Groups whose revisions were rolled back. Their collections need a new incarnation.
     pub renew: BTreeSet<GroupId>,
     /// The last restore or fork that this node detected.
     pub incident: Option<Incident>,
 }
 
 impl RecoveryState {
-    /// Whether nothing is left to do.
+    /// Returns whether no recovery work remains.
     pub fn is_complete(&self) -> bool {
         !self.restored && self.discard.is_empty() && self.rebuilding.is_empty() && self.renew.is_empty()
     }
 }
 
-/// A restore or fork, as it is shown to operators.
+/// A restore or fork, as reported to operators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Incident {
-    /// When it was detected.
+    /// The time of detection.
     pub unix_ms: u64,
-    /// What was detected.
+    /// A description of the incident.
     pub reason: String,
     /// The groups that may have lost acknowledged writes.
     pub lost: BTreeSet<GroupId>,
@@ -73,15 +75,15 @@ pub struct Incident {
 pub(super) struct LedgerFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// The serial number of the newest record on disk. The next one goes to the other file.
+    /// The serial number of the newest record on disk. The next record is written to the other file.
     serial: u64,
-    /// The files that this process has written, and whose names are durable.
+    /// The files that this process has written. Their directory entries are durable.
     open: [Option<Arc<dyn DiskFile>>; 2],
 }
 
 impl LedgerFiles {
-    /// Reads the newest valid record. Without one, or when it belongs to another node id, the ledger is empty. Waits for
-    /// the disk.
+    /// Reads the newest valid record. The ledger is empty if there is none, or if the record belongs to
+    /// another node id. Blocks on disk I/O.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, node: NodeId) -> Result<(Self, Ledger)> {
         let mut records = Vec::new();
         for name in FILES {
@@ -98,7 +100,7 @@ impl LedgerFiles {
         Ok((LedgerFiles { disk, dir: dir.to_owned(), serial, open: [None, None] }, ledger))
     }
 
-    /// Stores the ledger; durable when it returns. After an error the previous record is still valid.
+    /// Stores the ledger, which is durable on return. After an error the previous record is still valid.
     pub(super) fn save(&mut self, ledger: &Ledger) -> Result<()> {
         let serial = self.serial.saturating_add(1);
         let slot = usize::from(serial % 2 == 1);
@@ -122,7 +124,7 @@ fn read(file: &dyn DiskFile) -> Result<Option<(u64, Ledger)>> {
     file.read_at(&mut bytes, 0)?;
     let record = decode(&bytes);
     if record.is_some() {
-        // A process that was killed may not have synced it, and the next save overwrites the other file.
+        // A killed process may not have synced this record, and the next save overwrites the other file.
         file.sync_data()?;
     }
     Ok(record)

@@ -1,4 +1,4 @@
-//! The messages about restored directories: one byte for the family, then JSON.
+//! Messages for restore handling: one byte for the message family, followed by JSON.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use crate::state::Position;
 /// First byte of every message of this module on a link.
 pub const VOLUME_MESSAGE: u8 = 7;
 
-/// How long a peer may take to answer.
+/// Timeout of a request to a peer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
-/// How the links of an earlier version refuse a message of a family that it does not know.
+/// The reason with which an earlier version rejects a message of an unknown family.
 const UNKNOWN_FAMILY: &str = "the request was dropped";
 
-/// What one node asks another.
+/// A request from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Request {
     /// Compares generations. The reply is a [`Compared`].
     Compare(Generations),
-    /// Asks about a replica. The reply is a [`ReplicaState`].
+    /// Queries the state of a replica. The reply is a [`ReplicaState`].
     Probe(Probe),
 }
 
-/// What two nodes know of each other's directories.
+/// The generations that two nodes exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Generations {
     /// The sender's last durable generation.
@@ -42,19 +42,19 @@ pub(super) struct Generations {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Compared {
     pub(super) generations: Generations,
-    /// False while the sender has detected a restore, and its replicas do not know yet.
+    /// False while the sender has detected a restore but has not yet notified its replicas.
     pub(super) safe: bool,
 }
 
-/// A question about the replica of a group.
+/// A query about the replica of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Probe {
-    /// Does it lead, as confirmed by a quorum?
+    /// Whether the replica is the leader, as confirmed by a quorum.
     Leader { group: GroupId },
-    /// Which entry has it applied at this index?
+    /// The entry that the replica has applied at this index.
     Entry { group: GroupId, index: u64 },
-    /// Can it take the entries of a restored `mst` or `eventual` replica?
+    /// Whether the replica can accept the entries of a restored `mst` or `eventual` replica.
     Heir { group: GroupId },
 }
 
@@ -62,26 +62,26 @@ pub(super) enum Probe {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum ReplicaState {
-    /// There is no such replica, or it cannot tell.
+    /// The replica does not exist or cannot answer the query.
     Unknown,
-    /// It does not lead, or no quorum confirms that it does.
+    /// The replica is not the leader, or no quorum confirms its leadership.
     NotLeader,
-    /// It leads, and its log ends at `last`.
+    /// The replica is the leader, and its log ends at `last`.
     Leader { replica: ReplicaId, last: Position },
     /// The hash of the entry.
     Entry { hash: u64 },
-    /// It runs, and may have removed the tombstones up to this time.
+    /// The replica is running, and may have removed tombstones up to this time.
     Running { retired: u64 },
-    /// It was restored too. Its logical clock tells how recent its copy is.
+    /// The replica was also restored. Its logical clock indicates how recent its copy is.
     Restored { clock: u64 },
 }
 
-/// Why a request has no reply.
+/// The reason why a request got no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NoReply {
     /// The peer runs a version without these messages.
     Unsupported,
-    /// It may answer next time.
+    /// The request failed, but a retry may succeed.
     Failed,
 }
 

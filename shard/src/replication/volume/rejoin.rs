@@ -1,6 +1,8 @@
-//! How the replicas of a restored directory rejoin their groups, and how a replica finds out that its group has forked.
+//! Rejoins the replicas of a restored directory to their groups, and detects that a replica's group has
+//! forked.
 //!
-//! Futures are boxed where the compiler cannot see through those of the runtime that they may move between threads.
+//! Futures are boxed where the compiler cannot prove that they are `Send`, because they await the runtime's
+//! futures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,28 +26,30 @@ use crate::runtime::Runtime;
 use crate::state::Position;
 use crate::{Error, Result};
 
-/// The pause between two attempts.
+/// Delay between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// How often the entry of a replica is compared while the leader cannot tell its own.
+/// Maximum number of attempts to obtain the leader's entry for comparison.
 const ENTRY_ATTEMPTS: u32 = 10;
 
-/// What becomes of the data of a restored `mst` or `eventual` replica.
+/// The disposition of the data of a restored `mst` or `eventual` replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Salvage {
-    /// Another replica has all of its entries that are still valid. Delete it: it may hold keys whose tombstones are gone.
+    /// Another replica has all of its valid entries. Delete the data, because it may contain keys whose
+    /// tombstones have been removed.
     Discard {
-        /// The replica that has them.
+        /// The replica that has the entries.
         heir: ReplicaRecord,
     },
-    /// No replica has a more recent state. It continues with what it has.
+    /// No replica has a more recent state. The replica continues with its existing data.
     Keep,
 }
 
 impl VolumeGuard {
     /// Completes when a restored Raft replica has caught up.
     ///
-    /// The replica may have voted in terms, and acknowledged entries, that it no longer knows of. So it answers no leader
-    /// until one is confirmed by a quorum without it, and votes again only when it has that leader's whole log.
+    /// The replica may have lost votes that it cast and entries that it acknowledged. So it replies to no
+    /// leader until a quorum that excludes it confirms one, and votes again only once it has that leader's
+    /// complete log.
     pub fn rejoin<'a, R: Runtime>(&'a self, raft: &'a RaftShard<R>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             while raft.is_incomplete() {
@@ -59,8 +63,8 @@ impl VolumeGuard {
         })
     }
 
-    /// The confirmed leader of a group and the end of its log. All nodes are asked: the members that a restored replica
-    /// knows may all have been replaced since.
+    /// Returns the confirmed leader of a group and the end of its log. Queries all nodes, because all members
+    /// that a restored replica knows may have been replaced.
     async fn find_leader(&self, group: GroupId) -> Option<(Option<ReplicaId>, Position)> {
         let connected = self.links.peers();
         let probe = Probe::Leader { group };
@@ -71,12 +75,13 @@ impl VolumeGuard {
                 return Some((Some(replica), last));
             }
         }
-        // A leader of an earlier version cannot be asked, and is trusted as that version would trust it.
+        // A leader running an earlier version cannot be queried, so it is trusted as that version would trust
+        // it.
         connected.keys().any(|peer| self.is_legacy(*peer)).then_some((None, Position { term: 0, index: 0 }))
     }
 
-    /// Completes when a Raft replica turns out to hold committed entries that its group has abandoned. The replica must then
-    /// be deleted. Call it right after the replica has started.
+    /// Completes when a Raft replica is found to hold committed entries that its group has abandoned. The
+    /// replica must then be deleted. Call it immediately after starting the replica.
     pub fn forked<'a, R: Runtime>(&'a self, raft: &'a RaftShard<R>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             tokio::select! {
@@ -93,7 +98,7 @@ impl VolumeGuard {
         loop {
             match raft.next_fork().await {
                 Fork::Abandoned => return,
-                // The sender may be the one that was left behind: only a quorum can tell.
+                // The sender may be the stale replica. Only a quorum can decide.
                 Fork::Disputed { leader, term } => {
                     let confirmed = self.find_leader(raft.group()).await;
                     if confirmed.is_some_and(|(replica, last)| replica == Some(leader) && last.term == term) {
@@ -105,8 +110,9 @@ impl VolumeGuard {
         }
     }
 
-    /// Compares the last entry that the replica had at its start with that of its leader. A restored voter can elect a second
-    /// leader in one term, and Raft takes entries with equal term and index for equal.
+    /// Compares the replica's last entry at startup with the leader's entry at that index. A restored voter
+    /// can elect a second leader in the same term, and Raft assumes that entries with the same term and index
+    /// are identical.
     async fn differs_from_leader<R: Runtime>(&self, raft: &RaftShard<R>) -> bool {
         let Some(Position { index, .. }) = raft.last_entry_at_start() else { return false };
         raft.wait_for_commit(index).await;
@@ -127,13 +133,14 @@ impl VolumeGuard {
         false
     }
 
-    /// Hands the entries of a restored `mst` or `eventual` replica, which does not run, to another replica. That one takes
-    /// only entries that are newer than the tombstones that it has removed.
+    /// Hands the entries of a stopped, restored `mst` or `eventual` replica to another replica. The recipient
+    /// accepts only entries that are newer than the tombstones it has removed.
     ///
-    /// `quorum` is how many of the other replicas must answer.
+    /// `quorum` is the number of other replicas that must reply.
     ///
     /// # Errors
-    /// [`Error::Unavailable`] while too few replicas answer, or a more recent one has not started. Try again.
+    /// [`Error::Unavailable`] while too few replicas reply, or a more recent replica has not started. The
+    /// caller should retry.
     pub fn salvage<'a, R: Runtime>(
         &'a self,
         router: &'a MstRouter,
@@ -166,10 +173,11 @@ impl VolumeGuard {
         })
     }
 
-    /// Fills the empty data of a discarded replica from `heir`, so that it does not serve before it has the keys.
+    /// Fills the empty data layer of a discarded replica from `heir`, so that the replica does not serve
+    /// before it has the keys.
     ///
     /// # Errors
-    /// When `heir` does not answer, or the data layer fails. Start again with [`VolumeGuard::salvage`].
+    /// Fails if `heir` does not reply or the data layer fails. Start over with [`VolumeGuard::salvage`].
     pub fn refill<'a, R: Runtime>(
         &'a self,
         router: &'a MstRouter,
@@ -191,7 +199,7 @@ impl VolumeGuard {
     }
 }
 
-/// Who gets the entries of a restored replica.
+/// The recipient of the entries of a restored replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Heir {
     Replica(ReplicaRecord),
@@ -199,7 +207,8 @@ enum Heir {
     NotYet,
 }
 
-/// The running replica that knows of the most deletions. If all replicas were restored, the most recent copy starts first.
+/// Chooses the running replica that knows of the most deletions. If all replicas were restored, the most
+/// recent copy starts first.
 fn choose_heir(
     own: (u64, ReplicaId),
     states: &BTreeMap<ReplicaRecord, ReplicaState>,

@@ -1,4 +1,4 @@
-//! Expiry: the serving replica proposes to delete the keys whose deadline has passed, by log time.
+//! Expiry: the serving replica proposes deleting the keys whose deadline has passed in log time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use crate::runtime::Runtime;
 use crate::shard::deadline::EarliestDeadline;
 use crate::state::{Due, Upkeep};
 
-/// The most keys of one command.
+/// Maximum number of keys per command.
 const EXPIRE_KEYS: usize = 500;
 
-/// Deletes expired keys, as long as this replica serves.
+/// Deletes expired keys while this replica is serving.
 pub(super) struct Expiry {
     replica: Replica,
     encoder: Arc<ReplyEncoder>,
     earliest: Arc<EarliestDeadline>,
-    /// All deadlines before this one were handled, but for those that [`EarliestDeadline`] was told of since.
+    /// All deadlines before this time were handled, except those recorded in [`EarliestDeadline`] since.
     swept_unix_ms: u64,
-    /// The same for each clock that a step of log time left, by the log time after the step.
+    /// The same bound for each clock created by a step of log time, keyed by the log time after the step.
     swept_by_clock: BTreeMap<u64, u64>,
 }
 
@@ -30,14 +30,14 @@ impl Expiry {
         Expiry { replica, encoder, earliest, swept_unix_ms: 0, swept_by_clock: BTreeMap::new() }
     }
 
-    /// Forgets which deadlines were handled: others served meanwhile.
+    /// Resets the record of handled deadlines, because other replicas served in the meantime.
     pub(super) fn restart(&mut self) {
         self.swept_unix_ms = 0;
         self.swept_by_clock.clear();
         self.retry();
     }
 
-    /// Has the next run look at the state, whatever was noted.
+    /// Makes the next run inspect the state, regardless of the recorded deadlines.
     pub(super) fn retry(&self) {
         self.earliest.expect(0);
     }
@@ -50,7 +50,7 @@ impl Expiry {
             return self.expire_by_clock::<R>(time).await;
         }
         while let Some(earliest) = self.earliest.take_due(self.replica.log_time().unix_ms) {
-            // A merged key may have been expired already when it came.
+            // A merged key may already have been expired on arrival.
             let (now, from) = (self.replica.log_time().unix_ms, self.swept_unix_ms.min(earliest));
             let bounds = self.expire_between::<R>(from, now).await?;
             let next = self.replica.read::<R, _>(move |view| view.due(from, u64::MAX, 1)).await?.pop();
@@ -61,7 +61,7 @@ impl Expiry {
             if let Some(next) = &next {
                 self.earliest.expect(next.expires_unix_ms);
             }
-            // Log time may be behind where the command is applied: the key is deleted later.
+            // Log time may lag where the command is applied. The key is then deleted later.
             if next.is_some() && next == bounds.map(|(first, _)| first) {
                 break;
             }
@@ -70,8 +70,9 @@ impl Expiry {
         Ok(())
     }
 
-    /// Deletes the keys with a deadline within the bounds; returns the first and the last. Each page continues behind the one
-    /// before: a scan from the deadline on would read over all deleted rows again.
+    /// Deletes the keys with a deadline within the bounds, and returns the first and the last. Each page
+    /// continues after the previous one, because a scan from the deadline would pass over all deleted rows
+    /// again.
     async fn expire_between<R: Runtime>(&self, from: u64, now: u64) -> Result<Option<(Due, Due)>> {
         let mut due = self.replica.read::<R, _>(move |view| view.due(from, now, EXPIRE_KEYS)).await?;
         let (first, mut last) = (due.first().cloned(), None);
@@ -86,7 +87,8 @@ impl Expiry {
         Ok(first.zip(last))
     }
 
-    /// The same after steps of log time. Each of its clocks continues from the time of the clock before it.
+    /// Deletes expired keys after log time has stepped. Each clock continues from the time of the previous
+    /// clock.
     async fn expire_by_clock<R: Runtime>(&mut self, time: LogTime) -> Result<()> {
         let time = Arc::new(time);
         let (noted, mut behind) = (self.earliest.take(), 0);
@@ -100,7 +102,7 @@ impl Expiry {
         Ok(())
     }
 
-    /// Deletes the keys with a deadline within the bounds, but for those that go by an earlier clock.
+    /// Deletes the keys with a deadline within the bounds, except those governed by an earlier clock.
     async fn expire_of_clock<R: Runtime>(
         &self,
         time: &Arc<LogTime>,

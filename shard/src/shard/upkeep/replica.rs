@@ -1,4 +1,4 @@
-//! How the upkeep reads the state of its replica, and changes it by commands.
+//! The upkeep's access to its replica: reading the state and proposing commands.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use crate::runtime::Runtime;
 use crate::state::{Command, ObjectView, Operation, Upkeep};
 use crate::{Error, Result};
 
-/// How long one command of the upkeep may take before it is tried again.
+/// Timeout after which an upkeep command is retried.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The replica that is looked after.
+/// The replica being maintained.
 #[derive(Clone)]
 pub(super) struct Replica(pub(super) Arc<dyn ShardState>);
 
