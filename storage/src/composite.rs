@@ -1,9 +1,9 @@
-//! The storage of a node: the three layers behind one configuration, with their health and metrics. `directory.rs` lists
-//! what is on the disk.
+//! The storage of a node: the three layers behind one configuration, with their health and metrics.
+//! `directory.rs` describes the on-disk layout.
 //!
-//! Every layer that it hands out is metered: calls are counted, and an error that says something of the
-//! layer, and not of its caller, changes its health at once. It starts no thread: whoever owns it calls
-//! [`CompositeStorage::check`] from time to time.
+//! Every layer that it returns is metered: calls are counted, and an error caused by the layer rather than by
+//! its caller changes its health immediately. It starts no thread: the owner must call
+//! [`CompositeStorage::check`] periodically.
 
 pub(crate) mod aside;
 mod ballast;
@@ -54,12 +54,12 @@ use crate::snapshot::{FileSnapshots, MemorySnapshots, RaftSnapshotStorage, check
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Below this a disk is a small one: the log takes no more of it than it must.
+/// On a disk smaller than this, the log uses as little space as possible.
 const SMALL_DISK: u64 = 2 << 30;
-/// The largest command of a client fits into a segment of this size.
+/// A segment size that still holds the largest client command.
 const SMALL_SEGMENT: u64 = 40 << 20;
 
-/// What the memtables of one replica need of the node's write buffers: most replicas are idle, and hold nothing there.
+/// Share of the node's write buffers required per replica. Most replicas are idle and have empty memtables.
 pub const REPLICA_WRITE_BUFFER_BYTES: u64 = 64 << 10;
 
 /// The storage of a node.
@@ -85,7 +85,7 @@ pub struct CompositeStorage {
     dir: PathBuf,
     options: CompositeOptions,
     log: Arc<dyn AppendOnlyLogStorage>,
-    /// Of the data backend `fjall`.
+    /// The engine, if the data backend is `fjall`.
     engine: Option<Arc<FjallEngine>>,
     shards: Mutex<BTreeMap<(GroupId, u64), shard::Open>>,
     locks: ReplicaLocks,
@@ -101,12 +101,12 @@ impl fmt::Debug for CompositeStorage {
 }
 
 impl CompositeStorage {
-    /// Opens the data directory of a node, made when absent. Waits for the disk. The data backend
-    /// `fjall` keeps its own files on the disk of the operating system, whatever `disk` is.
+    /// Opens the data directory of a node, creating it if absent. Blocks on disk I/O. The data backend
+    /// `fjall` always keeps its files on the real file system, regardless of `disk`.
     ///
     /// # Errors
-    /// [`Error::Locked`] while another process has it; [`Error::Options`] for options that a layer does
-    /// not take, and for a directory that other backends wrote, saying what to do; or what a layer answers.
+    /// [`Error::Locked`] if another process holds the directory; [`Error::Options`], with advice, if a layer
+    /// rejects the options or other backends wrote the directory; or any error from a layer.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -154,27 +154,28 @@ impl CompositeStorage {
         }))
     }
 
-    /// What it was opened with.
+    /// Returns the options that the storage was opened with.
     pub fn options(&self) -> &CompositeOptions {
         &self.options
     }
 
-    /// The disk under its own files.
+    /// Returns the underlying disk.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
 
-    /// The log of all groups.
+    /// Returns the log shared by all groups.
     pub fn log(&self) -> &Arc<dyn AppendOnlyLogStorage> {
         &self.log
     }
 
-    /// Opens the layers of one replica, made when absent. Waits for the disk. A replica whose layers
-    /// are all still held by somebody is handed out again.
+    /// Opens the layers of one replica, creating them if absent. Blocks on disk I/O. If all layers of the
+    /// replica are still in use, returns those.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] when its log or data are damaged, [`Error::Refused`] when a repair gave it up,
-    /// [`Error::Full`] when the disk has too few inodes for a new one, or what a layer answers.
+    /// [`Error::Corrupt`] if the log or data of the replica are corrupt, [`Error::Refused`] if a repair
+    /// abandoned the replica, [`Error::Full`] if the disk has too few inodes for a new replica, or any error
+    /// from a layer.
     pub fn shard(&self, group: GroupId, replica: u64) -> Result<ShardStorage> {
         let (lock, others) = self.locks.of(group, replica);
         let _guard = lock.lock().unpoisoned();
@@ -207,19 +208,20 @@ impl CompositeStorage {
         Ok(shard)
     }
 
-    /// How the layers are, as far as is known: who polls compares its `version`. Waits for nothing.
+    /// Returns the last known health of the layers without blocking. Pollers can compare its `version`.
     pub fn health(&self) -> Health {
         self.meter.faults.health()
     }
 
-    /// Writes that wait for room on the disk fail from now on. Called before a node stops, which would wait for them.
+    /// Makes writes fail instead of waiting for free disk space. Call this before a node stops, so that
+    /// shutdown does not wait for them.
     pub fn stop_waiting(&self) {
         if let Some(engine) = &self.engine {
             engine.stop_waiting();
         }
     }
 
-    /// What the layers did since they were opened.
+    /// Returns the metrics of the layers since they were opened.
     pub fn metrics(&self) -> StorageMetrics {
         self.meter.storage.sum()
     }
@@ -227,7 +229,7 @@ impl CompositeStorage {
     /// Makes everything durable and stops the log. Later calls fail with [`Error::Closed`].
     ///
     /// # Errors
-    /// The first error of a layer; the others are closed all the same.
+    /// The first error of a layer. The other layers are still closed.
     pub fn close(&self) -> Result<()> {
         self.stop_waiting();
         let open: Vec<_> = self.shards().values().filter_map(shard::Open::get).collect();
@@ -272,7 +274,8 @@ impl CompositeStorage {
         })
     }
 
-    /// Below so much a replica, memtables would be written before they hold anything worth a table.
+    /// Enforces a minimum write buffer per replica. Below it, memtables would be flushed into uselessly small
+    /// tables.
     fn check_write_buffers(&self, replicas: u64) -> Result<()> {
         let found = self.options.data.options.write_buffer_bytes;
         let least = replicas * REPLICA_WRITE_BUFFER_BYTES;
@@ -291,7 +294,7 @@ impl CompositeStorage {
     }
 }
 
-/// The options of the log for a disk of so many bytes.
+/// Adapts the log options to a disk of `total` bytes.
 fn for_disk(options: &AppendLogOptions, total: u64) -> AppendLogOptions {
     if total >= SMALL_DISK {
         return options.clone();

@@ -1,14 +1,14 @@
 //! The data layer: ordered keyspaces of one shard replica, written in atomic batches and read
 //! through consistent views.
 //!
-//! One writer per shard: [`ApplicationDataStorage::write`] and [`Transaction`] take the writer lock of
-//! the store, one after another. Readers never wait for it, nor it for them. A read transaction is a
-//! [`DataView`]; a write transaction is a [`Transaction`], the same over every store. Rows that follow
-//! from others lie in [`Keyspace::Index`]: those of [`expiry`] and [`index`] begin with a byte below
-//! [`RESERVED_PREFIX_END`], all other first bytes belong to the layers above.
+//! Each shard has one writer at a time: [`ApplicationDataStorage::write`] and [`Transaction`] acquire the
+//! store's writer lock. Readers and the writer never block each other. A read transaction is a [`DataView`];
+//! a write transaction is a [`Transaction`], which is the same for every store. Derived rows are stored in
+//! [`Keyspace::Index`]: those of [`expiry`] and [`index`] start with a byte below [`RESERVED_PREFIX_END`],
+//! and all other first bytes belong to the layers above.
 //!
-//! Shards use views, batches, imports, checkpoints, and the rows of [`expiry`] and [`index`]. Transactions and indexes that
-//! the store maintains by itself are used by tests and `odgm bench storage` only.
+//! Shards use views, batches, imports, checkpoints, and the rows of [`expiry`] and [`index`]. Transactions
+//! and indexes that the store maintains itself are used only by tests and `odgm bench storage`.
 
 mod batch;
 pub mod checkpoint;
@@ -45,7 +45,7 @@ pub use statistics::{Churn, DataStatistics, OperationCounts};
 pub use transaction::{Swap, Transaction};
 pub use writer::{Writer, WriterLock};
 
-/// The ordered keyspaces of a shard replica. Names on disk are final.
+/// The ordered keyspaces of a shard replica. Their on-disk names must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Keyspace {
@@ -60,25 +60,25 @@ pub enum Keyspace {
 }
 
 impl Keyspace {
-    /// All keyspaces, in the order of an export.
+    /// All keyspaces, in export order.
     pub const ALL: [Keyspace; 4] = [Keyspace::Data, Keyspace::Index, Keyspace::History, Keyspace::Meta];
 
-    /// Its place in [`Keyspace::ALL`].
+    /// Returns the index of the keyspace in [`Keyspace::ALL`].
     pub(crate) const fn slot(self) -> usize {
         self as usize - 1
     }
 }
 
-/// Which way a scan goes.
+/// The direction of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Direction {
-    /// By rising key.
+    /// Ascending key order.
     Forward,
-    /// By falling key.
+    /// Descending key order.
     Backward,
 }
 
-/// A key with its value, as scans hand them out.
+/// A key and its value, as returned by scans.
 pub type Row = (Bytes, Bytes);
 
 /// Keys of [`Keyspace::Index`] whose first byte is below this belong to the data layer itself.
@@ -86,70 +86,73 @@ pub const RESERVED_PREFIX_END: u8 = 0x20;
 
 /// The data of one shard replica.
 pub trait ApplicationDataStorage: Send + Sync + Debug {
-    /// A consistent view of all keyspaces as of now; microseconds. A view that is held keeps old
-    /// versions on disk: drop it soon.
+    /// Returns a consistent view of the current state of all keyspaces. Takes microseconds. A view keeps old
+    /// versions on disk, so drop it soon.
     fn view(&self) -> Box<dyn DataView>;
 
-    /// Waits until no other writer is active and excludes the others until the result is dropped. The
-    /// thread that holds it deadlocks when it calls [`ApplicationDataStorage::write`], or installs an
+    /// Waits until no other writer is active, and excludes other writers until the guard is dropped. The
+    /// thread that holds the guard deadlocks if it calls [`ApplicationDataStorage::write`] or installs an
     /// import or a checkpoint. Checkpoints, flushes and readers are not excluded.
     fn lock_writer(&self) -> Writer<'_>;
 
-    /// Applies a batch atomically; visible to the views taken from now on. `writer` is this store's.
-    /// The rows are taken as they are: what follows from them in [`expiry`] and [`index`] is in the
-    /// batch already, as [`Transaction`] sees to.
+    /// Applies a batch atomically. It is visible to all views taken afterwards. `writer` must belong to this
+    /// store. Rows are written as given: the derived rows of [`expiry`] and [`index`] must already be in the
+    /// batch, which [`Transaction`] ensures.
     ///
     /// # Errors
-    /// [`crate::Error::TooLarge`] for a key or value that no store takes, or for more than the memory
-    /// store may hold: nothing changed. After any other failed write the layer is poisoned and takes no
-    /// more.
+    /// [`crate::Error::TooLarge`] if a key or value exceeds the limits, or if the memory store would exceed
+    /// its capacity; nothing is changed. Any other failed write poisons the layer, which then rejects all
+    /// writes.
     fn write_as(&self, writer: &mut Writer<'_>, batch: WriteBatch, durability: Durability) -> Result<()>;
 
-    /// [`ApplicationDataStorage::write_as`] by a writer of its own.
+    /// Acquires the writer lock and calls [`ApplicationDataStorage::write_as`].
     ///
     /// # Errors
-    /// As there.
+    /// See [`ApplicationDataStorage::write_as`].
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         self.write_as(&mut self.lock_writer(), batch, durability)
     }
 
-    /// Waits until all batches written so far survive a loss of power.
+    /// Blocks until all batches written so far would survive a power failure.
     fn sync(&self) -> Result<()>;
 
-    /// Starts to replace everything by an exported stream; see [`DataImport`].
+    /// Starts replacing all data with an exported stream; see [`DataImport`].
     fn import(&self) -> Result<Box<dyn DataImport>>;
 
-    /// Bytes on disk, or in memory.
+    /// Returns the size on disk or in memory, in bytes.
     fn size_bytes(&self) -> u64;
 
-    /// What is held, and what was done since the store was opened.
+    /// Returns statistics on the contents, and on the operations since the store was opened.
     fn statistics(&self) -> DataStatistics;
 
-    /// What was written since the store was opened. Waits for nothing. Zero for a store that keeps no obsolete rows.
+    /// Returns the write volume since the store was opened, without blocking. Zero for a store that keeps no
+    /// obsolete rows.
     fn churn(&self) -> Churn {
         Churn::default()
     }
 
-    /// About how many bytes of the disk the rows take, including deleted and overwritten ones. Zero for a store in memory.
+    /// Returns the approximate disk usage of the rows in bytes, including deleted and overwritten ones. Zero
+    /// for an in-memory store.
     ///
     /// # Errors
-    /// When the files cannot be listed.
+    /// If the files cannot be listed.
     fn stored_bytes(&self) -> Result<u64> {
         Ok(0)
     }
 
-    /// Writes everything that is only in memory and in a journal to its place; durable when it returns.
+    /// Flushes data that is only in memory and in a journal to its permanent location. The data is durable on
+    /// return.
     fn flush(&self) -> Result<()>;
 
-    /// Rewrites the data without what was deleted or overwritten and what no view needs. It takes as long
-    /// as reading and writing all data once; reads and writes go on.
+    /// Rewrites the data, dropping deleted and overwritten rows that no view needs. Takes as long as reading
+    /// and writing all data once; reads and writes continue meanwhile.
     fn compact(&self) -> Result<()>;
 
-    /// Gives room back to the disk that holds nothing any more, without rewriting data. Writes wait for some
-    /// moments, and views keep what they saw.
+    /// Reclaims disk space that no longer holds data, without rewriting any. Writes are blocked briefly;
+    /// existing views are unaffected.
     ///
     /// # Errors
-    /// What the disk answers; the store goes on as it was.
+    /// Any disk error. The store continues unchanged.
     fn give_back(&self) -> Result<()> {
         Ok(())
     }
@@ -160,15 +163,15 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
 
 /// A consistent view: a read transaction.
 pub trait DataView: Send + Sync {
-    /// The value of a key.
+    /// Returns the value of a key.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Whether a key is there.
+    /// Returns whether a key exists.
     fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
         Ok(self.get(keyspace, key)?.is_some())
     }
 
-    /// The values of several keys, in the order asked; read in the order of the keys.
+    /// Returns the values of several keys in the order requested. Reads them in key order.
     fn multi_get(&self, keyspace: Keyspace, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
         let mut order: Vec<usize> = (0..keys.len()).collect();
         order.sort_unstable_by_key(|&at| &keys[at]);
@@ -179,7 +182,7 @@ pub trait DataView: Send + Sync {
         Ok(values)
     }
 
-    /// The rows between the bounds, lazily, in bounded memory.
+    /// Iterates lazily over the rows between the bounds, in bounded memory.
     fn scan<'a>(
         &'a self,
         keyspace: Keyspace,
@@ -188,7 +191,7 @@ pub trait DataView: Send + Sync {
         direction: Direction,
     ) -> Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
 
-    /// A page of rows, and where the next one begins.
+    /// Returns a page of rows and the start of the next page.
     fn page(&self, keyspace: Keyspace, select: &Select) -> Result<Page> {
         let (from, to) = select.bounds();
         Page::gather(self.scan(keyspace, from, to, select.direction), select)
@@ -198,56 +201,60 @@ pub trait DataView: Send + Sync {
     fn export(&self, into: &mut dyn Write) -> Result<()>;
 }
 
-/// A replacement of all data. Until `finish` the old data serves; dropped, it leaves nothing behind.
+/// A pending replacement of all data. The old data is served until `finish`. Dropping the import leaves
+/// nothing behind.
 pub trait DataImport: Send {
-    /// Reads a whole stream that [`DataView::export`] wrote, in bounded memory.
+    /// Reads a complete stream written by [`DataView::export`], in bounded memory.
     fn read(&mut self, from: &mut dyn Read) -> Result<()>;
 
-    /// Switches over: durable and visible when it returns, atomic in a crash.
+    /// Switches to the imported data, atomically even across a crash. The data is durable and visible on
+    /// return.
     fn finish(self: Box<Self>) -> Result<()>;
 }
 
-/// A store that can freeze itself without copying, and go back to such a state.
+/// A store that can checkpoint its state without copying, and restore such a checkpoint.
 pub trait SnapshotCapableStorage: ApplicationDataStorage {
-    /// [`SnapshotCapableStorage::checkpoint_as`] without a name, a position or a time.
+    /// Calls [`SnapshotCapableStorage::checkpoint_as`] without an id, a position or a time.
     ///
     /// # Errors
-    /// As there.
+    /// See [`SnapshotCapableStorage::checkpoint_as`].
     fn checkpoint(&self, target: &Path) -> Result<CheckpointManifest> {
         self.checkpoint_as(target, &CheckpointRequest::default())
     }
 
-    /// Freezes the present state under `target`, a directory that does not exist yet; durable when it
-    /// returns. On the file system of the store by hard links: writes wait for milliseconds; to another
-    /// one the frozen files are copied, and writes wait no longer than that.
+    /// Creates a checkpoint of the current state in `target`, a directory that must not exist yet. It is
+    /// durable on return. On the store's file system the files are hard-linked, which blocks writes for
+    /// milliseconds. For another file system the frozen files are then copied, which does not block writes
+    /// any longer.
     ///
     /// # Errors
-    /// [`crate::Error::Options`] when `target` exists. A failed one leaves nothing under `target`.
+    /// [`crate::Error::Options`] if `target` exists. A failed checkpoint leaves nothing under `target`.
     fn checkpoint_as(&self, target: &Path, request: &CheckpointRequest) -> Result<CheckpointManifest>;
 
-    /// A read-only view of a checkpoint made by this kind of store. Compares the size of every file with
-    /// the manifest; the contents are checked as they are read.
+    /// Opens a read-only view of a checkpoint created by this kind of store. Checks the size of every file
+    /// against the manifest; the contents are verified as they are read.
     ///
     /// # Errors
-    /// [`crate::Error::NotFound`] without a manifest, [`crate::Error::Corrupt`] naming the damaged file.
+    /// [`crate::Error::NotFound`] if there is no manifest; [`crate::Error::Corrupt`], naming the corrupt
+    /// file.
     fn open_checkpoint(&self, target: &Path) -> Result<Box<dyn DataView>>;
 
-    /// Reads every file of a checkpoint and compares its checksum.
+    /// Reads every file of a checkpoint and verifies its checksum.
     ///
     /// # Errors
-    /// As [`SnapshotCapableStorage::open_checkpoint`].
+    /// See [`SnapshotCapableStorage::open_checkpoint`].
     fn verify_checkpoint(&self, target: &Path) -> Result<CheckpointManifest>;
 
-    /// Makes a verified checkpoint the data of this store: durable and visible when it returns, atomic in
-    /// a crash. The checkpoint stays as it is; on one file system nothing is copied. Views keep what
-    /// they saw. Waits for the writer lock.
+    /// Verifies a checkpoint and replaces the store's data with it, atomically even across a crash. The data
+    /// is durable and visible on return. The checkpoint is not modified, and nothing is copied within one
+    /// file system. Existing views are unaffected. Waits for the writer lock.
     ///
     /// # Errors
-    /// As [`SnapshotCapableStorage::verify_checkpoint`]; nothing changed then.
+    /// See [`SnapshotCapableStorage::verify_checkpoint`]. On these errors nothing is changed.
     fn restore(&self, checkpoint: &Path) -> Result<CheckpointManifest>;
 }
 
-/// Whether no key can lie between the bounds; std's maps panic on such ranges.
+/// Returns whether no key can lie between the bounds. The standard library's maps panic on such ranges.
 pub(crate) fn is_empty_range(from: &Bound<Bytes>, to: &Bound<Bytes>) -> bool {
     match (from, to) {
         (Bound::Included(from), Bound::Included(to)) => from > to,

@@ -1,8 +1,8 @@
-//! The disk as own files see it: every byte that this crate writes itself goes through [`Disk`].
+//! The disk abstraction. Every byte that this crate writes itself goes through [`Disk`].
 //!
-//! Two disks: [`RealDisk`], and under feature `testing` `SimDisk`, which loses, tears and reorders
-//! what was not synced. A file's bytes are durable after [`DiskFile::sync_data`]; its *name* is durable
-//! after [`Disk::sync_dir`] of the directory that holds it. Nothing else promises anything.
+//! There are two implementations: [`RealDisk`] and, with the `testing` feature, `SimDisk`, which loses, tears
+//! and reorders unsynced writes. A file's contents are durable after [`DiskFile::sync_data`]; its *name* is
+//! durable after [`Disk::sync_dir`] of its directory. There are no other guarantees.
 
 mod again;
 #[cfg(target_os = "linux")]
@@ -26,56 +26,57 @@ pub use sim::{Fault, SimDisk};
 
 use crate::Result;
 
-/// Bytes that begin at a multiple of this in memory can be given to every disk as they are.
+/// Memory alignment at which every disk accepts a buffer directly.
 pub(crate) const ALIGNED: usize = 4096;
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenMode {
-    /// For reading; it must exist.
+    /// Opens an existing file for reading.
     Read,
-    /// For reading and writing; it must exist.
+    /// Opens an existing file for reading and writing.
     Write,
-    /// As [`OpenMode::Write`], for a file that is synced after each write: whole blocks of 512 bytes that begin at a
-    /// multiple of 4096 in memory go past the cache of the operating system, where it knows how. Readers see no
+    /// Like [`OpenMode::Write`], for a file that is synced after each write. Writes of whole 512-byte blocks
+    /// from memory aligned to 4096 bytes bypass the page cache where that is supported. Readers see no
     /// difference.
     WriteDirect,
-    /// For reading and writing; made when absent, its bytes kept when not.
+    /// Opens a file for reading and writing, creating it if absent. Existing contents are kept.
     Create,
-    /// For reading and writing; it must not exist yet.
+    /// Creates a file for reading and writing. It must not exist yet.
     CreateNew,
 }
 
 /// A file system.
 pub trait Disk: Send + Sync + Debug {
-    /// Opens a file. A missing one is [`crate::Error::NotFound`], except for the creating modes.
+    /// Opens a file. Fails with [`crate::Error::NotFound`] if it is missing, unless the mode creates it.
     fn open(&self, path: &Path, mode: OpenMode) -> Result<Arc<dyn DiskFile>>;
 
-    /// Names what was called `from` `to`, replacing a file there. Durable after [`Disk::sync_dir`].
+    /// Renames `from` to `to`, replacing any existing file. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> Result<()>;
 
-    /// Removes a file; absent is fine. Durable after [`Disk::sync_dir`].
+    /// Removes a file, if it exists. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> Result<()>;
 
-    /// The names in a directory, sorted. A missing one is [`crate::Error::NotFound`].
+    /// Returns the sorted names in a directory. Fails with [`crate::Error::NotFound`] if the directory is
+    /// missing.
     fn list(&self, dir: &Path) -> Result<Vec<OsString>>;
 
-    /// Makes a directory and those above it; present is fine.
+    /// Creates a directory and its parents, unless they exist.
     fn create_dir_all(&self, dir: &Path) -> Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> Result<()>;
 
-    /// Takes the exclusive lock of a file, made when absent; released when the guard is dropped.
+    /// Locks a file exclusively, creating it if absent. The lock is released when the guard is dropped.
     ///
     /// # Errors
-    /// [`crate::Error::Locked`] when someone holds it; never waits.
+    /// [`crate::Error::Locked`] if the lock is already held. Never waits.
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>>;
 
-    /// Bytes that this process may still write under `dir`; the greatest number where nobody knows.
+    /// Returns how many bytes this process can still write under `dir`, or `u64::MAX` if unknown.
     fn free_bytes(&self, dir: &Path) -> Result<u64>;
 
-    /// Bytes of the file system that `dir` is on, used or not; the greatest number where nobody knows.
+    /// Returns the total size of the file system that contains `dir`, or `u64::MAX` if unknown.
     fn total_bytes(&self, _dir: &Path) -> Result<u64> {
         Ok(u64::MAX)
     }
@@ -90,7 +91,8 @@ pub trait Disk: Send + Sync + Debug {
         Ok(Space { bytes: self.total_bytes(dir)?, ..Space::UNLIMITED })
     }
 
-    /// Makes a file that takes so many bytes of the disk, or nothing. What is in it does not matter.
+    /// Creates a file with unspecified contents that occupies `bytes` bytes of the disk. Leaves no file on
+    /// failure.
     fn allocate(&self, path: &Path, bytes: u64) -> Result<()> {
         let written = write_zeroes(&*self.open(path, OpenMode::CreateNew)?, bytes);
         if written.is_err() {
@@ -100,7 +102,7 @@ pub trait Disk: Send + Sync + Debug {
     }
 }
 
-/// Fills a new file with so many zeroes.
+/// Fills a new file with `bytes` zeroes.
 fn write_zeroes(file: &dyn DiskFile, bytes: u64) -> Result<()> {
     let zeroes = vec![0; bytes.min(1 << 20) as usize];
     let mut at = 0;
@@ -112,27 +114,27 @@ fn write_zeroes(file: &dyn DiskFile, bytes: u64) -> Result<()> {
     Ok(())
 }
 
-/// An open file. Calls on one file may come from several threads.
+/// An open file. It may be used from several threads.
 pub trait DiskFile: Send + Sync + Debug {
-    /// Writes all bytes at an offset, growing the file where it is shorter.
+    /// Writes all bytes at an offset, extending the file if necessary.
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()>;
 
-    /// Reads at an offset until `into` is full or the file ends; says how many bytes came.
+    /// Reads at an offset until `into` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, into: &mut [u8], offset: u64) -> Result<usize>;
 
     /// Makes all bytes written so far, and the length, durable.
     fn sync_data(&self) -> Result<()>;
 
-    /// As [`DiskFile::sync_data`], with times and other metadata.
+    /// Like [`DiskFile::sync_data`], but also syncs timestamps and other metadata.
     fn sync_all(&self) -> Result<()>;
 
-    /// Cuts the file or extends it by zeroes.
+    /// Truncates the file or extends it with zeroes.
     fn set_len(&self, len: u64) -> Result<()>;
 
-    /// The length now.
+    /// Returns the current length.
     fn len(&self) -> Result<u64>;
 
-    /// Whether there is no byte in it.
+    /// Returns whether the file is empty.
     fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
     }

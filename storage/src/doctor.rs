@@ -1,9 +1,9 @@
-//! Looks at the data directory of a node that does not run: what is damaged, by file and offset, and what can
-//! be done about it.
+//! Inspects the data directory of a stopped node. Reports corruption by file and offset, with possible
+//! remedies.
 //!
-//! A check changes no byte of the directory. What only an engine can read is opened as a copy in a scratch
-//! directory: its tables are linked symbolically, and only what the engine writes to is copied. It reads
-//! every frame of the log, every table and every snapshot, so it takes as long as reading all of it.
+//! A check does not modify the directory. Data that only an engine can read is opened as a copy in a scratch
+//! directory: tables are symlinked, and only the files that the engine writes to are copied. A check reads
+//! every log frame, table and snapshot, so it takes as long as reading all the data.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -42,7 +42,7 @@ use self::backends::Backends;
 use crate::disk::{Disk, DiskLock, RealDisk};
 use crate::{Error, Result};
 
-/// The data directory of a node that does not run, locked while this lives.
+/// The data directory of a stopped node, locked until this is dropped.
 #[derive(Debug)]
 pub struct Doctor {
     dir: PathBuf,
@@ -51,15 +51,15 @@ pub struct Doctor {
 }
 
 impl Doctor {
-    /// Takes the lock of a data directory. `scratch` is an existing, empty directory outside of it, which
-    /// needs room for the journals of the log and of one replica; the caller removes it.
+    /// Locks a data directory. `scratch` must be an existing, empty directory outside it, with enough free
+    /// space for the journals of the log and of one replica. The caller removes it.
     ///
     /// # Errors
-    /// [`Error::Locked`] while a node runs on it; [`Error::NotFound`] when no node ever did.
+    /// [`Error::Locked`] if a node is running on the directory; [`Error::NotFound`] if no node ever did.
     pub fn open(dir: &Path, scratch: &Path) -> Result<Self> {
         let dir = std::path::absolute(dir).map_err(|error| Error::io("find", dir, error))?;
         let lock = dir.join(crate::composite::LOCK);
-        // Taking a lock makes its file: a directory that is none of ours stays as it is.
+        // Locking creates the lock file, so check first to leave an unrelated directory untouched.
         if !lock.exists() {
             return Err(Error::NotFound { what: format!("{}: the data of a node", dir.display()) });
         }
@@ -67,11 +67,11 @@ impl Doctor {
         Ok(Doctor { dir, scratch: scratch.to_owned(), _lock: lock })
     }
 
-    /// Reads everything and says what it found.
+    /// Reads all data and reports the findings.
     ///
     /// # Errors
-    /// What concerns the scratch directory, or a directory that cannot be listed; what is wrong with the
-    /// data is no error but a [`Finding`].
+    /// If the scratch directory is unusable or a directory cannot be listed. A problem with the data is
+    /// reported as a [`Finding`], not as an error.
     pub fn check(&self) -> Result<Report> {
         let mut report = Report::default();
         let backends = Backends::find(&self.dir, &mut report)?;

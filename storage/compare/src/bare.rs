@@ -1,4 +1,4 @@
-//! pwrite and fdatasync, over a file of zeroes that is written again from its start.
+//! Baseline: pwrite and fdatasync on a zero-filled file that is overwritten in a loop.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -1,7 +1,7 @@
-//! The log of odgm, those of the crates raft-log and raft-engine, and the bare system calls: the same
-//! appends, one at a time and each waited for, in turn.
+//! Compares the odgm log with the crates raft-log and raft-engine and with bare system calls. The
+//! implementations take turns running the same appends, one at a time, waiting for each.
 //!
-//! `cargo run --release -- DIR` in `storage/compare`; DIR lies on the disk to be measured. Prints JSON.
+//! Run `cargo run --release -- DIR` in `storage/compare`, with DIR on the disk to be measured. Prints JSON.
 
 mod bare;
 mod odgm;
@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 
 /// Payload bytes of an entry.
 pub(crate) const ENTRY: usize = 256;
-/// Bytes of a segment, chunk or file of each of them.
+/// Size of a segment, chunk or file in every implementation, in bytes.
 pub(crate) const SEGMENT: u64 = 64 << 20;
-/// What is kept behind the last entry: the rest is purged, so that files are used again where that is known.
+/// Number of trailing entries to retain. The rest is purged, so that logs that support it can recycle files.
 pub(crate) const KEPT: u64 = (32 << 20) / ENTRY as u64;
 const TURNS: usize = 9;
 const TURN: Duration = Duration::from_millis(500);
 
-/// A log that is compared.
+/// A log implementation under comparison.
 pub(crate) trait Log {
     fn name(&self) -> &'static str;
-    /// Appends so many entries behind the last one; durable when it returns.
+    /// Appends `count` entries, which are durable on return.
     fn append(&mut self, count: usize) -> anyhow::Result<()>;
-    /// Appends so many entries again and again until `until`; says how often.
+    /// Appends batches of `count` entries until `until`. Returns the number of appends.
     fn run(&mut self, count: usize, until: Instant) -> anyhow::Result<u64> {
         let mut appends = 0;
         while Instant::now() < until {
@@ -34,11 +34,11 @@ pub(crate) trait Log {
         }
         Ok(appends)
     }
-    /// Drops what lies further back than [`KEPT`] entries.
+    /// Purges all but the last [`KEPT`] entries.
     fn purge(&mut self) -> anyhow::Result<()>;
 }
 
-/// Bytes that no codec makes smaller, and that are text.
+/// Returns pseudorandom, incompressible text.
 pub(crate) fn payload() -> String {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let letter = |_| {
@@ -53,7 +53,7 @@ fn median(mut of: Vec<f64>) -> f64 {
     of[of.len() / 2]
 }
 
-/// Seconds of processor time that this process took.
+/// Returns the CPU time used by this process, in seconds.
 fn processor_seconds() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
@@ -75,7 +75,7 @@ fn main() -> anyhow::Result<()> {
         ];
         let mut rates = vec![Vec::new(); logs.len()];
         let mut processor = vec![Vec::new(); logs.len()];
-        // The first turn, in which files are made for the first time, does not count.
+        // The first round creates the files and is not counted.
         for turn in 0..=TURNS {
             for n in 0..logs.len() {
                 let n = (n + turn) % logs.len();

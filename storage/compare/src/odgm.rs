@@ -1,4 +1,4 @@
-//! The log of odgm: the caller waits for each append, or goes on from the callback of the one before.
+//! The odgm log. The caller either waits for each append or issues it from the callback of the previous one.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -7,8 +7,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::log::{
-    AppendLog, AppendOnlyLogStorage, EntryKind, GroupId, LogEntry, AppendLogOptions, LogPosition, RaftLogStorage,
-    wait_durable,
+    AppendLog, AppendLogOptions, AppendOnlyLogStorage, EntryKind, GroupId, LogEntry, LogPosition,
+    RaftLogStorage, wait_durable,
 };
 
 use crate::{KEPT, Log, SEGMENT};
@@ -40,7 +40,7 @@ fn entries(payload: &Bytes, first: u64, count: usize) -> Vec<LogEntry> {
         .collect()
 }
 
-/// Appends, and again from the callback of that; tells the number of appends at the end.
+/// Appends, then appends again from the callback. Reports the number of appends at the end.
 fn chain(link: Arc<Link>, first: u64, appends: u64) {
     let entries = entries(&link.payload, first, link.count);
     let next = link.clone();
@@ -51,7 +51,7 @@ fn chain(link: Arc<Link>, first: u64, appends: u64) {
                 let first = first + next.count as u64;
                 chain(next, first, appends + 1);
             }
-            // The receiver waits as long as the chain goes on.
+            // The receiver waits until the chain finishes.
             outcome => drop(next.done.send(outcome.map(|()| appends + 1))),
         }),
     );
@@ -105,7 +105,7 @@ impl Log for Odgm {
 impl Drop for Odgm {
     fn drop(&mut self) {
         if let Err(error) = self.log.close() {
-            eprintln!("closing the log: {error}");
+            eprintln!("failed to close the log: {error}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The crate raft-engine: a write returns when it is durable, in the caller's thread.
+//! The crate raft-engine: a write runs in the caller's thread and returns once it is durable.
 
 use std::path::Path;
 
@@ -31,10 +31,10 @@ pub(crate) struct RaftEngineLog {
 impl RaftEngineLog {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
         let config = Config {
-            dir: dir.to_str().context("a path in UTF-8")?.to_owned(),
+            dir: dir.to_str().context("path is not valid UTF-8")?.to_owned(),
             target_file_size: ReadableSize(SEGMENT),
             purge_threshold: ReadableSize(2 * SEGMENT),
-            // The payloads are noise: compressing them would be lost time.
+            // The payloads are random, so compression would only waste time.
             batch_compression_threshold: ReadableSize(0),
             ..Config::default()
         };

@@ -1,4 +1,4 @@
-//! The crate raft-log: appends are buffered, a flush syncs them in a thread of its own and calls back.
+//! The crate raft-log: appends are buffered; a flush syncs them in a separate thread and invokes a callback.
 
 use std::io;
 use std::path::Path;
@@ -39,7 +39,7 @@ pub(crate) struct RaftLogLog {
 impl RaftLogLog {
     pub(crate) fn open(dir: &Path) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let mut config = Config::new(dir.to_str().context("a path in UTF-8")?);
+        let mut config = Config::new(dir.to_str().context("path is not valid UTF-8")?);
         config.wal.chunk_max_size = Some(SEGMENT as usize);
         config.wal.chunk_max_records = Some(usize::MAX);
         config.log_cache_capacity = Some(64 << 20);

@@ -1,4 +1,4 @@
-//! What the data layer reads: export streams, the manifest of a checkpoint, the pointer to a generation.
+//! Fuzz targets of the data layer: export streams, checkpoint manifests and the generation pointer.
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{file_in, put};
 
-/// An export stream, imported.
+/// Imports an export stream.
 pub fn data_stream(input: &[u8]) {
     let Some(stream) = file_in(input, seal_stream) else { return };
     let store = MemoryData::new(1 << 20);
@@ -20,16 +20,16 @@ pub fn data_stream(input: &[u8]) {
     if import.read(&mut &stream[..]).is_err() {
         return;
     }
-    import.finish().expect("what was read is taken");
+    import.finish().expect("a stream that was read can be installed");
     let mut exported = Vec::new();
     store.view().export(&mut exported).expect("memory");
     let copy = MemoryData::new(1 << 20);
     let mut import = copy.import().expect("an open store");
     import.read(&mut &exported[..]).expect("an export can be imported");
-    import.finish().expect("what was read is taken");
+    import.finish().expect("a stream that was read can be installed");
     let mut again = Vec::new();
     copy.view().export(&mut again).expect("memory");
-    assert!(exported == again, "the same rows make the same bytes");
+    assert!(exported == again, "the same rows export to the same bytes");
 }
 
 fn seal_stream(stream: &mut [u8]) {
@@ -39,7 +39,7 @@ fn seal_stream(stream: &mut [u8]) {
     }
 }
 
-/// A store with a checkpoint, made once; the files under test are replaced in it.
+/// A store with a checkpoint, created once. The files under test are replaced in it.
 struct Frozen {
     dir: TempDir,
     engine: Arc<FjallEngine>,
@@ -47,7 +47,7 @@ struct Frozen {
     checkpoint: PathBuf,
 }
 
-/// Where files cost nothing.
+/// Creates a temporary directory, in memory if possible.
 fn scratch() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a directory")
 }
@@ -65,7 +65,7 @@ static FROZEN: LazyLock<Mutex<Frozen>> = LazyLock::new(|| {
     Mutex::new(Frozen { dir, engine, store, checkpoint })
 });
 
-/// The manifest of a checkpoint.
+/// Decodes the manifest of a checkpoint.
 pub fn checkpoint_manifest(input: &[u8]) {
     let Some(manifest) = file_in(input, |_| ()) else { return };
     let frozen = FROZEN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -75,7 +75,7 @@ pub fn checkpoint_manifest(input: &[u8]) {
     }
 }
 
-/// The pointer to the generation that serves.
+/// Decodes the pointer to the active generation.
 pub fn data_pointer(input: &[u8]) {
     let Some(pointer) = file_in(input, seal_pointer) else { return };
     let frozen = FROZEN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +85,7 @@ pub fn data_pointer(input: &[u8]) {
     assert!(dir.join("1").is_dir(), "a pointer removes no data: {opened:?}");
 }
 
-/// Makes the last word of a line the sum of what is before it.
+/// Replaces the last word of a line with the checksum of the preceding text.
 fn seal_pointer(text: &mut [u8]) {
     if let Some(at) = text.len().checked_sub(10) {
         let sum = format!(" {:08x}\n", crc32fast::hash(&text[..at]));

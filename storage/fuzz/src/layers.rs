@@ -1,4 +1,4 @@
-//! The list of the backends of a data directory.
+//! Fuzz target for the file that lists the backends of a data directory.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use super::{file_in, put};
 
 const DIR: &str = "/data";
 
-/// A list of layers: what is believed is what would be written.
+/// Decodes a layer list. An accepted list must encode to the same bytes.
 pub fn storage_layers(input: &[u8]) {
     let Some(list) = file_in(input, seal) else { return };
     let disk = SimDisk::new(1);
@@ -23,7 +23,7 @@ pub fn storage_layers(input: &[u8]) {
     }
 }
 
-/// Makes the sum at the end right.
+/// Recomputes the trailing checksum.
 fn seal(text: &mut [u8]) {
     if let Some(at) = text.len().checked_sub(15) {
         let sum = format!("crc32 {:08x}\n", crc32fast::hash(&text[..at]));

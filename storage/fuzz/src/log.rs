@@ -1,4 +1,4 @@
-//! Segments of the log.
+//! Fuzz target for log segments.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const FRAME_HEADER: usize = 96;
 const SLOT: usize = 16;
 const RECORD_HEADER: usize = 20;
 
-/// Recovery of a log from segments of 16 KiB, cut from the input one after the other.
+/// Recovers a log from the input, split into consecutive segments of 16 KiB.
 pub fn log_segment(input: &[u8]) {
     let Some(mut file) = file_in(input, |_| ()) else { return };
     file.truncate(4 * SEGMENT_BYTES);
@@ -40,14 +40,14 @@ pub fn log_segment(input: &[u8]) {
     let Ok(log) = open(&disk) else { return };
     let served = all(&log);
     drop(log);
-    // What was served once is served again, and the log goes on.
-    let log = open(&disk).expect("what opened opens again");
+    // Reopening returns the same contents, and the log remains usable.
+    let log = open(&disk).expect("a log that opened once can be reopened");
     assert_eq!(all(&log), served);
     for (id, state, _, _) in served {
         let index = state.last.map_or(0, |last| last.index.saturating_add(1));
         let position = odgm_storage::log::LogPosition { term: 1, index };
         let entry = LogEntry { position, kind: odgm_storage::log::EntryKind::Normal, payload: "x".into() };
-        let group = log.group(id).expect("it was served");
+        let group = log.group(id).expect("the group was readable before");
         let _ = group.append(vec![entry], Box::new(drop));
         let _ = group.truncate_after(None, Box::new(drop));
     }
@@ -71,13 +71,13 @@ fn all(log: &AppendLog) -> Vec<Served> {
     let sound = log.groups().into_iter().filter_map(|id| Some((id, log.group(id).ok()?)));
     sound
         .map(|(id, group)| {
-            let entries = group.read(0, u64::MAX, u64::MAX).expect("what was recovered can be read");
+            let entries = group.read(0, u64::MAX, u64::MAX).expect("recovered entries are readable");
             (id, group.state(), group.vote().map(|vote| vote.to_vec()), entries)
         })
         .collect()
 }
 
-/// Makes the checksums of header, frames and records right, and each frame name the one before.
+/// Recomputes the checksums of the header, frames and records, and chains each frame to the previous one.
 fn seal(segment: &mut [u8]) {
     if segment.len() < BLOCK {
         return;

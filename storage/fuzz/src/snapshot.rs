@@ -1,4 +1,4 @@
-//! Snapshot files, complete or received in part.
+//! Fuzz target for complete and partially received snapshot files.
 
 use std::io::Read;
 use std::path::Path;
@@ -14,10 +14,10 @@ const DIR: &str = "/snapshots";
 const HEADER: usize = 40;
 const FRAME_HEADER: usize = 24;
 const TRAILER: usize = 32;
-/// The id in its 16 bytes of the header, and in the name.
+/// The snapshot id, used in the header (16 bytes) and in the file name.
 const ID: &str = "00000000-0000-0000-0000-0000abcd0001";
 
-/// A file as a complete snapshot, and as what a transfer left.
+/// Decodes a file both as a complete snapshot and as the remains of an interrupted transfer.
 pub fn snapshot_file(input: &[u8]) {
     let Some(file) = file_in(input, seal) else { return };
     complete(&file);
@@ -31,7 +31,7 @@ fn store(file: &[u8], kind: &str) -> Arc<FileSnapshots> {
     let written = disk.open(&path, OpenMode::Create).expect("a simulated disk");
     written.write_at(file, 0).expect("a simulated disk");
     FileSnapshots::open(Arc::new(disk), Path::new(DIR), SnapshotStoreOptions::default())
-        .expect("damage does not keep a store from opening")
+        .expect("corruption does not prevent the store from opening")
 }
 
 fn complete(file: &[u8]) {
@@ -40,7 +40,7 @@ fn complete(file: &[u8]) {
     let id = ID.parse().expect("an id");
     assert_eq!(listed.len() + store.damaged().len(), 1);
     let Ok(info) = store.verify(id) else {
-        // Then a reader finds it, too, and before the end.
+        // A reader must also detect the corruption, before it reaches the end.
         let read = store.read(id).map(|mut reader| std::io::copy(&mut reader, &mut std::io::sink()));
         assert!(!matches!(read, Ok(Ok(_))));
         return;
@@ -69,7 +69,7 @@ fn received(file: &[u8]) {
     }
 }
 
-/// Makes header, frames, manifest and trailer right, as far as they can be found.
+/// Repairs the header, frames, manifest and trailer, as far as they can be located.
 fn seal(file: &mut [u8]) {
     let Some(trailer) = file.len().checked_sub(TRAILER).filter(|at| *at >= HEADER) else { return };
     let sum = xxh3_64(&file[..32]);

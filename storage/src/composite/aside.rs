@@ -1,4 +1,5 @@
-//! What is of no use any more and may still be looked at: it is moved below `damaged/`, by the path that it had.
+//! Quarantine for unusable files. They are moved to `damaged/`, under their original path, for later
+//! inspection.
 
 use std::path::Path;
 
@@ -8,7 +9,7 @@ use crate::{Error, Result};
 
 const ASIDE: &str = "damaged";
 
-/// Moves a file or directory of the data directory `dir` aside, durably; says so in a sentence.
+/// Durably quarantines a file or directory of the data directory `dir`. Returns a description of the move.
 pub(crate) fn move_aside(dir: &Path, path: &Path) -> Result<String> {
     let below = path.strip_prefix(dir).unwrap_or(path);
     let mut target = dir.join(ASIDE).join(below);
@@ -29,7 +30,7 @@ pub(crate) fn move_aside(dir: &Path, path: &Path) -> Result<String> {
     Ok(format!("moved {} to {}", path.display(), target.display()))
 }
 
-/// Removes a file, or a directory with all in it, durably.
+/// Durably removes a file, or a directory and its contents.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     let removed = if path.is_dir() { std::fs::remove_dir_all(path) } else { std::fs::remove_file(path) };
     match removed {

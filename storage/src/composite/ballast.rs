@@ -10,9 +10,9 @@ use super::disk_space::{DiskMeasurement, DiskSpaceState};
 use crate::disk::{Disk, Margin, OpenMode, Space};
 use crate::{Error, Result};
 
-/// Empty files in the ballast of inodes: enough to leave the state [`DiskSpaceState::Full`].
+/// Number of empty files in the inode ballast: enough to leave the state [`DiskSpaceState::Full`].
 const INODES: u64 = 128;
-/// The pause after a failure to create the ballast.
+/// Delay before retrying after a failure to create the ballast.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The ballast of one data directory.
@@ -31,7 +31,8 @@ impl Ballast {
         Ballast { disk, dir: dir.to_owned(), has_bytes: false, has_inodes: false, retry_at: Duration::ZERO }
     }
 
-    /// Releases the part of which less than the margin is free. Returns whether anything was removed.
+    /// Releases the bytes or the inodes, if less than the margin of them is free. Returns whether anything
+    /// was removed.
     pub(super) fn release(&mut self, free: Space, margin: Margin) -> Result<bool> {
         let mut released = false;
         if free.bytes < margin.space().bytes && self.file_exists()? {

@@ -1,4 +1,4 @@
-//! The regular checks of the layers and of the free space on the disk.
+//! Periodic checks of the layers and of the free disk space.
 
 use std::path::Path;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::data::Keyspace;
 use crate::disk::{Margin, Space};
 use crate::{Error, Result};
 
-/// Inodes that are kept for each open replica: a table for each keyspace.
+/// Inodes reserved for each open replica: one table per keyspace.
 const REPLICA_INODES: u64 = Keyspace::ALL.len() as u64;
 
 impl CompositeStorage {
-    /// Looks at every layer, and says how they are. Waits for the disk; meant for each
-    /// `storage.health_interval`. `now` is by the caller's clock, and becomes [`Health::checked`].
+    /// Checks every layer and returns their health. Blocks on disk I/O; call it once per
+    /// `storage.health_interval`. `now` is the time on the caller's clock and becomes [`Health::checked`].
     pub fn check(&self, now: Duration) -> Health {
         let faults = &self.meter.faults;
         if let Some(error) = self.log.poisoned() {
@@ -29,13 +29,13 @@ impl CompositeStorage {
         let open: Vec<_> = self.shards().values().filter_map(shard::Open::get).collect();
         for shard in open {
             self.check_snapshots(&shard);
-            // Counted and noted on the way; a key that is not there costs next to nothing.
+            // The meter counts the read and records any error. Looking up an absent key is cheap.
             let _ = shard.data.view().get(Keyspace::Meta, &[0]);
         }
         faults.checked(now)
     }
 
-    /// The last measurement of the disk. Waits for nothing.
+    /// Returns the last measurement of the disk without blocking.
     pub fn disk_measurement(&self) -> DiskMeasurement {
         self.room.last()
     }
@@ -58,18 +58,19 @@ impl CompositeStorage {
     /// [`DiskMeasurement::space`] of [`CompositeStorage::measure_disk`].
     ///
     /// # Errors
-    /// As there.
+    /// See [`CompositeStorage::measure_disk`].
     pub fn look_at_room(&self, taken: u64) -> Result<DiskSpace> {
         Ok(self.measure_disk(taken)?.space())
     }
 
-    /// Measures the disk, tells the layers what they must leave free, and releases or restores the ballast. Meant for several
-    /// times a second. `inflight_bytes` are values that were accepted and may not be written yet.
+    /// Measures the disk, tells the layers how much to leave free, and releases or restores the ballast. Call
+    /// it several times per second. `inflight_bytes` is the size of the values that were accepted but may not
+    /// be written yet.
     ///
     /// # Errors
-    /// When the file system fails to report its figures.
+    /// If the file system fails to report its usage.
     pub fn measure_disk(&self, inflight_bytes: u64) -> Result<DiskMeasurement> {
-        // That log cannot continue with less than it needs for its tables.
+        // The fjall log cannot continue without space to flush its tables.
         let log = match self.options.log.backend {
             LogBackend::Fjall => self.options.log.fjall.memtable_bytes,
             LogBackend::AppendLog | LogBackend::MemoryLog => 0,
@@ -95,7 +96,7 @@ impl CompositeStorage {
         Ok(measured)
     }
 
-    /// Refuses to create the replica of this directory when the existing replicas need the remaining inodes.
+    /// Refuses to create a replica in `replica_dir` if the existing replicas need the remaining inodes.
     pub(super) fn check_inodes(&self, replica_dir: &Path) -> Result<()> {
         let last = self.room.last();
         let free = self.disk.free_space(&self.dir).unwrap_or(Space::UNLIMITED).minus(last.withheld);
@@ -112,7 +113,7 @@ impl CompositeStorage {
         let faults = &self.meter.faults;
         match self.measure_disk(0) {
             Ok(measured) if measured.shortage().is_none() => faults.clear_everywhere(FaultKind::Space),
-            // The first figures stay: a change of them is no change of health.
+            // Keep the first figures: a change in them is not a change in health.
             Ok(_) if faults.is_known(FaultKind::Space) => {}
             Ok(measured) => {
                 let reason = format!("the disk of {} is nearly full: {measured}", self.dir.display());

@@ -1,10 +1,10 @@
 //! The data directory of a node.
 //!
-//! | name | what |
+//! | name | contents |
 //! |---|---|
-//! | `lock` | one process at a time |
+//! | `lock` | excludes other processes |
 //! | `storage` | which backends wrote this directory |
-//! | `ballast`, `ballast-inodes/` | nothing: bytes and inodes for a start on a full disk |
+//! | `ballast`, `ballast-inodes/` | no data: bytes and inodes reserved for starting on a full disk |
 //! | `probe/` | temporary files that detect a disk quota |
 //! | `log/` | the log of all groups |
 //! | `shards/{group}-{replica}/` | `data/`, `snapshots/` and `checkpoints/` of one replica |

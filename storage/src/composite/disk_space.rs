@@ -1,15 +1,16 @@
-//! What a measurement of the disk means: which writes it still has space for. Pure functions, without I/O.
+//! Decides from a disk measurement which writes still fit. Pure functions, without I/O.
 //!
-//! Acknowledged data will be written again: memtables become tables, and tables are merged into new ones before the old
-//! ones are removed. That much is kept free in addition to the [`Margin`] of clients, who are refused before it is used.
+//! Acknowledged data will be rewritten: memtables become tables, and tables are merged into new ones before
+//! the old ones are removed. Space for that is kept free in addition to the client [`Margin`], so client
+//! writes are rejected before they can use it.
 
 use std::fmt;
 
 use crate::disk::{Margin, Space};
 use crate::log::LogSpace;
 
-/// How often a byte of a value is on the disk at most, until tables are merged: in the log, and for the object and its
-/// history each in a journal and in a table.
+/// Maximum number of on-disk copies of a value until tables are merged: one in the log, and for both the
+/// object and its history one in a journal and one in a table.
 const WRITE_COPIES: u64 = 5;
 
 /// Which writes a disk has space for.
@@ -20,7 +21,7 @@ pub enum DiskSpaceState {
     Ample,
     /// Deletes, and writes that were accepted already.
     Short,
-    /// Any write may fail: other programs used what was kept free.
+    /// Any write may fail: other programs used the reserved space.
     Full,
 }
 
@@ -37,10 +38,10 @@ pub enum Shortage {
 }
 
 impl Shortage {
-    /// All of them.
+    /// All variants.
     pub const ALL: [Shortage; 3] = [Shortage::Bytes, Shortage::Inodes, Shortage::Quota];
 
-    /// Its name in the status, the log and the metrics.
+    /// Returns the name used in the status, logs and metrics.
     pub fn name(self) -> &'static str {
         match self {
             Shortage::Bytes => "bytes",
@@ -53,25 +54,25 @@ impl Shortage {
 /// The state of the disk of a node, with its figures in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Which writes it has space for.
+    /// Which writes the disk has space for.
     pub state: DiskSpaceState,
-    /// What can be written.
+    /// Bytes that can be written.
     pub free_bytes: u64,
-    /// The part of it that is needed for what was accepted already.
+    /// The part of the free bytes that is reserved for data already accepted.
     pub kept_bytes: u64,
     /// The size of the disk.
     pub total_bytes: u64,
 }
 
 impl Default for DiskSpace {
-    /// That of a disk that reports no figures.
+    /// Returns the state of a disk that does not report its usage.
     fn default() -> Self {
         DiskSpace { state: DiskSpaceState::Ample, free_bytes: u64::MAX, kept_bytes: 0, total_bytes: u64::MAX }
     }
 }
 
 impl DiskSpace {
-    /// How many bytes of values clients may write until the next measurement.
+    /// Returns how many bytes of values clients may write until the next measurement.
     pub fn value_bytes(&self) -> u64 {
         match self.state {
             DiskSpaceState::Ample => self.free_bytes.saturating_sub(self.kept_bytes) / WRITE_COPIES,
@@ -93,11 +94,11 @@ impl fmt::Display for DiskSpace {
 pub struct DiskMeasurement {
     /// The size of the file system.
     pub total: Space,
-    /// What the file system reports as free.
+    /// The free space reported by the file system.
     pub reported: Space,
     /// The part of `reported` that a quota withholds from this process.
     pub withheld: Space,
-    /// What flushes and merges of the stored data need.
+    /// The space needed to flush and merge the stored data.
     pub rewrite: Space,
     /// Bytes of values that were accepted and may not be written yet.
     pub inflight_bytes: u64,
@@ -110,7 +111,7 @@ pub struct DiskMeasurement {
 }
 
 impl Default for DiskMeasurement {
-    /// That of an empty node on a disk that reports no figures.
+    /// Returns the measurement of an empty node on a disk that does not report its usage.
     fn default() -> Self {
         DiskMeasurement {
             total: Space::UNLIMITED,
@@ -126,17 +127,17 @@ impl Default for DiskMeasurement {
 }
 
 impl DiskMeasurement {
-    /// What this process can allocate.
+    /// Returns the space that this process can allocate.
     pub fn free(&self) -> Space {
         self.reported.minus(self.withheld)
     }
 
-    /// What must be free for clients to add data.
+    /// Returns the space that must be free for clients to add data.
     pub fn kept(&self) -> Space {
         self.needed(if self.was_low { Margin::Resume } else { Margin::Client })
     }
 
-    /// Which writes the disk has space for.
+    /// Returns which writes the disk has space for.
     pub fn state(&self) -> DiskSpaceState {
         match self.log {
             _ if !self.free().covers(Margin::Log.space()) => DiskSpaceState::Full,
@@ -146,7 +147,7 @@ impl DiskMeasurement {
         }
     }
 
-    /// What the disk is running out of; `None` in the state [`DiskSpaceState::Ample`].
+    /// Returns the resource that is running out; `None` in the state [`DiskSpaceState::Ample`].
     pub fn shortage(&self) -> Option<Shortage> {
         let kept = self.kept();
         match self.state() {
@@ -159,7 +160,7 @@ impl DiskMeasurement {
         }
     }
 
-    /// The state, with the figures in bytes.
+    /// Returns the state, with the figures in bytes.
     pub fn space(&self) -> DiskSpace {
         DiskSpace {
             state: self.state(),
@@ -169,16 +170,16 @@ impl DiskMeasurement {
         }
     }
 
-    /// Bytes of values from other nodes that may be written until the next measurement. None while the log is on its
-    /// reserve, which it needs for purges and deletes.
+    /// Returns how many bytes of values from other nodes may be written until the next measurement. Zero
+    /// while the log is using its reserve, which it needs for purges and deletes.
     pub fn replicated_bytes(&self) -> u64 {
         let needed = self.needed(Margin::Replication);
         let fits = self.log == LogSpace::Ample && self.free().covers(needed);
         if fits { self.free().minus(needed).bytes / WRITE_COPIES } else { 0 }
     }
 
-    /// Stored bytes of the snapshots that can be received and imported. A snapshot replaces the stored data, so it may use
-    /// what is kept for rewriting them.
+    /// Returns the stored size of the snapshots that can be received and imported. A snapshot replaces the
+    /// stored data, so it may use the space reserved for rewriting that data.
     pub fn snapshot_bytes(&self) -> u64 {
         let margin = Margin::Client.space();
         let left = if self.free().covers(margin) { self.free().minus(margin).bytes } else { 0 };
@@ -192,7 +193,7 @@ impl DiskMeasurement {
 }
 
 impl fmt::Display for DiskMeasurement {
-    /// The figures of what the disk is running out of.
+    /// Formats the figures of the resource that is running out.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (free, kept) = (self.free(), self.kept());
         match self.shortage() {

@@ -19,13 +19,13 @@ pub(super) struct DiskSpaceWatch {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     last: Mutex<DiskMeasurement>,
-    /// Locked during a measurement, which may wait for the disk.
+    /// Locked during a measurement, which may block on disk I/O.
     files: Mutex<(Ballast, Quota)>,
 }
 
 impl DiskSpaceWatch {
-    /// When the disk is so full that the node could not start, removes the ballast, then superseded checkpoints.
-    /// `segment_bytes`: the size of a segment of the log, at most.
+    /// Opens the watch. If the disk is too full for the node to start, removes the ballast and then
+    /// superseded checkpoints. `segment_bytes` is the maximum size of a log segment.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Result<Self> {
         let (mut ballast, mut quota) =
             (Ballast::new(disk.clone(), dir), Quota::open(disk.clone(), dir, segment_bytes)?);
@@ -53,7 +53,7 @@ impl DiskSpaceWatch {
         *self.last.lock().unpoisoned()
     }
 
-    /// Completes what the layers know, in `measured`, with the figures of the file system.
+    /// Completes `measured`, which holds the figures of the layers, with those of the file system.
     pub(super) fn measure(&self, mut measured: DiskMeasurement, now: Duration) -> Result<DiskMeasurement> {
         let (ballast, quota) = &mut *self.files.lock().unpoisoned();
         measured.was_low = self.last().state() != DiskSpaceState::Ample;

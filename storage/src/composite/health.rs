@@ -1,4 +1,4 @@
-//! The health of the layers: the faults that are known, and the status that follows from them.
+//! The health of the layers: known faults and the resulting status.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,20 +9,20 @@ use crate::Error;
 use crate::log::GroupId;
 use crate::unpoisoned::Unpoisoned;
 
-/// The status of a layer, from good to bad.
+/// The status of a layer, ordered from best to worst.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Status {
-    /// It does what it promises.
+    /// The layer works normally.
     #[default]
     Healthy,
-    /// It serves, but not all of it, or not for long.
+    /// The layer works only partially, or will soon stop working.
     Degraded {
-        /// What is wrong, where, and what it means.
+        /// The problem, its location and its consequences.
         reason: String,
     },
-    /// It takes no writes any more: the process has to restart.
+    /// The layer rejects all writes. The process must restart.
     Unhealthy {
-        /// The error that it ended with.
+        /// The fatal error.
         error: String,
     },
 }
@@ -47,12 +47,12 @@ impl fmt::Display for Status {
     }
 }
 
-/// The layers and what is known of them.
+/// The known health of each layer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Health {
-    /// Rises whenever the status of a layer changes: who polls compares it.
+    /// Incremented whenever the status of a layer changes, so that pollers can detect changes.
     pub version: u64,
-    /// When the last check ran, by the clock of the caller; `None` before the first.
+    /// Time of the last check on the caller's clock; `None` before the first.
     pub checked: Option<Duration>,
     /// The log.
     pub log: Status,
@@ -63,7 +63,7 @@ pub struct Health {
 }
 
 impl Health {
-    /// The worst of the layers.
+    /// Returns the worst status of all layers.
     #[must_use]
     pub fn overall(&self) -> &Status {
         (&self.log).max(&self.snapshot).max(&self.data)
@@ -82,7 +82,7 @@ impl Layer {
     pub(super) const ALL: [Layer; 3] = [Layer::Log, Layer::Snapshot, Layer::Data];
 }
 
-/// What was tried when an error came.
+/// The kind of operation that failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Call {
     Read,
@@ -92,15 +92,16 @@ pub(super) enum Call {
 /// The kinds of faults: a new fault replaces an older one of the same kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum FaultKind {
-    /// The disk is full; until it has space again.
+    /// The disk is full. Cleared when space is available again.
     Space,
-    /// A call failed; in the snapshot layer until the next one succeeds, elsewhere until the process restarts.
+    /// A call failed. Cleared by the next successful call in the snapshot layer, and only by a restart in the
+    /// other layers.
     Failure,
-    /// Bytes were not what was written; until they are removed.
+    /// Stored data is corrupt. Cleared when it is removed.
     Damage,
 }
 
-/// The faults that are known now, by layer, kind, and group if they concern only one.
+/// The current faults, keyed by layer, kind and, if only one is affected, group.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     known: Mutex<Known>,
@@ -127,14 +128,14 @@ impl Faults {
         known.health.clone()
     }
 
-    /// Records the fault that an error shows. An error that the caller caused shows none.
+    /// Records the fault that an error indicates. Errors caused by the caller are ignored.
     pub(super) fn note(&self, layer: Layer, group: Option<GroupId>, call: Call, error: &Error) {
         let reason = match group {
             Some(group) => format!("group {}: {error}", group.0),
             None => error.to_string(),
         };
         let (kind, status) = match error {
-            // A store that could not take a write takes none any more, also when there is room again.
+            // After a failed write, a store rejects all further writes, even once space is available again.
             Error::Full { .. } if (layer, call) == (Layer::Data, Call::Write) => {
                 (FaultKind::Failure, Status::Unhealthy { error: reason })
             }
@@ -145,7 +146,7 @@ impl Faults {
                 (Layer::Log | Layer::Data, Call::Write) => {
                     (FaultKind::Failure, Status::Unhealthy { error: reason })
                 }
-                // Nothing of it stays: the next one may succeed.
+                // The failure has no lasting effect: the next call may succeed.
                 _ => (FaultKind::Failure, Status::Degraded { reason }),
             },
             _ => return,
@@ -163,7 +164,7 @@ impl Faults {
         });
     }
 
-    /// Whether something about a kind is known of the whole log.
+    /// Returns whether a fault of this kind is recorded for the whole log.
     pub(super) fn is_known(&self, kind: FaultKind) -> bool {
         self.known().faults.contains_key(&(Layer::Log, kind, None))
     }
@@ -174,7 +175,7 @@ impl Faults {
         });
     }
 
-    /// Forgets what was known of a group that is gone.
+    /// Clears the faults of a removed group.
     pub(super) fn forget(&self, group: GroupId) {
         self.change(|faults| faults.retain(|(_, _, of), _| *of != Some(group)));
     }

@@ -1,5 +1,5 @@
-//! The mark of a replica whose log may lack entries that it acknowledged: they were not synced, and their machine
-//! stopped. It stays until somebody says that the replica has them again, over any number of starts.
+//! The incomplete flag of a replica whose log may lack acknowledged entries, because the machine stopped
+//! before they were synced. The flag persists across restarts until it is explicitly cleared.
 
 use std::path::{Path, PathBuf};
 
@@ -15,11 +15,11 @@ fn path(replica: &Path) -> PathBuf {
 }
 
 impl CompositeStorage {
-    /// Marks each replica whose log may lack something, durably, and says how many there are: all that have one but the
-    /// system shard's, which is always synced. Waits for the disk.
+    /// Durably flags every replica whose log may lack entries, and returns their number. These are all
+    /// replicas that have a log, except that of the system shard, which is always synced. Blocks on disk I/O.
     ///
     /// # Errors
-    /// What the disk answers.
+    /// Any disk error.
     pub fn mark_incomplete(&self) -> Result<usize> {
         let logged = self.log.groups();
         let may_lack = |group: &GroupId| *group != SYSTEM && logged.contains(group);
@@ -32,10 +32,10 @@ impl CompositeStorage {
         Ok(replicas.len())
     }
 
-    /// Whether a replica may lack entries that it acknowledged. Waits for the disk.
+    /// Returns whether a replica may lack entries that it acknowledged. Blocks on disk I/O.
     ///
     /// # Errors
-    /// What the disk answers.
+    /// Any disk error.
     pub fn is_incomplete(&self, group: GroupId, replica: u64) -> Result<bool> {
         match self.disk.open(&path(&self.shard_dir(group, replica)), OpenMode::Read) {
             Err(crate::Error::NotFound { .. }) => Ok(false),
@@ -43,11 +43,11 @@ impl CompositeStorage {
         }
     }
 
-    /// Takes the mark away, durably: the replica has again what it acknowledged, or it is decided that it goes on without.
-    /// Waits for the disk.
+    /// Durably clears the flag, once the replica has recovered the entries that it acknowledged or their loss
+    /// has been accepted. Blocks on disk I/O.
     ///
     /// # Errors
-    /// What the disk answers.
+    /// Any disk error.
     pub fn set_complete(&self, group: GroupId, replica: u64) -> Result<()> {
         let dir = self.shard_dir(group, replica);
         self.disk.remove(&path(&dir))?;

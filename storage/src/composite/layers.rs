@@ -1,7 +1,7 @@
-//! The file that says which backend each layer of a data directory uses (docs/formats/storage.md).
+//! The file that records which backend each layer of a data directory uses (docs/formats/storage.md).
 //!
-//! A directory written by one backend means nothing to another: opened with it, a node would begin
-//! empty beside its own data. So what is there is written down once, and everything else is refused.
+//! A backend cannot read the files of another, so a node opened with the wrong one would start empty next to
+//! its own data. The backends are therefore recorded once, and any others are rejected.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::{Error, Result};
 
 const KIND: &str = "odgm-storage";
 const VERSION: &str = "1";
-/// Longer than the file ever is.
+/// Upper bound on the size of the file.
 const LIMIT: u64 = 256;
 
 /// The backends of a data directory.
@@ -44,7 +44,7 @@ const SNAPSHOTS: [(SnapshotBackend, &str); 2] = [
 ];
 const DATA: [(DataBackend, &str); 2] = [(DataBackend::Fjall, "fjall"), (DataBackend::Memory, "memory")];
 
-/// The name of a backend in a table of them.
+/// Looks up the name of a backend in `table`.
 fn name<B: Copy + PartialEq>(table: &[(B, &'static str)], backend: B) -> &'static str {
     let row = table.iter().find(|(known, _)| *known == backend);
     row.expect("each backend is in its table").1
@@ -57,14 +57,14 @@ fn named<B: Copy>(table: &[(B, &'static str)], name: &str) -> Option<B> {
 impl Layers {
     /// The name of the file.
     pub(crate) const FILE: &str = "storage";
-    /// Its name while it is written.
+    /// The temporary name of the file while it is written.
     pub(crate) const PARTIAL: &str = "storage.partial";
 
-    /// What the file in a data directory says; `None` when there is none.
+    /// Reads the file from a data directory. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] for a damaged file, [`Error::Format`] for one of another version or with a
-    /// backend that this build does not know, or what the disk answers.
+    /// [`Error::Corrupt`] if the file is corrupt, [`Error::Format`] if it has another version or names a
+    /// backend unknown to this build, or any disk error.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Layers>> {
         let path = dir.join(Self::FILE);
         Self::content(disk, &path)?.map(|bytes| Self::decode(&path, &bytes)).transpose()
@@ -81,13 +81,13 @@ impl Layers {
         Ok(Some(bytes))
     }
 
-    /// As [`Layers::read`], for a start: writes the file again when one byte of it was wrong.
+    /// Like [`Layers::read`], but repairs a single corrupt byte and rewrites the file. Used at startup.
     fn read_or_mend(disk: &dyn Disk, dir: &Path) -> Result<Option<Layers>> {
         let path = dir.join(Self::FILE);
         let Some(mut bytes) = Self::content(disk, &path)? else { return Ok(None) };
         match Self::decode(&path, &bytes) {
             Err(error) if one_byte(&mut bytes, |bytes| Self::decode(&path, bytes).is_ok()) => {
-                tracing::warn!(%error, "one byte was wrong, and is put right");
+                tracing::warn!(%error, "repaired one corrupt byte");
                 let layers = Self::decode(&path, &bytes)?;
                 layers.write(disk, dir)?;
                 Ok(Some(layers))
@@ -120,10 +120,10 @@ impl Layers {
         }
     }
 
-    /// Writes the file, durably and whole or not at all.
+    /// Writes the file durably and atomically.
     ///
     /// # Errors
-    /// What the disk answers.
+    /// Any disk error.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
         let partial = dir.join(Self::PARTIAL);
         disk.remove(&partial)?;
@@ -134,14 +134,14 @@ impl Layers {
         disk.sync_dir(dir)
     }
 
-    /// Opens a directory for these layers: writes the file when there is none yet.
+    /// Checks that a directory uses these backends, and writes the file if it does not exist yet.
     ///
     /// # Errors
-    /// [`Error::Options`] when other backends wrote the directory, with what to do, or as
-    /// [`Layers::read`] and [`Layers::write`].
+    /// [`Error::Options`], with advice, if other backends wrote the directory; otherwise see [`Layers::read`]
+    /// and [`Layers::write`].
     pub(super) fn agree(self, disk: &dyn Disk, dir: &Path) -> Result<()> {
         let written = Layers::read_or_mend(disk, dir)?;
-        // A directory that was used before there was this file was used by the first backends.
+        // A directory that predates this file was written by the original backends.
         let found = match written {
             Some(found) => found,
             None if is_used(disk, dir)? => Layers::default(),
@@ -151,14 +151,14 @@ impl Layers {
         let differ: Vec<String> = pairs
             .filter(|(_, (found, asked))| found != asked)
             .map(|(layer, (found, asked))| {
-                format!("the {layer} in {} is {found}, asked for is {asked}", dir.display())
+                format!("the {layer} in {} is {found}, but {asked} is configured", dir.display())
             })
             .collect();
         if differ.is_empty() {
             return if written.is_some() { Ok(()) } else { self.write(disk, dir) };
         }
         let reason = format!(
-            "{}: ask for what is there, or run `odgm doctor --migrate` to move it",
+            "{}: configure the existing backend, or run `odgm doctor --migrate` to migrate the data",
             differ.join("; ")
         );
         Err(Error::Options { option: "backend", reason })
@@ -175,7 +175,7 @@ fn sealed(version: &str, [log, snapshot, data]: [&str; 3]) -> String {
     format!("{body}crc32 {sum:08x}\n")
 }
 
-/// Whether a log or a shard was ever made here.
+/// Returns whether a log or a shard was ever created in `dir`.
 fn is_used(disk: &dyn Disk, dir: &Path) -> Result<bool> {
     for part in [LOG, SHARDS] {
         match disk.list(&dir.join(part)) {

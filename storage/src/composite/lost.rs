@@ -1,5 +1,5 @@
-//! The mark of a replica that was given up: it must not begin anew under its old id, because the vote and the
-//! entries that it acknowledged are gone.
+//! The marker of an abandoned replica. The replica must not restart under its old id, because its vote and
+//! the entries that it acknowledged are lost.
 
 use std::path::{Path, PathBuf};
 
@@ -8,12 +8,12 @@ use crate::{Error, Result};
 
 const FILE: &str = "lost";
 
-/// The mark in a replica's directory.
+/// Returns the path of the marker in a replica's directory.
 pub(crate) fn path(replica: &Path) -> PathBuf {
     replica.join(FILE)
 }
 
-/// Leaves the mark, durably.
+/// Writes the marker durably.
 pub(crate) fn mark(replica: &Path, why: &str) -> Result<()> {
     let file = RealDisk.open(&path(replica), OpenMode::Create)?;
     let text = format!("odgm-lost 1\n{why}\n");
@@ -23,10 +23,10 @@ pub(crate) fn mark(replica: &Path, why: &str) -> Result<()> {
     RealDisk.sync_dir(replica)
 }
 
-/// Refuses a replica that was given up.
+/// Fails if the replica was abandoned.
 ///
 /// # Errors
-/// [`Error::Refused`], with what to do.
+/// [`Error::Refused`], with advice.
 pub(crate) fn refuse(disk: &dyn Disk, replica: &Path) -> Result<()> {
     match disk.open(&path(replica), OpenMode::Read) {
         Err(Error::NotFound { .. }) => Ok(()),
@@ -34,7 +34,7 @@ pub(crate) fn refuse(disk: &dyn Disk, replica: &Path) -> Result<()> {
         Ok(_) => Err(Error::Refused {
             what: "replica",
             reason: format!(
-                "{} was given up by `odgm doctor --repair`: rebuild it from the other replicas by `odgm node replace`",
+                "{} was abandoned by `odgm doctor --repair`: rebuild it from the other replicas with `odgm node replace`",
                 replica.display()
             ),
         }),

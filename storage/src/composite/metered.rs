@@ -1,4 +1,4 @@
-//! The layers as they are handed out: every call is counted, and its errors change the health of the layer.
+//! Wrappers around the layers that count every call and update the health of the layer on errors.
 
 mod data;
 mod log;
@@ -17,10 +17,10 @@ use super::metrics::{LayerCounters, StorageCounters};
 use crate::log::{Durable, GroupId};
 use crate::{Error, Result};
 
-/// A monotonic clock: the time since a moment of its own.
+/// A monotonic clock: returns the time since an arbitrary origin.
 pub type Clock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
-/// Counts the calls of one layer, of one group or of all.
+/// Counts the calls to one layer, for one group or for all.
 #[derive(Clone)]
 pub(super) struct LayerMeter {
     pub(super) layer: Layer,
@@ -68,8 +68,8 @@ impl LayerMeter {
         outcome
     }
 
-    /// Runs an operation whose stream belongs to another layer or node: an error may come from there, so
-    /// it is counted, and says nothing of this layer.
+    /// Runs an operation on a stream that belongs to another layer or node. An error may originate there, so
+    /// it is counted but does not affect the health of this layer.
     fn run_foreign<T>(&self, operation: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = (self.clock)();
         let outcome = operation();
@@ -84,7 +84,7 @@ impl LayerMeter {
         }
     }
 
-    /// Notes an error; of the log, what fails for one group fails for all, but damage.
+    /// Records an error. A log error applies to all groups, unless it reports corruption.
     fn note(&self, call: Call, error: &Error) {
         let of_all =
             self.layer == Layer::Log && !matches!(error, Error::Corrupt { .. } | Error::Format { .. });
@@ -95,7 +95,8 @@ impl LayerMeter {
         self.faults.clear(self.layer, matter, self.group);
     }
 
-    /// A callback that ends the operation when it fires. Dropped uncalled, the call itself has failed.
+    /// Wraps a callback so that it records the end of the operation. If the callback is dropped without being
+    /// called, the call itself failed.
     fn durable(&self, bytes: u64, then: Durable) -> Durable {
         let (meter, start) = (self.clone(), (self.clock)());
         Box::new(move |outcome| {
@@ -107,7 +108,7 @@ impl LayerMeter {
         })
     }
 
-    /// Counts a call that is refused before its callback could ever fire.
+    /// Counts a call that was rejected before its callback could fire.
     fn refused<T>(&self, outcome: Result<T>) -> Result<T> {
         if let Err(error) = &outcome {
             self.counters().operation(Duration::ZERO, true);

@@ -1,24 +1,24 @@
-//! What the layers did, as counters that only rise.
+//! Monotonic counters of the activity of the layers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// One layer, since it was opened.
+/// Metrics of one layer since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LayerMetrics {
-    /// Calls that ended, well or not.
+    /// Completed calls, successful or not.
     pub operations: u64,
-    /// Those that ended with an error.
+    /// Calls that failed.
     pub errors: u64,
-    /// Payload bytes handed out.
+    /// Payload bytes read.
     pub bytes_read: u64,
-    /// Payload bytes taken.
+    /// Payload bytes written.
     pub bytes_written: u64,
-    /// The time that all operations took together; of a write to the log, until it was durable.
+    /// Total duration of all operations. A log write is timed until it is durable.
     pub latency: Duration,
 }
 
-/// All layers, since they were opened.
+/// Metrics of all layers since they were opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StorageMetrics {
     /// The log, all groups together.
@@ -27,11 +27,11 @@ pub struct StorageMetrics {
     pub snapshot: LayerMetrics,
     /// The data of all shards.
     pub data: LayerMetrics,
-    /// Snapshots that were written and finished here.
+    /// Snapshots created on this node.
     pub snapshots_created: u64,
     /// Snapshots that replaced a shard's data.
     pub snapshots_restored: u64,
-    /// Purges that moved the start of a group's log.
+    /// Purges that advanced the start of a group's log.
     pub log_compactions: u64,
 }
 

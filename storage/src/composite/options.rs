@@ -1,4 +1,4 @@
-//! Which backend each layer uses, and how it is set up.
+//! The backend and options of each layer.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,51 +7,51 @@ use crate::data::DataStoreOptions;
 use crate::log::{AppendLogOptions, FjallLogOptions};
 use crate::snapshot::{RetainPolicy, SnapshotStoreOptions};
 
-/// Kinds of log.
+/// Log backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LogBackend {
-    /// Files of its own, written by one committer.
+    /// Dedicated segment files, written by a single committer.
     #[default]
     AppendLog,
-    /// An LSM tree of its own.
+    /// A dedicated LSM tree.
     Fjall,
-    /// Memory: forgotten at a restart.
+    /// In memory: lost on restart.
     MemoryLog,
 }
 
-/// Kinds of snapshot store.
+/// Snapshot backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SnapshotBackend {
     /// Files.
     #[default]
     CompressedFile,
-    /// Memory: forgotten at a restart.
+    /// In memory: lost on restart.
     MemorySnapshot,
 }
 
-/// Kinds of data store.
+/// Data backends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DataBackend {
     /// An LSM tree on disk.
     #[default]
     Fjall,
-    /// Memory: restored from snapshot and log.
+    /// In memory: restored from a snapshot and the log.
     Memory,
 }
 
-/// The log of a node.
+/// Configuration of a node's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLayer {
-    /// Which. Default `append_log`.
+    /// The backend. Default `append_log`.
     pub backend: LogBackend,
-    /// Of `append_log`.
+    /// Options for the `append_log` backend.
     pub options: AppendLogOptions,
-    /// Of `fjall`.
+    /// Options for the `fjall` backend.
     pub fjall: FjallLogOptions,
-    /// What each group of `memory_log` holds at most. Default 100,000.
+    /// Maximum number of entries per group in the `memory_log` backend. Default 100,000.
     pub max_entries: u64,
 }
 
@@ -66,14 +66,14 @@ impl Default for LogLayer {
     }
 }
 
-/// The snapshots of each shard.
+/// Configuration of each shard's snapshots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotLayer {
-    /// Which. Default `compressed_file`.
+    /// The backend. Default `compressed_file`.
     pub backend: SnapshotBackend,
-    /// Of both.
+    /// Options for both snapshot backends.
     pub options: SnapshotStoreOptions,
-    /// What is kept when a coordinated snapshot was taken. Default: the latest 3.
+    /// Retention policy applied after a coordinated snapshot. Default: the latest 3.
     pub retain: RetainPolicy,
 }
 
@@ -87,16 +87,16 @@ impl Default for SnapshotLayer {
     }
 }
 
-/// The data of each shard.
+/// Configuration of each shard's data store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DataLayer {
-    /// Which. Default `fjall`.
+    /// The backend. Default `fjall`.
     pub backend: DataBackend,
-    /// Of both.
+    /// Options for both data backends.
     pub options: DataStoreOptions,
 }
 
-/// The three layers of a node.
+/// Configuration of the three layers of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct CompositeOptions {
     /// The log.
@@ -108,7 +108,7 @@ pub struct CompositeOptions {
 }
 
 impl CompositeOptions {
-    /// Checks the options of each layer, whether its backend uses them or not.
+    /// Validates the options of each layer, including those that its backend does not use.
     ///
     /// # Errors
     /// [`crate::Error::Options`], naming the field.

@@ -18,15 +18,15 @@ use crate::{Error, Result};
 /// How often the small file is created.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_BYTES: u64 = 4096;
-/// How often the probe is repeated while clients are refused. It uses up the quota for a moment, so it does not run while
-/// they write.
+/// How often the probe is repeated while client writes are rejected. The probe briefly exhausts the quota, so
+/// it does not run while clients can write.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A quota that leaves this much more than the node needs is not tracked.
 const HEADROOM: Space = Space { bytes: 256 << 20, inodes: 256 };
 /// The smallest allocation of a probe.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// What is known about the quota on one data directory.
+/// The known quota of one data directory.
 #[derive(Debug)]
 pub(super) struct Quota {
     disk: Arc<dyn Disk>,
@@ -38,7 +38,7 @@ pub(super) struct Quota {
 }
 
 impl Quota {
-    /// `segment_bytes`: the size of a segment of the log, at most.
+    /// `segment_bytes` is the maximum size of a log segment.
     pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Result<Self> {
         let dir = dir.join(PROBE);
         remove_files(&*disk, &dir)?;
@@ -46,10 +46,11 @@ impl Quota {
         Ok(Quota { disk, dir, segment_bytes, withheld: Space::default(), check_at, probe_at })
     }
 
-    /// The part of the reported free space that this process cannot allocate. Ignores `measured.withheld`.
+    /// Returns the part of the reported free space that this process cannot allocate. Ignores
+    /// `measured.withheld`.
     pub(super) fn withheld(&mut self, measured: &DiskMeasurement, now: Duration) -> Space {
         let needed = DiskMeasurement { was_low: true, ..*measured }.kept();
-        // A probe must not take the last space of the file system itself.
+        // A probe must not exhaust the file system itself.
         if measured.total.bytes == u64::MAX || !measured.reported.covers(needed) || now < self.check_at {
             return self.withheld;
         }
@@ -64,8 +65,8 @@ impl Quota {
         self.withheld
     }
 
-    /// As [`Quota::withheld`], before anything is written. The previous process may have exited at the quota, and left space
-    /// for the small file but not for a start.
+    /// Like [`Quota::withheld`], before anything is written. The previous process may have exited at the
+    /// quota, leaving space for the small file but not for startup.
     pub(super) fn withheld_at_start(&mut self, measured: &DiskMeasurement) -> Space {
         if measured.total.bytes != u64::MAX && measured.reported.covers(Margin::Resume.space()) {
             self.update(measured.reported, Margin::Client.space());
@@ -73,7 +74,8 @@ impl Quota {
         self.withheld
     }
 
-    /// As [`Quota::withheld`], after files were removed. Their space may have been beyond a quota that was lowered.
+    /// Like [`Quota::withheld`], after files were removed. Their space may have exceeded a quota that was
+    /// lowered.
     pub(super) fn withheld_after_removal(&mut self, measured: &DiskMeasurement) -> Space {
         if self.withheld != Space::default() {
             self.update(measured.reported, measured.kept().plus(HEADROOM));
@@ -88,7 +90,7 @@ impl Quota {
         }
     }
 
-    /// Other failures than a lack of space are left to the storage layers to report.
+    /// Failures other than lack of space are left for the storage layers to report.
     fn refuses_small_file(&self) -> bool {
         let path = self.dir.join("check");
         let created =
@@ -108,8 +110,8 @@ impl Quota {
         Ok(Space { bytes, inodes })
     }
 
-    /// Creates files until they amount to `wanted` or one is refused, then removes them. `create` gets the amount so far, and
-    /// returns that of its file.
+    /// Creates files until their total reaches `wanted` or one is refused, then removes them. `create`
+    /// receives the total so far and returns the amount that its file adds.
     fn withheld_of(
         &self,
         reported: u64,

@@ -1,4 +1,5 @@
-//! The end of a replica's files. Its directory gets another name first: after a crash the next open goes on.
+//! Removal of a replica's files. The directory is renamed first, so that the next open resumes the removal
+//! after a crash.
 
 use std::path::{Path, PathBuf};
 
@@ -8,15 +9,15 @@ use crate::Result;
 use crate::disk::Disk;
 use crate::log::{AppendOnlyLogStorage, GroupId, wait_durable};
 
-/// What the directory of a replica ends in while it is removed.
+/// Extension of a replica's directory during removal.
 const MARK: &str = "removed";
 
-/// The name of a replica's directory while it is removed.
+/// Returns the path of a replica's directory during removal.
 pub(super) fn marked(dir: &Path) -> PathBuf {
     dir.with_extension(MARK)
 }
 
-/// Finishes the removals that an earlier run began.
+/// Finishes removals that a previous run started.
 pub(super) fn go_on(disk: &dyn Disk, dir: &Path, log: &dyn AppendOnlyLogStorage) -> Result<()> {
     for name in disk.list(&dir.join(SHARDS))? {
         let path = dir.join(SHARDS).join(&name);

@@ -1,4 +1,5 @@
-//! A lock for each replica, so that one thread at a time opens or removes it. Different replicas are opened side by side.
+//! Per-replica locks, so that only one thread at a time opens or removes a replica. Different replicas are
+//! opened concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -13,7 +14,7 @@ pub(super) type ReplicaLock = Mutex<()>;
 pub(super) struct ReplicaLocks(Mutex<BTreeMap<(GroupId, u64), Weak<ReplicaLock>>>);
 
 impl ReplicaLocks {
-    /// The lock of a replica, and how many other replicas are being opened or removed now.
+    /// Returns the lock of a replica and the number of other replicas currently being opened or removed.
     pub(super) fn of(&self, group: GroupId, replica: u64) -> (Arc<ReplicaLock>, usize) {
         let mut locks = self.0.lock().unpoisoned();
         locks.retain(|_, lock| lock.strong_count() > 0);

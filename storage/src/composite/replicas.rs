@@ -1,4 +1,4 @@
-//! Which replicas there are on the disk, and their removal.
+//! Listing and removal of the replicas on disk.
 
 use std::path::Path;
 
@@ -9,11 +9,11 @@ use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
 impl CompositeStorage {
-    /// Removes everything of a replica, which nobody may have open any more, from log and disk. Waits
-    /// for the disk. Begun is as good as done: after a crash, the next open goes on.
+    /// Removes a replica from the log and the disk. The replica must not be open. Blocks on disk I/O. Once
+    /// started, the removal always completes: after a crash, the next open resumes it.
     ///
     /// # Errors
-    /// [`Error::Locked`] while it is open, or what a layer answers.
+    /// [`Error::Locked`] if the replica is open, or any error from a layer.
     pub fn remove_shard(&self, group: GroupId, replica: u64) -> Result<()> {
         let dir = self.shard_dir(group, replica);
         let (lock, _) = self.locks.of(group, replica);
@@ -34,21 +34,22 @@ impl CompositeStorage {
         Ok(())
     }
 
-    /// The replicas that have something on disk, open or not. Waits for the disk.
+    /// Returns the replicas that have files on disk, whether open or not. Blocks on disk I/O.
     ///
     /// # Errors
-    /// What the disk answers.
+    /// Any disk error.
     pub fn replicas(&self) -> Result<Vec<(GroupId, u64)>> {
         let names = self.disk.list(&self.dir.join(SHARDS))?;
         Ok(names.iter().filter_map(|name| shard::replica_of(name)).collect())
     }
 
-    /// Gives up all replicas, of which none may be open: their groups leave the log, and their directories
-    /// go to `damaged/`, or away when what is in them is nothing without a log that was never on disk. Says
-    /// how many there were. Waits for the disk. Repeated after a crash, it goes on.
+    /// Abandons all replicas, none of which may be open, and returns their number. Their groups are removed
+    /// from the log and their directories are moved to `damaged/`. With an in-memory log the directories are
+    /// useless and are deleted instead. Blocks on disk I/O. Calling it again after a crash resumes the
+    /// operation.
     ///
     /// # Errors
-    /// What the log or the disk answers.
+    /// Any log or disk error.
     pub fn give_up_replicas(&self) -> Result<usize> {
         if self.options.log.backend == LogBackend::MemoryLog {
             return self.remove_replicas();
@@ -56,11 +57,11 @@ impl CompositeStorage {
         self.end_replicas(|replica| aside::move_aside(&self.dir, replica).map(drop))
     }
 
-    /// Removes all replicas, of which none may be open. Says how many there were. Waits for the disk. Repeated after a crash,
-    /// it goes on.
+    /// Removes all replicas, none of which may be open, and returns their number. Blocks on disk I/O. Calling
+    /// it again after a crash resumes the operation.
     ///
     /// # Errors
-    /// What the log or the disk answers.
+    /// Any log or disk error.
     pub fn remove_replicas(&self) -> Result<usize> {
         self.end_replicas(aside::remove)
     }

@@ -1,4 +1,4 @@
-//! The three layers of one shard replica, and what takes all three: a snapshot, and the way back.
+//! The three layers of one shard replica, and the operations that involve all three: snapshot and restore.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -13,8 +13,8 @@ use crate::log::{GroupId, RaftLogStorage};
 use crate::snapshot::{RaftSnapshotStorage, RetainPolicy, SnapshotInfo, SnapshotMeta};
 use crate::{Error, Result};
 
-/// The layers of one shard replica. Opened by [`super::CompositeStorage::shard`]; open until the last holder of
-/// its layers is gone.
+/// The layers of one shard replica. Opened by [`super::CompositeStorage::shard`], and open until the last
+/// reference to its layers is dropped.
 #[derive(Clone)]
 pub struct ShardStorage {
     pub(super) group: GroupId,
@@ -27,13 +27,13 @@ pub struct ShardStorage {
     pub(super) retain: RetainPolicy,
 }
 
-/// The replica that a directory under `shards` is of, by its name.
+/// Parses the name of a directory under `shards` into its group and replica.
 pub(crate) fn replica_of(directory: &OsStr) -> Option<(GroupId, u64)> {
     let (group, replica) = directory.to_str()?.split_once('-')?;
     Some((GroupId(group.parse().ok()?), replica.parse().ok()?))
 }
 
-/// A shard replica that is open as long as somebody holds its layers.
+/// A weak reference to a shard replica, which stays open as long as its layers are in use.
 pub(super) struct Open {
     group: GroupId,
     replica: u64,
@@ -59,7 +59,7 @@ impl Open {
         }
     }
 
-    /// Its layers, while all of them are held.
+    /// Returns the layers, if all of them are still in use.
     pub(super) fn get(&self) -> Option<ShardStorage> {
         Some(ShardStorage {
             group: self.group,
@@ -85,41 +85,42 @@ impl fmt::Debug for ShardStorage {
 }
 
 impl ShardStorage {
-    /// The log of its group.
+    /// Returns the log of the replica's group.
     pub fn log(&self) -> &Arc<dyn RaftLogStorage> {
         &self.log
     }
 
-    /// Its snapshots.
+    /// Returns the snapshot store.
     pub fn snapshots(&self) -> &Arc<dyn RaftSnapshotStorage> {
         &self.snapshots
     }
 
-    /// Its data.
+    /// Returns the data store.
     pub fn data(&self) -> &Arc<dyn SnapshotCapableStorage> {
         &self.data
     }
 
-    /// Which kind of store its data are in: only what is on disk gains by a checkpoint.
+    /// Returns the data backend. Only an on-disk backend benefits from checkpoints.
     pub fn backend(&self) -> DataBackend {
         self.backend
     }
 
-    /// The directory in which its checkpoints are to be made; may be absent.
+    /// Returns the directory for the replica's checkpoints, which may not exist yet.
     pub fn checkpoints(&self) -> &Path {
         &self.dir
     }
 
-    /// Stores a snapshot of `view`, which must show exactly the effects up to `meta.position`, then
-    /// makes the data durable, purges the log up to that position and lets old snapshots go. The view
-    /// is taken by the caller between two writes; writing goes on meanwhile.
+    /// Stores a snapshot of `view`, which must reflect exactly the entries up to `meta.position`. Then syncs
+    /// the data, purges the log up to that position and deletes old snapshots. The caller takes the view
+    /// between two writes; writes may continue during this call.
     ///
-    /// Each step begins when the one before is durable, so a crash between any two loses nothing: the
-    /// log is never purged past what both the data and a stored snapshot hold. Without a position,
-    /// nothing is purged.
+    /// Each step starts only after the previous one is durable, so a crash between steps loses nothing: the
+    /// log is never purged past what both the data and a stored snapshot hold. Without a position, nothing is
+    /// purged.
     ///
     /// # Errors
-    /// What a layer answers. When storing failed there is no snapshot; after that, there is.
+    /// Any error from a layer. If storing the snapshot failed, it does not exist; if a later step failed, it
+    /// does.
     pub fn snapshot(
         &self,
         view: &dyn DataView,
@@ -138,12 +139,13 @@ impl ShardStorage {
         Ok(info)
     }
 
-    /// Replaces all data by a stored snapshot, atomically in a crash, then purges the log up to its
-    /// position; entries above it stay and are to be applied again. Nobody may write meanwhile.
+    /// Replaces all data with a stored snapshot, atomically even across a crash, then purges the log up to
+    /// the snapshot's position. Later entries are kept and must be applied again. No writes may run
+    /// concurrently.
     ///
     /// # Errors
-    /// [`Error::NotFound`] for a snapshot that is not here, and for one that the log does not reach
-    /// back to: the entries between would be missing. Then, and when it is damaged, nothing changes.
+    /// [`Error::NotFound`] if the snapshot does not exist, or if entries that follow it were already purged
+    /// from the log. In these cases, and if the snapshot is corrupt, nothing changes.
     pub fn restore(&self, id: Uuid) -> Result<SnapshotInfo> {
         let info = self.snapshots.list()?.into_iter().find(|info| info.meta.id == id);
         let info = info.ok_or_else(|| Error::NotFound { what: format!("snapshot {id}") })?;

@@ -1,20 +1,20 @@
-//! A batch: what is written together, and what no store takes.
+//! Write batches, and the size limits of keys and values.
 
 use bytes::Bytes;
 
 use super::Keyspace;
 use crate::{Error, Result};
 
-/// The longest key that every store takes.
+/// Maximum key length in every store.
 pub const MAX_KEY_BYTES: usize = 65_535;
 
-/// The longest value that every store takes.
+/// Maximum value length in every store.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
 
-/// When a batch survives a loss of power. It always survives the process.
+/// When a batch becomes safe from a power failure. A batch always survives a process crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// Some time later, in order: the log behind the caller can repeat it.
+    /// Eventually, in write order. The caller can replay lost batches from its log.
     Later,
     /// When `write` returns.
     Now,
@@ -23,7 +23,7 @@ pub enum Durability {
 /// Puts and deletes that take effect together; the last one on a key wins.
 #[derive(Debug, Default, Clone)]
 pub struct WriteBatch {
-    /// In order of the calls.
+    /// The operations, in call order.
     pub operations: Vec<(Keyspace, Bytes, Option<Bytes>)>,
 }
 
@@ -33,21 +33,21 @@ impl WriteBatch {
         self.operations.push((keyspace, key.into(), Some(value.into())));
     }
 
-    /// Removes a key; absent is fine.
+    /// Removes a key, if it exists.
     pub fn delete(&mut self, keyspace: Keyspace, key: impl Into<Bytes>) {
         self.operations.push((keyspace, key.into(), None));
     }
 
-    /// How many puts and deletes are in it.
+    /// Returns the number of puts and of deletes.
     pub(crate) fn count(&self) -> (u64, u64) {
         let puts = self.operations.iter().filter(|(_, _, value)| value.is_some()).count();
         (puts as u64, (self.operations.len() - puts) as u64)
     }
 
-    /// Refuses keys and values that no store takes; every store calls it before it writes anything.
+    /// Validates the sizes of keys and values. Every store calls this before it writes anything.
     ///
     /// # Errors
-    /// [`Error::TooLarge`] for the first one that is empty, or over the limit.
+    /// [`Error::TooLarge`] for the first empty key, or the first key or value over the limit.
     pub(crate) fn validate(&self) -> Result<()> {
         for (_, key, value) in &self.operations {
             if key.is_empty() || key.len() > MAX_KEY_BYTES {

@@ -1,8 +1,8 @@
-//! The manifest of a checkpoint: what it is, and every file in it with size and checksum. Written last, so
-//! a directory without one is no checkpoint.
+//! The manifest of a checkpoint: its identity, and the size and checksum of every file. It is written last,
+//! so a directory without a manifest is not a checkpoint.
 //!
-//! Text (docs/formats/data.md): a line `odgm-checkpoint 2 <xxh3-64 of the rest, 16 hex digits>`, then the
-//! record as JSON, for people and tools to read.
+//! The format is text, readable by people and tools (docs/formats/data.md): a line
+//! `odgm-checkpoint 2 <xxh3-64 of the rest, 16 hex digits>`, followed by the record as JSON.
 
 use std::io::Read;
 use std::path::{Component, Path, PathBuf};
@@ -19,37 +19,37 @@ use crate::{Error, Result};
 pub const MANIFEST: &str = "MANIFEST.odgm";
 const KIND: &str = "odgm-checkpoint";
 const VERSION: &str = "2";
-/// Bytes read at a time.
+/// Size of each read, in bytes.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// What the caller says about a checkpoint; written to its manifest.
+/// Caller-supplied metadata of a checkpoint, written to its manifest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CheckpointRequest {
-    /// Names it among all others; nil when it needs no name.
+    /// Unique id of the checkpoint; nil if it needs none.
     pub id: Uuid,
-    /// The last log entry whose effect is inside.
+    /// The last log entry included in the checkpoint.
     pub last_included: Option<LogPosition>,
-    /// Unix time, milliseconds; 0 when it does not matter.
+    /// Creation time in Unix milliseconds; 0 if irrelevant.
     pub created_unix_ms: u64,
 }
 
-/// What a checkpoint holds.
+/// Description of a checkpoint and its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckpointManifest {
-    /// As requested.
+    /// The id from the request.
     pub id: Uuid,
-    /// The kind of store that it can be opened by: `fjall` or `memory`.
+    /// The kind of store that can open the checkpoint: `fjall` or `memory`.
     pub engine: String,
-    /// The engine's sequence number of its moment: rises with every write; 0 for memory.
+    /// The engine's sequence number at the checkpoint, which increases with every write; 0 for `memory`.
     pub sequence: u64,
-    /// As requested.
+    /// The last included log entry, from the request.
     pub last_included: Option<LogPosition>,
-    /// As requested.
+    /// The creation time from the request.
     pub created_unix_ms: u64,
-    /// Bytes of all files.
+    /// Total size of all files.
     pub total_bytes: u64,
-    /// All files but this one, by path.
+    /// All files except the manifest, sorted by path.
     pub files: Vec<CheckpointFile>,
 }
 
@@ -57,11 +57,11 @@ pub struct CheckpointManifest {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckpointFile {
-    /// Below the checkpoint's directory, with `/`.
+    /// Path relative to the checkpoint's directory, separated by `/`.
     pub path: String,
-    /// Its size.
+    /// Size of the file.
     pub bytes: u64,
-    /// The xxh3-128 of its content.
+    /// The xxh3-128 hash of the contents.
     #[serde(with = "hex")]
     pub xxh3: u128,
 }
@@ -98,7 +98,7 @@ impl CheckpointManifest {
         }
     }
 
-    /// Reads the manifest of a checkpoint of one kind of store, and compares the size of every file.
+    /// Reads the manifest of a checkpoint created by `engine`, and checks the size of every file.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path, engine: &str) -> Result<Self> {
         let path = dir.join(MANIFEST);
         let bytes = match disk.open(&path, OpenMode::Read).and_then(|file| read_all(&*file)) {
@@ -116,28 +116,28 @@ impl CheckpointManifest {
             let path = dir.join(&file.path);
             let bytes = disk.open(&path, OpenMode::Read).and_then(|open| open.len()).map_err(|error| {
                 let missing = matches!(error, Error::NotFound { .. });
-                if missing { corrupt(&path, "file of a checkpoint: it is missing") } else { error }
+                if missing { corrupt(&path, "checkpoint file: it is missing") } else { error }
             })?;
             if bytes != file.bytes {
-                let what = format!("file of a checkpoint: {bytes} bytes, not {}", file.bytes);
+                let what = format!("checkpoint file: {bytes} bytes, expected {}", file.bytes);
                 return Err(corrupt(&path, &what));
             }
         }
         Ok(manifest)
     }
 
-    /// Reads every file and compares its checksum.
+    /// Reads every file and verifies its checksum.
     pub(crate) fn verify(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
         for file in &self.files {
             let path = dir.join(&file.path);
             if hash(&*disk.open(&path, OpenMode::Read)?)? != file.xxh3 {
-                return Err(corrupt(&path, "file of a checkpoint: its checksum differs"));
+                return Err(corrupt(&path, "checkpoint file: checksum mismatch"));
             }
         }
         Ok(())
     }
 
-    /// Writes the manifest; durable when it returns, which is when the checkpoint exists.
+    /// Writes the manifest durably, which completes the checkpoint.
     pub(super) fn write(&self, disk: &dyn Disk, dir: &Path) -> Result<()> {
         let (partial, path) = (dir.join("MANIFEST.partial"), dir.join(MANIFEST));
         disk.remove(&partial)?;
@@ -154,7 +154,7 @@ impl CheckpointManifest {
     }
 
     fn decode(path: &Path, bytes: &[u8]) -> Result<Self> {
-        let damaged = || corrupt(path, "manifest of a checkpoint");
+        let damaged = || corrupt(path, "checkpoint manifest");
         let text = std::str::from_utf8(bytes).map_err(|_| damaged())?;
         let (head, body) = text.split_once('\n').ok_or_else(damaged)?;
         let mut fields = head.split(' ');
@@ -178,7 +178,7 @@ impl CheckpointManifest {
     }
 }
 
-/// A file of the checkpoint in `dir`, read for its checksum.
+/// Reads a file of the checkpoint in `dir`, and returns its size and checksum.
 pub(super) fn describe(disk: &dyn Disk, dir: &Path, path: &str) -> Result<CheckpointFile> {
     let file = disk.open(&dir.join(path), OpenMode::Read)?;
     Ok(CheckpointFile { path: path.to_owned(), bytes: file.len()?, xxh3: hash(&*file)? })
@@ -208,7 +208,7 @@ fn read_all(file: &dyn DiskFile) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// A file of a [`Disk`], read from the start.
+/// Sequential access to a file of a [`Disk`], from its start.
 pub(super) struct FileStream<F> {
     file: F,
     offset: u64,

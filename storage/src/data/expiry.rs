@@ -1,12 +1,12 @@
-//! Expiry: rows of [`Keyspace::Index`] that say until when other rows are to stay.
+//! Expiry: rows of [`Keyspace::Index`] that record the deadlines of other rows.
 //!
-//! | key | value | what |
+//! | key | value | purpose |
 //! |---|---|---|
-//! | `01` deadline (8, big-endian) keyspace (1) key | empty | in the order in which rows expire |
+//! | `01` deadline (8, big-endian) keyspace (1) key | empty | queue in order of expiry |
 //! | `02` keyspace (1) key | deadline (8, big-endian) | the deadline of a row |
 //!
-//! Deadlines are Unix milliseconds. There is no clock here: a row stays readable until someone who knows
-//! the time sweeps it, so that replicas that sweep by the same log agree.
+//! Deadlines are Unix milliseconds. This module reads no clock: a row stays readable until a caller sweeps it
+//! with an explicit time, so replicas that sweep according to the same log stay identical.
 
 use std::ops::Bound;
 
@@ -15,28 +15,29 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{DataView, Direction, Keyspace, MAX_KEY_BYTES, WriteBatch};
 use crate::{Error, Result};
 
-/// The first byte of the rows in order of their deadlines.
+/// Key prefix of the queue rows, which are ordered by deadline.
 pub const QUEUE_PREFIX: u8 = 0x01;
-/// The first byte of the rows that hold a key's deadline.
+/// Key prefix of the rows that hold a key's deadline.
 pub const DEADLINE_PREFIX: u8 = 0x02;
 /// Bytes that a queue row adds to the key.
 const QUEUE_BYTES: usize = 10;
 
-/// A row whose time has come.
+/// A row whose deadline has passed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expired {
-    /// Its deadline, Unix milliseconds.
+    /// The deadline, in Unix milliseconds.
     pub deadline_unix_ms: u64,
-    /// Where it is.
+    /// The keyspace of the row.
     pub keyspace: Keyspace,
-    /// Its key.
+    /// The key of the row.
     pub key: Bytes,
 }
 
-/// Adds to `batch` what moves the deadline of a row from `before` to `after`; `None` is never.
+/// Adds the operations to `batch` that change the deadline of a row from `before` to `after`. `None` means
+/// that the row never expires.
 ///
 /// # Errors
-/// [`Error::TooLarge`] for a key that leaves no room for its deadline; nothing was added then.
+/// [`Error::TooLarge`] if the key is too long to be stored with a deadline. Nothing is added in that case.
 pub fn change(
     batch: &mut WriteBatch,
     keyspace: Keyspace,
@@ -65,29 +66,29 @@ pub fn change(
     Ok(())
 }
 
-/// The deadline of a row, Unix milliseconds; `None` when it has none.
+/// Returns the deadline of a row in Unix milliseconds, if it has one.
 ///
 /// # Errors
-/// [`Error::Refused`] when a row of this layer is not one that it writes.
+/// [`Error::Refused`] if an expiry row is malformed.
 pub fn deadline(view: &dyn DataView, keyspace: Keyspace, key: &[u8]) -> Result<Option<u64>> {
     let Some(value) = view.get(Keyspace::Index, &deadline_key(keyspace, key))? else { return Ok(None) };
     let bytes = value[..].try_into().map_err(|_| unreadable(key))?;
     Ok(Some(u64::from_be_bytes(bytes)))
 }
 
-/// At most `limit` rows whose deadline is at or before `now_unix_ms`, the earliest first.
+/// Returns up to `limit` rows whose deadline is at or before `now_unix_ms`, earliest first.
 ///
 /// # Errors
-/// As [`deadline`].
+/// See [`deadline`].
 pub fn expired(view: &dyn DataView, now_unix_ms: u64, limit: usize) -> Result<Vec<Expired>> {
     expired_since(view, 0, now_unix_ms, limit)
 }
 
-/// [`expired`] for a caller that knows that no deadline is below `from_unix_ms` any more: the removed
-/// rows that an engine still holds there are not read over again.
+/// Like [`expired`], for a caller that knows that no deadline is below `from_unix_ms`. This avoids rescanning
+/// the deleted rows that the engine still holds in that range.
 ///
 /// # Errors
-/// As [`deadline`].
+/// See [`deadline`].
 pub fn expired_since(
     view: &dyn DataView,
     from_unix_ms: u64,
@@ -97,10 +98,10 @@ pub fn expired_since(
     scan(view, Bound::Included(queue_prefix(from_unix_ms).freeze()), now_unix_ms, limit)
 }
 
-/// The next page of [`expired`], behind the last row of the previous one.
+/// Returns the next page of [`expired`], starting after the last row of the previous page.
 ///
 /// # Errors
-/// As [`deadline`].
+/// See [`deadline`].
 pub fn expired_after(
     view: &dyn DataView,
     after: &Expired,
@@ -120,10 +121,10 @@ fn scan(view: &dyn DataView, from: Bound<Bytes>, now_unix_ms: u64, limit: usize)
     rows.take(limit).map(|row| parse(&row?.0)).collect()
 }
 
-/// The deadline that comes first, Unix milliseconds: when to sweep next.
+/// Returns the earliest deadline in Unix milliseconds, which is the time of the next sweep.
 ///
 /// # Errors
-/// As [`deadline`].
+/// See [`deadline`].
 pub fn first_deadline(view: &dyn DataView) -> Result<Option<u64>> {
     Ok(expired(view, u64::MAX, 1)?.first().map(|first| first.deadline_unix_ms))
 }
@@ -142,7 +143,7 @@ fn parse(key: &Bytes) -> Result<Expired> {
 }
 
 fn unreadable(key: &[u8]) -> Error {
-    Error::Refused { what: "a row of the expiries", reason: format!("{} is damaged", key.escape_ascii()) }
+    Error::Refused { what: "an expiry row", reason: format!("{} is damaged", key.escape_ascii()) }
 }
 
 fn queue_prefix(deadline: u64) -> BytesMut {

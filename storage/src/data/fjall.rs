@@ -1,18 +1,21 @@
-//! The data layer on Fjall: one database per shard replica, one keyspace of it per [`Keyspace`].
+//! The data layer on Fjall: one database per shard replica, with one fjall keyspace per [`Keyspace`].
 //!
-//! A [`FjallEngine`] belongs to a node: its shards share a block cache and a budget for memtables.
-//! What this module holds to, and why:
-//! - Memtables are rotated by `memtables` alone, never by fjall, whose own rotation can fill the queue
-//!   that its workers drain, and has no limit over databases.
-//! - A database has two workers of fjall's or more. While it is small it has none, and uses `shared_workers`.
-//! - Everything is read through a snapshot of the database, taken when a batch is complete: reads
-//!   beside it, or a snapshot taken at another moment, may see half a batch.
-//! - A file of fjall's that can't grow ends its database: what it writes waits for room before (`room`).
-//! - The journal keeps its compression on: with it a torn tail is cut and does not stop an open.
-//! - Journals and versions are checked before fjall opens them: it drops what follows damage without a word.
-//! - A directory is opened with a journal in it, be it empty: without one sequence numbers start anew.
+//! Each node has one [`FjallEngine`], whose shards share a block cache and a memtable budget. This module
+//! maintains these invariants:
+//! - Only `memtables` rotates memtables. Fjall's own rotation can fill the queue that its workers drain, and
+//!   has no limit across databases.
+//! - A database has at least two fjall workers, or none while it is small, in which case it uses
+//!   `shared_workers`.
+//! - All reads use a database snapshot taken after a complete batch. Direct reads, or a snapshot taken at
+//!   another time, may see a partial batch.
+//! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`room`).
+//! - Journal compression stays enabled, because with it a torn tail is truncated instead of failing the open.
+//! - Journals and versions are verified before fjall opens them, because fjall silently drops everything
+//!   after a corruption.
+//! - A directory is always opened with a journal, even an empty one. Without a journal, sequence numbers
+//!   restart.
 //!
-//! A store's directory holds generations, each a fjall database, and a pointer to the one that serves
+//! A store's directory holds generations, each a fjall database, and a pointer to the active one
 //! (docs/formats/data.md).
 
 mod checkpoint;
@@ -48,7 +51,7 @@ use std::path::Path;
 use super::Keyspace;
 use crate::{Error, Result};
 
-/// The name of a keyspace on disk; final.
+/// Returns the on-disk name of a keyspace, which must not change.
 const fn name(keyspace: Keyspace) -> &'static str {
     match keyspace {
         Keyspace::Data => "data",
@@ -58,14 +61,14 @@ const fn name(keyspace: Keyspace) -> &'static str {
     }
 }
 
-/// Checks what fjall takes for granted and panics without, also for an absolute path: that the current directory exists.
+/// Checks that the current directory exists. Fjall panics if it does not, even when given an absolute path.
 pub(crate) fn check_current_dir() -> Result<()> {
     std::env::current_dir()
         .map(drop)
         .map_err(|error| Error::io("find the current directory", Path::new("."), error))
 }
 
-/// An error of fjall, met on `operation` in `path`, as one of ours.
+/// Converts a fjall error from `operation` on `path` into this crate's error.
 pub(crate) fn engine_error(operation: &'static str, path: &Path, error: ::fjall::Error) -> Error {
     use ::fjall::{Error as Fjall, LsmError};
     let corrupt = |what: String| Error::Corrupt { path: path.to_owned(), offset: 0, what };
@@ -83,8 +86,8 @@ pub(crate) fn engine_error(operation: &'static str, path: &Path, error: ::fjall:
             found: format!("lsm-tree {found}"),
             supported: "lsm-tree 3".to_owned(),
         },
-        Fjall::Storage(error) => corrupt(format!("table of fjall: {error:?}")),
-        Fjall::JournalRecovery(error) => corrupt(format!("journal of fjall: {error:?}")),
+        Fjall::Storage(error) => corrupt(format!("fjall table: {error:?}")),
+        Fjall::JournalRecovery(error) => corrupt(format!("fjall journal: {error:?}")),
         error @ (Fjall::Decompress(_)
         | Fjall::InvalidTag(_)
         | Fjall::InvalidTrailer

@@ -1,14 +1,14 @@
-//! Named secondary indexes: rows of [`Keyspace::Index`] that lead from a value inside a row to the row.
+//! Named secondary indexes: rows of [`Keyspace::Index`] that map a value inside a row to that row.
 //!
-//! | key | value | what |
+//! | key | value | purpose |
 //! |---|---|---|
 //! | `03` index id (4, big-endian) [`IndexValue`] key | empty | a row with that value |
 //! | `04` name | version byte 1, then bincode of [`Definition`] | an index |
-//! | `05` | the last id given (4, big-endian) | ids are never given again |
+//! | `05` | the last assigned id (4, big-endian) | ids are never reused |
 //!
-//! What is indexed is data, a JSON pointer, so it outlives a restart and travels in an export. A row whose
-//! value is not JSON, or has no scalar at the pointer, is not in the index. [`build`] makes and drops
-//! indexes of a store; [`change`] and [`scan`] are enough for a layer with rows of its own form.
+//! An index is defined by data, a JSON pointer, so it survives a restart and is included in exports. A row
+//! whose value is not JSON, or has no scalar at the pointer, is not indexed. [`build`] creates and drops the
+//! indexes of a store; a layer with its own row format needs only [`change`] and [`scan`].
 
 pub mod build;
 mod value;
@@ -24,44 +24,44 @@ use super::page::prefix_end;
 use super::{Cursor, DataView, Direction, Keyspace, MAX_KEY_BYTES, Select, WriteBatch};
 use crate::{Error, Result, codec};
 
-/// The first byte of the rows of all indexes.
+/// Key prefix of the rows of all indexes.
 pub const ROW_PREFIX: u8 = 0x03;
-/// The first byte of the definitions.
+/// Key prefix of the definitions.
 pub const DEFINITION_PREFIX: u8 = 0x04;
-/// The key of the last id given.
+/// Key of the last assigned id.
 const LAST_ID: &[u8] = &[0x05];
-/// The format of a stored definition.
+/// Format version of a stored definition.
 const VERSION: u8 = 1;
-/// The longest name, in bytes.
+/// Maximum length of a name, in bytes.
 pub const MAX_NAME_BYTES: usize = 255;
 
-/// How far an index is.
+/// The build state of an index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Progress {
-    /// New writes are in it; of the older rows those up to this key.
+    /// New writes are indexed, and so are existing rows up to this key.
     Building(Option<Bytes>),
-    /// It can be asked.
+    /// The index can be queried.
     Ready,
-    /// Its rows are being removed.
+    /// The rows of the index are being removed.
     Dropping,
 }
 
 /// An index of a store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definition {
-    /// What its rows are filed under; never given twice.
+    /// The id under which the index rows are stored; never reused.
     pub id: u32,
-    /// 1..=255 bytes.
+    /// The name, 1..=255 bytes.
     pub name: String,
-    /// The rows that it covers.
+    /// The indexed keyspace.
     pub keyspace: KeyspaceId,
-    /// A JSON pointer (RFC 6901) into their values.
+    /// A JSON pointer (RFC 6901) into the row values.
     pub pointer: String,
-    /// Whether it can be asked.
+    /// The build state.
     pub progress: Progress,
 }
 
-/// A keyspace as it is stored.
+/// The stored form of a keyspace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct KeyspaceId(pub Keyspace);
@@ -81,16 +81,17 @@ impl TryFrom<u8> for KeyspaceId {
     }
 }
 
-/// What a row is found by: the scalar at a JSON pointer of its value. Pure.
+/// Returns the indexed value of a row: the scalar at a JSON pointer into its value. Pure.
 #[must_use]
 pub fn extract(pointer: &str, value: &[u8]) -> Option<IndexValue> {
     IndexValue::of(serde_json::from_slice::<serde_json::Value>(value).ok()?.pointer(pointer)?)
 }
 
-/// Adds to `batch` what moves a row from one value of an index to another; `None` is not in it. Pure.
+/// Adds the operations to `batch` that change a row's indexed value from `before` to `after`. `None` means
+/// not indexed. Pure.
 ///
 /// # Errors
-/// [`Error::TooLarge`] when value and key are too long together; nothing was added then.
+/// [`Error::TooLarge`] if the value and key together are too long. Nothing is added in that case.
 pub fn change(
     batch: &mut WriteBatch,
     id: u32,
@@ -104,7 +105,7 @@ pub fn change(
     if let Some(after) = after {
         put_row(batch, id, key, after)?;
     }
-    // A row that is too long was never put.
+    // An oversized row was never written.
     let before = before.map(|before| row_key(id, before, key)).filter(|row| row.len() <= MAX_KEY_BYTES);
     if let Some(before) = before {
         batch.delete(Keyspace::Index, before);
@@ -122,7 +123,7 @@ fn put_row(batch: &mut WriteBatch, id: u32, key: &[u8], value: &IndexValue) -> R
     Ok(())
 }
 
-/// What an index is asked for, page by page.
+/// A paginated index query.
 #[derive(Debug, Clone)]
 pub struct IndexSelect {
     from: Bound<IndexValue>,
@@ -133,42 +134,43 @@ pub struct IndexSelect {
 }
 
 impl IndexSelect {
-    /// The rows with this value, by rising key, 1000 a page.
+    /// Selects the rows with this value, in ascending key order, 1000 per page.
     #[must_use]
     pub fn equal(value: impl Into<IndexValue>) -> Self {
         let value = value.into();
         Self::range(Bound::Included(value.clone()), Bound::Included(value))
     }
 
-    /// The rows with a value between the bounds, by rising value, then key, 1000 a page. Values of all
-    /// types have one order, see [`IndexValue`]: an open end goes on through the types behind it.
+    /// Selects the rows with a value between the bounds, in ascending order of value and then key, 1000 per
+    /// page. All types share one order (see [`IndexValue`]), so an unbounded end includes values of other
+    /// types.
     #[must_use]
     pub fn range(from: Bound<IndexValue>, to: Bound<IndexValue>) -> Self {
         IndexSelect { from, to, direction: Direction::Forward, limit: 1000, after: None }
     }
 
-    /// By falling value, then key.
+    /// Selects descending order of value and then key.
     #[must_use]
     pub fn backward(mut self) -> Self {
         self.direction = Direction::Backward;
         self
     }
 
-    /// At most so many hits a page, and at least one.
+    /// Sets the maximum number of hits per page, at least 1.
     #[must_use]
     pub fn limit(mut self, hits: usize) -> Self {
         self.limit = hits;
         self
     }
 
-    /// The page behind a cursor.
+    /// Selects the page after a cursor.
     #[must_use]
     pub fn after(mut self, cursor: Cursor) -> Self {
         self.after = Some(cursor);
         self
     }
 
-    /// The same as rows of an index. A value's bytes begin no other value's.
+    /// Converts the query to a selection of index rows. No encoded value is a prefix of another.
     fn rows(&self, id: u32) -> Select {
         let at = |value: &IndexValue| row_key(id, value, &[]);
         let behind = |value: &IndexValue| prefix_end(&at(value)).unwrap_or_default();
@@ -197,7 +199,7 @@ impl IndexSelect {
 /// A row found in an index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hit {
-    /// What it was found by.
+    /// The indexed value.
     pub value: IndexValue,
     /// The key of the row.
     pub key: Bytes,
@@ -206,32 +208,32 @@ pub struct Hit {
 /// Hits, and the cursor of the next page.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct IndexPage {
-    /// In the direction of the selection.
+    /// The hits, in the order of the selection.
     pub hits: Vec<Hit>,
     /// `None` when there is no further hit.
     pub next: Option<Cursor>,
 }
 
-/// A page of the rows filed under an id.
+/// Returns a page of the index with the given id.
 ///
 /// # Errors
-/// [`Error::Refused`] for a row that this layer did not write.
+/// [`Error::Refused`] if an index row is malformed.
 pub fn scan(view: &dyn DataView, id: u32, select: &IndexSelect) -> Result<IndexPage> {
     let page = view.page(Keyspace::Index, &select.rows(id))?;
     let hits = page.rows.iter().map(|(row, _)| parse(row)).collect::<Result<_>>()?;
     Ok(IndexPage { hits, next: page.next })
 }
 
-/// The cursor behind a hit: of a page that ended there, or was cut there.
+/// Returns the cursor after a hit, for a page that ends or was truncated there.
 #[must_use]
 pub fn behind(id: u32, hit: &Hit) -> Cursor {
     Cursor(row_key(id, &hit.value, &hit.key))
 }
 
-/// A page of an index by its name.
+/// Returns a page of the index with the given name.
 ///
 /// # Errors
-/// [`Error::NotFound`] without such an index, [`Error::Refused`] for one that is not ready.
+/// [`Error::NotFound`] if the index does not exist, [`Error::Refused`] if it is not ready.
 pub fn query(view: &dyn DataView, name: &str, select: &IndexSelect) -> Result<IndexPage> {
     let index = find(view, name)?.ok_or_else(|| absent(name))?;
     match index.progress {
@@ -241,10 +243,10 @@ pub fn query(view: &dyn DataView, name: &str, select: &IndexSelect) -> Result<In
     }
 }
 
-/// All indexes, by name.
+/// Returns all indexes, sorted by name.
 ///
 /// # Errors
-/// [`Error::Refused`] for a definition that this build does not read.
+/// [`Error::Refused`] if this build cannot read a definition.
 pub fn definitions(view: &dyn DataView) -> Result<Vec<Definition>> {
     let from = Bound::Included(Bytes::from_static(&[DEFINITION_PREFIX]));
     let to = Bound::Excluded(Bytes::from_static(&[DEFINITION_PREFIX + 1]));
@@ -252,7 +254,7 @@ pub fn definitions(view: &dyn DataView) -> Result<Vec<Definition>> {
     rows.map(|row| row.and_then(|(_, record)| decode(&record))).collect()
 }
 
-/// Adds what a change of a row's value means for the indexes of its keyspace.
+/// Adds the index updates that follow from a change of a row's value.
 pub(super) fn follow(
     batch: &mut WriteBatch,
     indexes: &[Definition],
@@ -265,13 +267,13 @@ pub(super) fn follow(
     for index in indexes.iter().filter(kept) {
         let value = |row: Option<&Bytes>| row.and_then(|row| extract(&index.pointer, row));
         let (before, after) = (value(before), value(after));
-        // A row that an index under construction has not come to yet gets in when it does.
+        // A row that an index build has not reached yet is indexed when the build reaches it.
         change(batch, index.id, key, before.as_ref(), after.as_ref())?;
     }
     Ok(())
 }
 
-/// Whether a key of [`Keyspace::Index`] is that of a definition.
+/// Returns whether a key of [`Keyspace::Index`] belongs to a definition.
 pub(super) fn is_definition(key: &[u8]) -> bool {
     key.first() == Some(&DEFINITION_PREFIX)
 }

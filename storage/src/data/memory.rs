@@ -1,7 +1,7 @@
-//! The data layer in memory: persistent ordered maps, so that a view costs a pointer.
+//! The in-memory data layer. It uses persistent ordered maps, so taking a view only copies a pointer.
 //!
-//! Nothing outlives the process but what `checkpoint` writes. A batch that would take the store over
-//! its limit is refused whole; one that shrinks it is always taken.
+//! Only checkpoints survive the process. A batch that would exceed the store's limit is rejected entirely; a
+//! batch that shrinks the store is always accepted.
 
 mod checkpoint;
 
@@ -22,10 +22,10 @@ use crate::disk::{Disk, RealDisk};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What a row costs beside its key and value.
+/// Memory overhead of a row, in addition to its key and value.
 const ROW_OVERHEAD_BYTES: u64 = 96;
 
-/// All keyspaces at one moment, and what they weigh.
+/// All keyspaces at one point in time, and their size.
 #[derive(Debug, Default, Clone)]
 struct State {
     maps: [OrdMap<Bytes, Bytes>; 4],
@@ -57,7 +57,7 @@ impl State {
     }
 }
 
-/// A copy: a slice would keep the whole message alive that it came in.
+/// Copies the bytes, because a slice would keep its entire source message alive.
 fn own(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
@@ -73,7 +73,7 @@ pub struct MemoryData {
     disk: Arc<dyn Disk>,
 }
 
-/// What the store shares with its views and imports.
+/// State that the store shares with its views and imports.
 #[derive(Debug)]
 struct Shared {
     writer: WriterLock,
@@ -84,13 +84,13 @@ struct Shared {
 }
 
 impl MemoryData {
-    /// An empty store that takes up to `max_bytes`, rows counted with their overhead.
+    /// Creates an empty store with a capacity of `max_bytes`, including row overhead.
     #[must_use]
     pub fn new(max_bytes: u64) -> Self {
         Self::with_disk(max_bytes, Arc::new(RealDisk))
     }
 
-    /// As [`MemoryData::new`], its checkpoints written to `disk`.
+    /// Like [`MemoryData::new`], but writes checkpoints to `disk`.
     #[must_use]
     pub fn with_disk(max_bytes: u64, disk: Arc<dyn Disk>) -> Self {
         let state = RwLock::new(Some(Arc::new(State::default())));
@@ -128,7 +128,7 @@ impl Shared {
             Arc::make_mut(state).apply(batch);
             return Ok(());
         }
-        // It may still fit, when it replaces or removes: try on a copy, which shares its rows.
+        // The batch may still fit if it replaces or removes rows. Try it on a copy, which shares the rows.
         let mut next = State::clone(state);
         next.apply(batch);
         if next.bytes > state.bytes {
@@ -138,7 +138,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Lets other data serve.
+    /// Replaces all data.
     fn replace(&self, next: State) -> Result<()> {
         let mut writer = self.writer.lock();
         *self.write().as_mut().ok_or(Error::Closed)? = Arc::new(next);
@@ -244,7 +244,7 @@ impl DataImport for MemoryImport {
 
 #[derive(Debug)]
 struct MemoryView {
-    /// `None` when the store was closed before.
+    /// `None` if the store was already closed.
     state: Option<Arc<State>>,
     operations: Arc<Operations>,
 }

@@ -1,5 +1,5 @@
-//! Rows that are not written yet, over a view: reads see both. A part of [`Transaction`](super::Transaction), and as that
-//! used by tests and `odgm bench storage` only.
+//! Uncommitted rows layered over a view, so that reads see both. Part of [`Transaction`](super::Transaction),
+//! and therefore used only by tests and `odgm bench storage`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -13,13 +13,13 @@ use super::stream::StreamWriter;
 use super::{DataView, Direction, Keyspace, Row, WriteBatch, is_empty_range};
 use crate::Result;
 
-/// Values, and `None` for what is deleted.
+/// New values by key; `None` marks a delete.
 type Changes = BTreeMap<Bytes, Option<Bytes>>;
 
-/// Items in the order of a scan.
+/// Items in scan order.
 type Sorted<'a, T> = Peekable<Box<dyn Iterator<Item = T> + Send + 'a>>;
 
-/// A view with changes over it.
+/// A view with uncommitted changes on top.
 pub(super) struct Pending {
     view: Box<dyn DataView>,
     changes: [Changes; 4],
@@ -90,7 +90,7 @@ impl DataView for Pending {
     }
 }
 
-/// Two sorted sequences as one; a change stands for the row of its key.
+/// Merges two sorted sequences. A change overrides the row with the same key.
 struct Merged<'a> {
     rows: Sorted<'a, Result<Row>>,
     changes: Sorted<'a, (&'a Bytes, &'a Option<Bytes>)>,

@@ -4,22 +4,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
-/// How much memory the data layer of a node may take. Sizes are bytes.
+/// Memory limits of a node's data layer. Sizes are in bytes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DataStoreOptions {
     /// Block cache shared by all shards of the node. At least 1 MiB; default 64 MiB.
     pub cache_bytes: u64,
-    /// What all shards of the node may hold in memtables before the largest is flushed. At least
-    /// 8 MiB; default 256 MiB.
+    /// Total memtable size of all shards of the node before the largest memtable is flushed. At least 8 MiB;
+    /// default 256 MiB.
     pub write_buffer_bytes: u64,
-    /// Threads of each Fjall shard that flush and compact; shards below 8 MiB share theirs.
-    /// 2 to 64; default 3. With one, a flush that
-    /// asks for a compaction can wait for itself: Fjall then never writes its memtables again. Fjall's first worker only
-    /// flushes, and hands on compactions without a pause until another one is free: with two that is for a whole compaction.
+    /// Flush and compaction threads per Fjall shard; shards below 8 MiB share theirs. 2 to 64; default 3.
+    /// With one thread, a flush that requests a compaction can deadlock, and Fjall never flushes again.
+    /// Fjall's first worker only flushes, and requeues compactions in a busy loop until another worker is
+    /// free: with two threads, that lasts for a whole compaction.
     pub worker_threads: usize,
-    /// What one shard may hold in the memory store, rows with their overhead; writes beyond it are
-    /// refused. At least 1 MiB; default 512 MiB.
+    /// Capacity of one shard in the memory store, including row overhead. Writes beyond it are rejected. At
+    /// least 1 MiB; default 512 MiB.
     pub max_bytes: u64,
 }
 
@@ -53,7 +53,7 @@ impl DataStoreOptions {
         let option = "worker_threads";
         if self.worker_threads < 2 {
             let reason = format!(
-                "{} is below 2: a single worker that waits for room in its own queue stops for ever",
+                "{} is below 2: a single worker deadlocks when it waits for space in its own queue",
                 self.worker_threads
             );
             return Err(Error::Options { option, reason });

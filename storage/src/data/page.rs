@@ -1,4 +1,4 @@
-//! Pages: what part of a keyspace is asked for, and where the next page begins.
+//! Pagination: the selected range of a keyspace, and the start of the next page.
 
 use std::ops::Bound;
 
@@ -7,17 +7,17 @@ use bytes::Bytes;
 use super::{Direction, Row};
 use crate::Result;
 
-/// Rows of a page when nothing else is said.
+/// Default maximum number of rows per page.
 const DEFAULT_ROWS: usize = 1000;
-/// Bytes of a page when nothing else is said; its first row may be larger.
+/// Default maximum size of a page, unless its first row is larger.
 const DEFAULT_BYTES: usize = 8 << 20;
 
-/// Where a page ended: the next one begins behind it, whatever was written meanwhile. A cursor belongs
-/// to the selection and direction that it came from.
+/// The end of a page. The next page starts after it, regardless of writes in between. A cursor is only valid
+/// for the selection and direction that produced it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cursor(pub Bytes);
 
-/// A part of a keyspace, in one direction, page by page.
+/// A paginated selection of a key range, in one direction.
 ///
 /// ```
 /// use odgm_storage::data::{DataView, Keyspace, MemoryData, Select, Transaction};
@@ -46,20 +46,20 @@ pub struct Select {
 }
 
 impl Select {
-    /// The keys between two bounds, by rising key, 1000 rows or 8 MiB a page.
+    /// Selects the keys between two bounds, in ascending order, up to 1000 rows or 8 MiB per page.
     #[must_use]
     pub fn range(from: Bound<Bytes>, to: Bound<Bytes>) -> Self {
         let (rows, bytes) = (DEFAULT_ROWS, DEFAULT_BYTES);
         Select { from, to, direction: Direction::Forward, rows, bytes, after: None }
     }
 
-    /// All keys.
+    /// Selects all keys.
     #[must_use]
     pub fn all() -> Self {
         Self::range(Bound::Unbounded, Bound::Unbounded)
     }
 
-    /// The keys that begin with `prefix`.
+    /// Selects the keys that start with `prefix`.
     #[must_use]
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let prefix = prefix.into();
@@ -68,35 +68,35 @@ impl Select {
         Self::range(from, to)
     }
 
-    /// By falling key.
+    /// Selects descending key order.
     #[must_use]
     pub fn backward(mut self) -> Self {
         self.direction = Direction::Backward;
         self
     }
 
-    /// At most so many rows a page, and at least one.
+    /// Sets the maximum number of rows per page, at least 1.
     #[must_use]
     pub fn limit(mut self, rows: usize) -> Self {
         self.rows = rows.max(1);
         self
     }
 
-    /// At most so many bytes of keys and values a page; its first row may be larger.
+    /// Sets the maximum bytes of keys and values per page. The first row of a page may exceed it.
     #[must_use]
     pub fn bytes(mut self, bytes: usize) -> Self {
         self.bytes = bytes;
         self
     }
 
-    /// The page behind a cursor.
+    /// Selects the page after a cursor.
     #[must_use]
     pub fn after(mut self, cursor: Cursor) -> Self {
         self.after = Some(cursor);
         self
     }
 
-    /// The bounds with the cursor applied.
+    /// Returns the bounds with the cursor applied.
     pub(super) fn bounds(&self) -> (Bound<Bytes>, Bound<Bytes>) {
         let (mut from, mut to) = (self.from.clone(), self.to.clone());
         if let Some(Cursor(at)) = &self.after {
@@ -119,7 +119,7 @@ impl Select {
 /// Rows, and the cursor of the next page.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// In the direction of the selection.
+    /// The rows, in the order of the selection.
     pub rows: Vec<Row>,
     /// `None` when there is no further row.
     pub next: Option<Cursor>,
@@ -143,7 +143,7 @@ impl Page {
     }
 }
 
-/// The smallest key above all that begin with `prefix`; `None` when there is no such key.
+/// Returns the smallest key greater than all keys that start with `prefix`, if there is one.
 pub(super) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();

@@ -1,20 +1,20 @@
-//! What a store holds and what was done with it.
+//! Statistics on the contents and operations of a store.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What a store holds, and what was done since it was opened.
+/// The contents of a store, and its operations since it was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DataStatistics {
-    /// Rows of each keyspace, in the order of [`super::Keyspace::ALL`]. Exact in memory; on Fjall an
-    /// estimate that also counts what was overwritten or deleted and is not compacted yet.
+    /// Rows per keyspace, in the order of [`super::Keyspace::ALL`]. Exact in memory; on Fjall, an estimate
+    /// that includes overwritten and deleted rows that are not yet compacted.
     pub rows: [u64; 4],
     /// Bytes on disk, or in memory.
     pub bytes: u64,
-    /// Bytes of it that are in memory only, beside the journal that can repeat them.
+    /// Bytes held only in memory and in the journal from which they can be replayed.
     pub unflushed_bytes: u64,
     /// Tables on disk; 0 in memory.
     pub tables: u64,
-    /// What was done.
+    /// Operation counts.
     pub operations: OperationCounts,
 }
 
@@ -52,19 +52,19 @@ macro_rules! operations {
 operations! {
     /// Views taken: read transactions.
     views,
-    /// Keys read.
+    /// Number of keys read.
     gets,
-    /// Scans begun.
+    /// Scans started.
     scans,
-    /// Batches written: write transactions, too.
+    /// Batches written, including write transactions.
     batches,
-    /// Rows put by them.
+    /// Rows put by those batches.
     puts,
-    /// Rows deleted by them.
+    /// Rows deleted by those batches.
     deletes,
-    /// Batches refused or failed.
+    /// Batches that were rejected or failed.
     refused,
-    /// Syncs asked for.
+    /// Syncs requested.
     syncs,
     /// Replacements of all data, by an import or from a checkpoint.
     installs,
@@ -72,7 +72,7 @@ operations! {
     checkpoints,
 }
 
-/// A count that grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(super) struct Counter(AtomicU64);
 
@@ -83,7 +83,7 @@ impl Counter {
 }
 
 impl Operations {
-    /// Counts a batch by what became of it.
+    /// Counts a batch according to its outcome.
     pub(super) fn wrote(&self, puts: u64, deletes: u64, taken: bool) {
         if taken {
             self.batches.add(1);

@@ -1,8 +1,8 @@
-//! The portable form of a shard's data: one ordered stream, the same from every store.
+//! The portable format of a shard's data: one ordered stream, identical for every kind of store.
 //!
-//! Layout (docs/formats/data.md): a header, then for each keyspace in order its tag and its rows by
-//! rising key, then the number of rows and the xxh3-128 of everything before. Written and read in
-//! bounded memory; a stream that is cut, damaged or out of order is refused, never half believed.
+//! Layout (docs/formats/data.md): a header; for each keyspace in order, its tag and its rows in ascending key
+//! order; the number of rows; and the xxh3-128 of all preceding bytes. Streams are written and read in
+//! bounded memory. A truncated, corrupt or unordered stream is rejected entirely.
 
 use std::io::{Read, Write};
 
@@ -14,13 +14,13 @@ use crate::{Error, Result};
 
 /// The first bytes of a stream.
 pub const MAGIC: [u8; 8] = *b"odgmdata";
-/// The format written, and the only one read.
+/// The format version that is written, and the only one that can be read.
 pub const VERSION: u32 = 1;
-/// Follows the last keyspace.
+/// Marker after the last keyspace.
 const END: u8 = 0xff;
-/// Bytes gathered before they are hashed and handed on.
+/// Bytes buffered before they are hashed and passed on.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How errors call a stream that has no file name.
+/// The name used in errors for a stream without a file name.
 const NAME: &str = "export stream";
 
 /// Writes a stream, row by row.
@@ -46,19 +46,19 @@ impl<'w> StreamWriter<'w> {
         StreamWriter { into, buffer, hash: Xxh3::new(), rows: 0 }
     }
 
-    /// Starts a keyspace. All of [`Keyspace::ALL`] must come, in that order.
+    /// Starts a keyspace. All of [`Keyspace::ALL`] must be written, in that order.
     ///
     /// # Errors
-    /// What the writer below answers.
+    /// Any error from the underlying writer.
     pub fn keyspace(&mut self, keyspace: Keyspace) -> Result<()> {
         self.buffer.push(keyspace as u8);
         Ok(())
     }
 
-    /// Writes the next row of the keyspace; keys must rise.
+    /// Writes the next row of the keyspace. Keys must be in ascending order.
     ///
     /// # Errors
-    /// What the writer below answers.
+    /// Any error from the underlying writer.
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         put_varint(&mut self.buffer, key.len() as u64);
         self.buffer.extend_from_slice(key);
@@ -71,7 +71,7 @@ impl<'w> StreamWriter<'w> {
     /// Ends a keyspace.
     ///
     /// # Errors
-    /// What the writer below answers.
+    /// Any error from the underlying writer.
     pub fn end_keyspace(&mut self) -> Result<()> {
         self.buffer.push(0);
         Ok(())
@@ -80,7 +80,7 @@ impl<'w> StreamWriter<'w> {
     /// Ends the stream.
     ///
     /// # Errors
-    /// What the writer below answers.
+    /// Any error from the underlying writer.
     pub fn finish(mut self) -> Result<()> {
         self.buffer.push(END);
         self.buffer.extend_from_slice(&self.rows.to_le_bytes());
@@ -97,7 +97,7 @@ impl<'w> StreamWriter<'w> {
     }
 }
 
-/// Where a reader stands in the stream.
+/// The position of a reader in the stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Section {
     Header,
@@ -108,9 +108,9 @@ enum Section {
 /// Reads and checks a stream, row by row.
 pub struct StreamReader<'r> {
     from: &'r mut dyn Read,
-    /// Read and not yet handed out.
+    /// Bytes read but not yet returned.
     buffer: BytesMut,
-    /// Bytes of the row last handed out, still at the front of `buffer`.
+    /// Length of the row returned last, which is still at the front of `buffer`.
     lent: usize,
     chunk: Vec<u8>,
     hash: Xxh3,
@@ -127,7 +127,7 @@ impl std::fmt::Debug for StreamReader<'_> {
 }
 
 impl<'r> StreamReader<'r> {
-    /// Starts to read a stream.
+    /// Starts reading a stream.
     pub fn new(from: &'r mut dyn Read) -> Self {
         StreamReader {
             from,
@@ -142,13 +142,13 @@ impl<'r> StreamReader<'r> {
         }
     }
 
-    /// The next row of a keyspace, lent until the next call; `None` at its end. Ask for all of
-    /// [`Keyspace::ALL`], each to its end and in that order, then call [`StreamReader::finish`]: rows
-    /// are only believed when that has succeeded.
+    /// Returns the next row of a keyspace, borrowed until the next call, or `None` at its end. Read all of
+    /// [`Keyspace::ALL`] in order, each to its end, then call [`StreamReader::finish`]. The rows
+    /// must not be trusted until that has succeeded.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] with the place in the stream, [`Error::Format`] for another version, or
-    /// what the reader below answers.
+    /// [`Error::Corrupt`] with the offset in the stream, [`Error::Format`] for another version, or any error
+    /// from the underlying reader.
     pub fn row(&mut self, keyspace: Keyspace) -> Result<Option<(&[u8], &[u8])>> {
         let lent = std::mem::take(&mut self.lent);
         self.consume(lent);
@@ -157,7 +157,7 @@ impl<'r> StreamReader<'r> {
         }
         if self.section == Section::Between(keyspace.slot()) {
             if self.byte()? != keyspace as u8 {
-                return Err(self.corrupt("tag of a keyspace"));
+                return Err(self.corrupt("keyspace tag"));
             }
             self.last_key.clear();
             self.section = Section::Rows(keyspace.slot());
@@ -182,7 +182,7 @@ impl<'r> StreamReader<'r> {
     fn header(&mut self) -> Result<()> {
         self.need(MAGIC.len() + 4)?;
         if self.buffer[..MAGIC.len()] != MAGIC {
-            return Err(self.corrupt("magic of an export"));
+            return Err(self.corrupt("export magic number"));
         }
         let mut version = &self.buffer[MAGIC.len()..];
         let version = version.get_u32_le();
@@ -195,7 +195,7 @@ impl<'r> StreamReader<'r> {
         Ok(())
     }
 
-    /// The next row's key and value as places in the buffer; `None` where the keyspace ends.
+    /// Returns the buffer ranges of the next row's key and value, or `None` at the end of the keyspace.
     fn row_bounds(&mut self) -> Result<Option<(std::ops::Range<usize>, std::ops::Range<usize>)>> {
         let (length, at) = self.varint(0)?;
         if length == 0 {
@@ -203,17 +203,17 @@ impl<'r> StreamReader<'r> {
             return Ok(None);
         }
         if length > MAX_KEY_BYTES as u64 {
-            return Err(self.corrupt("length of a key"));
+            return Err(self.corrupt("key length"));
         }
         let key = at..at + length as usize;
         let (length, at) = self.varint(key.end)?;
         if length > MAX_VALUE_BYTES as u64 {
-            return Err(self.corrupt("length of a value"));
+            return Err(self.corrupt("value length"));
         }
         let value = at..at + length as usize;
         self.need(value.end)?;
         if self.buffer[key.clone()] <= self.last_key[..] {
-            return Err(self.corrupt("order of keys"));
+            return Err(self.corrupt("key order"));
         }
         self.last_key.clear();
         self.last_key.extend_from_slice(&self.buffer[key.clone()]);
@@ -221,10 +221,10 @@ impl<'r> StreamReader<'r> {
         Ok(Some((key, value)))
     }
 
-    /// Checks the end of the stream, after the last keyspace's.
+    /// Verifies the trailer that follows the last keyspace.
     ///
     /// # Errors
-    /// As [`StreamReader::row`].
+    /// See [`StreamReader::row`].
     pub fn finish(mut self) -> Result<()> {
         assert_eq!(
             self.section,
@@ -232,17 +232,17 @@ impl<'r> StreamReader<'r> {
             "all keyspaces were read to their end"
         );
         if self.byte()? != END {
-            return Err(self.corrupt("end mark"));
+            return Err(self.corrupt("end marker"));
         }
         self.need(8)?;
         if (&self.buffer[..8]).get_u64_le() != self.rows {
-            return Err(self.corrupt("number of rows"));
+            return Err(self.corrupt("row count"));
         }
         self.consume(8);
         self.need(16)?;
         let found = (&self.buffer[..16]).get_u128_le();
         if found != self.hash.digest128() {
-            return Err(self.corrupt("hash of the stream"));
+            return Err(self.corrupt("stream hash"));
         }
         self.consume(16);
         if !self.buffer.is_empty() || self.fill()? != 0 {
@@ -258,7 +258,7 @@ impl<'r> StreamReader<'r> {
         Ok(byte)
     }
 
-    /// A number at a place of the buffer, and where it ends.
+    /// Decodes the varint at offset `at` of the buffer. Returns its value and end offset.
     fn varint(&mut self, at: usize) -> Result<(u64, usize)> {
         let mut value = 0;
         for i in 0..5 {
@@ -269,21 +269,21 @@ impl<'r> StreamReader<'r> {
                 return Ok((value, at + i + 1));
             }
         }
-        Err(self.corrupt("a length"))
+        Err(self.corrupt("length field"))
     }
 
-    /// Makes sure of `count` bytes in the buffer.
+    /// Ensures that the buffer holds at least `count` bytes.
     fn need(&mut self, count: usize) -> Result<()> {
         while self.buffer.len() < count {
             if self.fill()? == 0 {
                 self.offset += self.buffer.len() as u64;
-                return Err(self.corrupt("end: the stream is cut short"));
+                return Err(self.corrupt("end: the stream is truncated"));
             }
         }
         Ok(())
     }
 
-    /// Memory grows by what came, never by what a length claims.
+    /// Reads the next chunk. The buffer grows only by bytes received, never by an encoded length.
     fn fill(&mut self) -> Result<usize> {
         loop {
             match self.from.read(&mut self.chunk) {

@@ -1,6 +1,6 @@
-//! What every data store promises, one function per promise.
+//! The conformance suite for data stores, with one function per guarantee.
 //!
-//! A store's tests call each of them with a way to make an empty store in a directory.
+//! A store's tests call each function with a factory that creates an empty store in a directory.
 
 pub mod checkpoints;
 pub mod queries;
@@ -19,7 +19,7 @@ use super::{
 };
 use crate::Error;
 
-/// Makes an empty store in a directory that does not exist yet.
+/// Creates an empty store in a directory that does not exist yet.
 pub type Make<'a> = &'a dyn Fn(&Path) -> Arc<dyn SnapshotCapableStorage>;
 
 struct Fixture {
@@ -28,7 +28,7 @@ struct Fixture {
 }
 
 fn fixture(make: Make<'_>) -> Fixture {
-    let dir = tempfile::tempdir().expect("a temporary directory can be made");
+    let dir = tempfile::tempdir().expect("a temporary directory can be created");
     let store = make(&dir.path().join("store"));
     Fixture { dir, store }
 }
@@ -38,7 +38,7 @@ fn put(store: &dyn SnapshotCapableStorage, rows: &[(Keyspace, &str, &str)]) {
     for (keyspace, key, value) in rows {
         batch.put(*keyspace, key.to_string(), value.to_string());
     }
-    store.write(batch, Durability::Later).expect("a small batch is taken");
+    store.write(batch, Durability::Later).expect("a small batch is accepted");
 }
 
 fn number(view: &dyn DataView, keyspace: Keyspace, key: &str) -> u64 {
@@ -47,7 +47,7 @@ fn number(view: &dyn DataView, keyspace: Keyspace, key: &str) -> u64 {
     u64::from_be_bytes(value[..].try_into().expect("eight bytes were written"))
 }
 
-/// All rows of a keyspace, by rising key.
+/// Returns all rows of a keyspace in ascending key order.
 pub fn rows(view: &dyn DataView, keyspace: Keyspace) -> Vec<Row> {
     let all = view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward);
     all.collect::<crate::Result<_>>().expect("scan")
@@ -78,7 +78,7 @@ fn export(view: &dyn DataView) -> Vec<u8> {
     stream
 }
 
-/// The last operation on a key decides, across keyspaces all take effect together.
+/// The last operation on a key wins, and operations take effect together across keyspaces.
 pub fn the_last_operation_on_a_key_in_a_batch_wins(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(Keyspace::Data, "gone", "old")]);
@@ -96,7 +96,7 @@ pub fn the_last_operation_on_a_key_in_a_batch_wins(make: Make<'_>) {
     assert_eq!(rows(&*view, Keyspace::Data).len(), 1);
 }
 
-/// One key in two keyspaces is two rows.
+/// The same key in two keyspaces refers to two separate rows.
 pub fn keyspaces_do_not_mix(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(Keyspace::Data, "k", "data"), (Keyspace::Meta, "k", "meta")]);
@@ -107,7 +107,7 @@ pub fn keyspaces_do_not_mix(make: Make<'_>) {
     assert!(rows(&*view, Keyspace::History).is_empty());
 }
 
-/// What is written after a view was taken is not in it.
+/// A view does not see later writes.
 pub fn a_view_stands_still(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(Keyspace::Data, "a", "1"), (Keyspace::Data, "b", "1")]);
@@ -125,7 +125,7 @@ pub fn a_view_stands_still(make: Make<'_>) {
     assert_eq!(rows(&*fixture.store.view(), Keyspace::Data).len(), 2);
 }
 
-/// A reader beside the writer sees whole batches only.
+/// A reader running concurrently with the writer sees only complete batches.
 pub fn readers_see_whole_batches(make: Make<'_>) {
     let fixture = fixture(make);
     let done = AtomicBool::new(false);
@@ -144,7 +144,7 @@ pub fn readers_see_whole_batches(make: Make<'_>) {
         while !done.load(Ordering::Acquire) {
             let view = fixture.store.view();
             let seen = Keyspace::ALL.map(|keyspace| number(&*view, keyspace, "n"));
-            assert!(seen.iter().all(|&n| n == seen[0]), "half a batch: {seen:?}");
+            assert!(seen.iter().all(|&n| n == seen[0]), "partial batch: {seen:?}");
             assert!(seen[0] >= last, "a view went back from {last} to {}", seen[0]);
             last = seen[0];
         }
@@ -152,7 +152,7 @@ pub fn readers_see_whole_batches(make: Make<'_>) {
     assert_eq!(number(&*fixture.store.view(), Keyspace::Meta, "n"), 2000);
 }
 
-/// Every bound in both directions, also where nothing can lie between.
+/// Scans respect every kind of bound in both directions, including empty ranges.
 pub fn scans_keep_to_their_bounds(make: Make<'_>) {
     let fixture = fixture(make);
     let keys = ["b", "d", "dd", "f"];
@@ -179,7 +179,7 @@ pub fn scans_keep_to_their_bounds(make: Make<'_>) {
     }
 }
 
-/// Bounds and keys that are longer than any key are fine to ask for.
+/// Reads accept keys and bounds that exceed the maximum key length.
 pub fn reads_take_keys_of_any_length(make: Make<'_>) {
     let fixture = fixture(make);
     let longest = vec![7; MAX_KEY_BYTES];
@@ -199,7 +199,7 @@ pub fn reads_take_keys_of_any_length(make: Make<'_>) {
     }
 }
 
-/// A batch with a key that no store takes changes nothing.
+/// A batch with an invalid key changes nothing.
 pub fn a_key_out_of_bounds_refuses_the_whole_batch(make: Make<'_>) {
     let fixture = fixture(make);
     for key in [vec![], vec![7; MAX_KEY_BYTES + 1]] {
@@ -213,8 +213,7 @@ pub fn a_key_out_of_bounds_refuses_the_whole_batch(make: Make<'_>) {
     put(&*fixture.store, &[(Keyspace::Data, "good", "value")]);
 }
 
-/// An import replaces everything by what was exported, old views keep what they had, and the next
-/// export is the same bytes.
+/// An import replaces all data, existing views are unaffected, and the next export is byte-identical.
 pub fn an_import_replaces_everything(make: Make<'_>) {
     let (source, target) = (fixture(make), fixture(make));
     fill(&*source.store, 300);
@@ -223,10 +222,13 @@ pub fn an_import_replaces_everything(make: Make<'_>) {
     let old = target.store.view();
     let mut import = target.store.import().expect("import");
     import.read(&mut &stream[..]).expect("read");
-    assert_eq!(rows(&*target.store.view(), Keyspace::Data).len(), 1, "the old data serves until finish");
+    assert_eq!(rows(&*target.store.view(), Keyspace::Data).len(), 1, "the old data is served until finish");
     import.finish().expect("finish");
     assert_eq!(everything(&*target.store.view()), everything(&*source.store.view()));
-    assert!(export(&*target.store.view()) == stream, "an export does not depend on how rows came in");
+    assert!(
+        export(&*target.store.view()) == stream,
+        "an export does not depend on how the rows were written"
+    );
     assert_eq!(old.get(Keyspace::Data, b"old").expect("get").expect("present"), "row");
     put(&*target.store, &[(Keyspace::Data, "000001/Data", "newer")]);
     let view = target.store.view();
@@ -245,12 +247,12 @@ pub fn an_unfinished_import_changes_nothing(make: Make<'_>) {
     drop(import);
     let mut import = fixture.store.import().expect("import");
     assert!(import.read(&mut &stream[..stream.len() - 1]).is_err());
-    assert!(import.finish().is_err(), "what was read is not sound");
+    assert!(import.finish().is_err(), "the stream was invalid");
     assert_eq!(everything(&*fixture.store.view()), before);
     put(&*fixture.store, &[(Keyspace::Data, "k", "still writable")]);
 }
 
-/// A stream with any byte changed, missing or added is refused.
+/// A stream with any byte changed, missing or added is rejected.
 pub fn a_damaged_stream_is_refused(make: Make<'_>) {
     let fixture = fixture(make);
     put(
@@ -264,7 +266,7 @@ pub fn a_damaged_stream_is_refused(make: Make<'_>) {
         import.read(&mut &stream[..]).is_err()
     };
     assert!(!refused(&stream));
-    // Each import may open a database: one damage of each kind of place, not all.
+    // Each import may open a database, so corrupt a sample of the bytes instead of all.
     for at in (0..stream.len()).step_by(11) {
         let mut damaged = stream.clone();
         damaged[at] ^= 1 << (at % 8);
@@ -275,12 +277,12 @@ pub fn a_damaged_stream_is_refused(make: Make<'_>) {
     assert_eq!(everything(&*fixture.store.view()), before);
 }
 
-/// A checkpoint holds what was there when it was taken, whatever is written later.
+/// A checkpoint holds the state at its creation, regardless of later writes.
 pub fn a_checkpoint_is_the_state_of_its_moment(make: Make<'_>) {
     let fixture = fixture(make);
     fill(&*fixture.store, 200);
     let target = fixture.dir.path().join("checkpoints").join("one");
-    std::fs::create_dir_all(target.parent().expect("it has one")).expect("create");
+    std::fs::create_dir_all(target.parent().expect("the target has a parent")).expect("create");
     let before = everything(&*fixture.store.view());
     fixture.store.checkpoint(&target).expect("checkpoint");
     assert_eq!(everything(&*fixture.store.view()), before, "a checkpoint leaves no trace in the store");
@@ -291,7 +293,7 @@ pub fn a_checkpoint_is_the_state_of_its_moment(make: Make<'_>) {
     fixture.store.write(batch, Durability::Later).expect("write");
     for _ in 0..2 {
         let first = fixture.store.open_checkpoint(&target).expect("open");
-        let second = fixture.store.open_checkpoint(&target).expect("open beside the first");
+        let second = fixture.store.open_checkpoint(&target).expect("open concurrently with the first");
         assert_eq!(everything(&*first), before);
         assert_eq!(export(&*second), export(&*first));
     }
@@ -317,7 +319,7 @@ pub fn a_checkpoint_can_be_installed_elsewhere(make: Make<'_>) {
     assert_eq!(everything(&*target.store.view()), everything(&*source.store.view()));
 }
 
-/// More data is more bytes.
+/// The reported size grows with the data.
 pub fn size_follows_the_data(make: Make<'_>) {
     let fixture = fixture(make);
     let empty = fixture.store.size_bytes();
@@ -335,7 +337,7 @@ pub fn size_follows_the_data(make: Make<'_>) {
     assert!(fixture.store.size_bytes() > empty + (256 << 10), "{empty} to {}", fixture.store.size_bytes());
 }
 
-/// After `close` nothing is taken and nothing is served.
+/// After `close`, all reads and writes fail.
 pub fn a_closed_store_refuses(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(Keyspace::Data, "k", "v")]);

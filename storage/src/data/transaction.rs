@@ -1,9 +1,9 @@
-//! Write transactions: reads see the transaction's own writes, all take effect together or not at all.
+//! Write transactions. Reads see the transaction's own writes, and all writes take effect atomically.
 //!
-//! A transaction holds the writer lock of its store from begin to end, so there are no conflicts to find:
-//! what it read stays true until it commits. Keep it short, and on one thread.
+//! A transaction holds its store's writer lock throughout, so conflicts cannot occur: its reads stay valid
+//! until it commits. Keep it short and on one thread.
 //!
-//! Used by tests and `odgm bench storage` only: shards write whole batches.
+//! Used only by tests and `odgm bench storage`: shards write complete batches.
 
 use bytes::Bytes;
 
@@ -15,20 +15,20 @@ use super::{
 };
 use crate::{Error, Result};
 
-/// What became of a compare-and-swap.
+/// The outcome of a compare-and-swap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Swap {
-    /// The value was the expected one and is replaced.
+    /// The value matched and was replaced.
     Done,
-    /// The value is another one, this, and stays.
+    /// The value did not match and is unchanged. Holds the current value.
     Refused(Option<Bytes>),
 }
 
-/// An open write transaction; dropped without [`Transaction::commit`], it leaves nothing behind. What it
-/// writes is held in memory until then.
+/// An open write transaction. Its writes are buffered in memory until [`Transaction::commit`], and discarded
+/// if it is dropped.
 ///
-/// Every put and delete keeps the row's secondary indexes and its expiry; a put without a deadline ends
-/// the row's old one.
+/// Every put and delete maintains the row's secondary indexes and expiry. A put without a deadline clears the
+/// previous deadline.
 ///
 /// ```
 /// use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, MemoryData, Swap, Transaction};
@@ -56,38 +56,40 @@ impl std::fmt::Debug for Transaction<'_> {
 }
 
 impl<'s> Transaction<'s> {
-    /// Waits for the writer lock of the store and begins.
+    /// Waits for the store's writer lock and begins a transaction.
     pub fn begin(store: &'s dyn ApplicationDataStorage) -> Self {
         let writer = store.lock_writer();
         Transaction { store, writer, pending: Pending::over(store.view()) }
     }
 
-    /// The state with what this transaction wrote: get, multi-get, scan, pages, indexes, expiries.
+    /// Returns a view that includes this transaction's writes, for gets, multi-gets, scans, pages, indexes
+    /// and expiries.
     #[must_use]
     pub fn view(&self) -> &dyn DataView {
         &self.pending
     }
 
-    /// The value of a key, as this transaction sees it.
+    /// Returns the value of a key as this transaction sees it.
     ///
     /// # Errors
-    /// What the store answers.
+    /// Any error from the store.
     pub fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         self.pending.get(keyspace, key)
     }
 
-    /// Sets a key, to stay.
+    /// Sets a key without a deadline.
     ///
     /// # Errors
-    /// [`Error::TooLarge`], or [`Error::Refused`] for a key of the data layer's own; nothing was written.
+    /// [`Error::TooLarge`], or [`Error::Refused`] for a key reserved by the data layer. Nothing is written in
+    /// either case.
     pub fn put(&mut self, keyspace: Keyspace, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<()> {
         self.set(keyspace, &key.into(), Some(value.into()), Deadline::Never)
     }
 
-    /// Sets a key until a moment: from then on it is listed by [`Transaction::expired`].
+    /// Sets a key with a deadline, from which on [`Transaction::expired`] lists it.
     ///
     /// # Errors
-    /// As [`Transaction::put`].
+    /// See [`Transaction::put`].
     pub fn put_until(
         &mut self,
         keyspace: Keyspace,
@@ -98,10 +100,10 @@ impl<'s> Transaction<'s> {
         self.set(keyspace, &key.into(), Some(value.into()), Deadline::At(deadline_unix_ms))
     }
 
-    /// Sets a key for a time from `now_unix_ms` on. A time that ends behind the last moment is for ever.
+    /// Sets a key that expires `ttl` after `now_unix_ms`. If the deadline overflows, the key never expires.
     ///
     /// # Errors
-    /// As [`Transaction::put`].
+    /// See [`Transaction::put`].
     pub fn put_with_ttl(
         &mut self,
         keyspace: Keyspace,
@@ -117,10 +119,10 @@ impl<'s> Transaction<'s> {
         }
     }
 
-    /// Removes a key; absent is fine. Says whether it was there.
+    /// Removes a key. Returns whether it existed.
     ///
     /// # Errors
-    /// As [`Transaction::put`].
+    /// See [`Transaction::put`].
     pub fn delete(&mut self, keyspace: Keyspace, key: impl Into<Bytes>) -> Result<bool> {
         let key = key.into();
         let existed = self.pending.exists(keyspace, &key)?;
@@ -128,10 +130,11 @@ impl<'s> Transaction<'s> {
         Ok(existed)
     }
 
-    /// Replaces a value that is the expected one; `None` is absent. A value that is set stays, as by put.
+    /// Replaces the value if it equals `expected`; `None` means absent. As with a put, the new value has no
+    /// deadline.
     ///
     /// # Errors
-    /// As [`Transaction::put`].
+    /// See [`Transaction::put`].
     pub fn compare_and_swap(
         &mut self,
         keyspace: Keyspace,
@@ -148,32 +151,31 @@ impl<'s> Transaction<'s> {
         Ok(Swap::Done)
     }
 
-    /// Adds to a counter and returns what it then is. A counter is an i64 in 8 bytes, little-endian;
-    /// absent is 0. Its deadline stays.
+    /// Adds to a counter and returns the new value. A counter is a little-endian i64 of 8 bytes, and an
+    /// absent key counts as 0. The deadline is preserved.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a value that is no counter, and for a sum that does not fit.
+    /// [`Error::Refused`] if the value is not a counter or the sum overflows.
     pub fn increment(&mut self, keyspace: Keyspace, key: impl Into<Bytes>, by: i64) -> Result<i64> {
         let key = key.into();
         let refused = |reason: String| Error::Refused { what: "an increment", reason };
-        let present = match self.pending.get(keyspace, &key)? {
-            None => 0,
-            Some(value) => i64::from_le_bytes(
-                value[..]
-                    .try_into()
-                    .map_err(|_| refused(format!("the value has {} bytes, a counter 8", value.len())))?,
-            ),
-        };
+        let present =
+            match self.pending.get(keyspace, &key)? {
+                None => 0,
+                Some(value) => i64::from_le_bytes(value[..].try_into().map_err(|_| {
+                    refused(format!("the value has {} bytes, but a counter has 8", value.len()))
+                })?),
+            };
         let sum = present.checked_add(by).ok_or_else(|| refused(format!("{present} + {by} overflows")))?;
         let value = Bytes::copy_from_slice(&sum.to_le_bytes());
         self.set(keyspace, &key, Some(value), Deadline::AsBefore)?;
         Ok(sum)
     }
 
-    /// Sets a new deadline of a row, or none; `false` when there is no such row.
+    /// Sets or clears the deadline of a row. Returns `false` if the row does not exist.
     ///
     /// # Errors
-    /// As [`Transaction::put`].
+    /// See [`Transaction::put`].
     pub fn touch(
         &mut self,
         keyspace: Keyspace,
@@ -187,18 +189,18 @@ impl<'s> Transaction<'s> {
         Ok(true)
     }
 
-    /// At most `limit` rows whose deadline is at or before `now_unix_ms`, the earliest first.
+    /// Returns up to `limit` rows whose deadline is at or before `now_unix_ms`, earliest first.
     ///
     /// # Errors
-    /// What the store answers.
+    /// Any error from the store.
     pub fn expired(&self, now_unix_ms: u64, limit: usize) -> Result<Vec<Expired>> {
         expiry::expired(&self.pending, now_unix_ms, limit)
     }
 
-    /// Removes the rows that [`Transaction::expired`] lists, and says which.
+    /// Removes and returns the rows that [`Transaction::expired`] lists.
     ///
     /// # Errors
-    /// What the store answers.
+    /// Any error from the store.
     pub fn sweep(&mut self, now_unix_ms: u64, limit: usize) -> Result<Vec<Expired>> {
         let expired = self.expired(now_unix_ms, limit)?;
         for row in &expired {
@@ -207,11 +209,11 @@ impl<'s> Transaction<'s> {
         Ok(expired)
     }
 
-    /// Lets everything take effect, atomically; visible when it returns, durable as asked. Without a
-    /// write it costs nothing.
+    /// Applies all writes atomically. They are visible on return, with the requested durability. Committing
+    /// an empty transaction costs nothing.
     ///
     /// # Errors
-    /// As [`ApplicationDataStorage::write_as`]; the transaction is rolled back then.
+    /// See [`ApplicationDataStorage::write_as`]. On error the transaction is rolled back.
     pub fn commit(mut self, durability: Durability) -> Result<()> {
         if self.pending.is_empty() {
             return Ok(());
@@ -219,10 +221,10 @@ impl<'s> Transaction<'s> {
         self.store.write_as(&mut self.writer, self.pending.into_batch(), durability)
     }
 
-    /// Forgets everything, as dropping does.
+    /// Discards all writes. Equivalent to dropping the transaction.
     pub fn rollback(self) {}
 
-    /// Adds rows as they are.
+    /// Adds rows unchanged.
     pub(super) fn add_rows(&mut self, rows: WriteBatch) {
         self.pending.apply(rows);
     }
@@ -256,7 +258,7 @@ impl<'s> Transaction<'s> {
     }
 }
 
-/// What a write says about the row's deadline.
+/// The effect of a write on the row's deadline.
 #[derive(Debug, Clone, Copy)]
 enum Deadline {
     Never,
@@ -278,7 +280,7 @@ fn check(keyspace: Keyspace, key: &Bytes, value: Option<&Bytes>) -> Result<()> {
         return too_large("a value", value.len(), MAX_VALUE_BYTES);
     }
     if keyspace == Keyspace::Index && key[0] < RESERVED_PREFIX_END {
-        let reason = format!("keys below {RESERVED_PREFIX_END:#04x} are the data layer's own");
+        let reason = format!("keys below {RESERVED_PREFIX_END:#04x} are reserved by the data layer");
         return Err(Error::Refused { what: "a key of the index keyspace", reason });
     }
     Ok(())

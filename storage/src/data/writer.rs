@@ -1,4 +1,5 @@
-//! The writer lock of a store: one writer at a time, and what writers remember between them.
+//! The writer lock of a store, which admits one writer at a time, and the cache that successive writers
+//! share.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -7,22 +8,22 @@ use super::{DataView, Keyspace, WriteBatch, index};
 use crate::Result;
 use crate::unpoisoned::Unpoisoned;
 
-/// Definitions as they were last read; `None` when they must be read again.
+/// Cached index definitions; `None` if they must be read again.
 type Known = Option<Arc<[Definition]>>;
 
-/// Excludes the writers of a store from each other. Each store owns one.
+/// Provides mutual exclusion between the writers of a store. Each store owns one.
 #[derive(Debug, Default)]
 pub struct WriterLock(Mutex<Known>);
 
 impl WriterLock {
-    /// Waits for the other writer.
+    /// Waits for the current writer, then acquires the lock.
     pub fn lock(&self) -> Writer<'_> {
-        // A writer that panicked has written its batch or not: there is no state in between.
+        // Batches are atomic, so a writer that panicked left no intermediate state.
         Writer { lock: self, known: self.0.lock().unpoisoned() }
     }
 }
 
-/// The one writer of a store, until dropped. It stays on its thread.
+/// Exclusive write access to a store, until dropped. It cannot be sent to another thread.
 #[derive(Debug)]
 pub struct Writer<'a> {
     lock: &'a WriterLock,
@@ -30,12 +31,12 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Stops a mix-up of stores, which would write beside another store's writer.
+    /// Panics if the writer belongs to another store, since it would then race with this store's writer.
     pub(super) fn assert_of(&self, lock: &WriterLock) {
-        assert!(std::ptr::eq(self.lock, lock), "a writer writes to the store that it was taken from");
+        assert!(std::ptr::eq(self.lock, lock), "a writer must write to the store that it was acquired from");
     }
 
-    /// Notes what was written.
+    /// Invalidates the cached definitions if the batch changes any.
     pub(super) fn wrote(&mut self, batch: &WriteBatch) {
         let mut keys = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Index);
         if keys.any(|(_, key, _)| index::is_definition(key)) {
@@ -43,12 +44,12 @@ impl Writer<'_> {
         }
     }
 
-    /// Notes that all data was replaced.
+    /// Invalidates the cached definitions, for example after all data was replaced.
     pub(super) fn forget(&mut self) {
         *self.known = None;
     }
 
-    /// The secondary indexes of the store, of which `view` is the present state.
+    /// Returns the secondary indexes of the store. `view` must show its current state.
     pub(super) fn indexes(&mut self, view: &dyn DataView) -> Result<Arc<[Definition]>> {
         if let Some(known) = &*self.known {
             return Ok(known.clone());

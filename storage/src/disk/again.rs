@@ -1,4 +1,4 @@
-//! Bytes that a failed sync left in memory, written to the disk after all.
+//! Rewrites data that a failed sync left only in memory.
 
 use std::ops::Range;
 use std::path::Path;
@@ -6,20 +6,21 @@ use std::path::Path;
 use super::{ALIGNED, Disk, DiskFile, OpenMode};
 use crate::{Error, Result};
 
-/// What a disk takes at the least, where its file system has blocks smaller than [`ALIGNED`].
+/// The smallest write that a disk accepts, for file systems with blocks smaller than [`ALIGNED`].
 const SECTOR: usize = 512;
 
-/// Writes a range of a file to the disk as it is read, and syncs it. It takes no room on a file system that writes in
-/// place. Nobody else may write to the file meanwhile, and what surrounds the range must be on the disk, or count for
-/// nothing.
+/// Reads a range of a file, writes it back and syncs it. Needs no free space on a file system that writes in
+/// place. There must be no concurrent writes to the file, and the bytes around the range must be either on
+/// disk or irrelevant.
 ///
-/// After a sync that failed the system counts the bytes as written: a later process reads them out of memory, and they may
-/// be on no disk. To sync them again does nothing. To write them again through the cache is not enough either: ext4 notes
-/// that a new part of a file has been written when its first write-back succeeds, and never asks again for a page that it
-/// still has in memory. The bytes would reach the disk, and be zeroes after the next mount. A write past the cache asks.
+/// After a failed sync, the kernel treats the bytes as written: a later process reads them from memory
+/// although they may not be on disk. Syncing again has no effect. Rewriting them through the page cache is
+/// not enough either: ext4 marks a new part of a file as written when its first write-back succeeds, and
+/// never checks again for a page that is still in memory. The bytes would reach the disk but read as zeroes
+/// after the next mount. A direct write forces the check.
 ///
-/// It also drops from memory whatever the cache keeps together with the bytes, up to megabytes. So all is read first, and
-/// written by one call, which the end of the process does not interrupt.
+/// A direct write also evicts any data that is cached together with these bytes, up to megabytes. The whole
+/// range is therefore read first and written in a single call, which process termination does not interrupt.
 pub(crate) fn write_again(disk: &dyn Disk, path: &Path, range: Range<u64>) -> Result<()> {
     let file = disk.open(path, OpenMode::WriteDirect)?;
     let len = file.len()?;
@@ -40,11 +41,11 @@ pub(crate) fn write_again(disk: &dyn Disk, path: &Path, range: Range<u64>) -> Re
     file.sync_all()
 }
 
-/// Writes whole blocks, of which the last may be longer than the file.
+/// Writes whole blocks. The last one may extend past the end of the file.
 fn write(file: &dyn DiskFile, blocks: &[u8], used: usize, at: u64) -> Result<()> {
     let least = used.next_multiple_of(SECTOR);
     match file.write_at(blocks, at) {
-        // The end of the last one would have been new, on a full disk with small blocks.
+        // On a full disk with small blocks, the end of the last block needed a new allocation.
         Err(Error::Full { .. }) if least < blocks.len() => file.write_at(&blocks[..least], at),
         written => written,
     }

@@ -1,8 +1,9 @@
-//! Files whose whole blocks are written past the page cache, with `O_DIRECT`.
+//! Files whose whole-block writes bypass the page cache, with `O_DIRECT`.
 //!
-//! Who syncs after each write gains nothing by a copy of it in the page cache, and pays for it: the system
-//! has to find the dirty pages again, and writes pages where blocks would do. An error of the disk is that of
-//! the write, not of some later sync. Reads go through the page cache, which the system keeps coherent.
+//! A writer that syncs after each write gains nothing from the page cache, and pays for it: the kernel has to
+//! find the dirty pages again, and writes whole pages where blocks would suffice. With direct I/O, a disk
+//! error is reported by the write itself, not by a later sync. Reads go through the page cache, which the
+//! kernel keeps coherent.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -13,20 +14,21 @@ use super::file::{RealFile, refused};
 use super::{ALIGNED, DiskFile};
 use crate::Result;
 
-/// Offset and length of what goes past the page cache are multiples of this: less no disk takes.
+/// Alignment of the offset and length of direct writes. No disk accepts smaller blocks.
 const BLOCK: usize = 512;
 
-/// A file with a second way in.
+/// A file with a second descriptor for direct writes.
 #[derive(Debug)]
 pub(super) struct DirectFile {
     file: RealFile,
     direct: File,
-    /// The file system does not do it after all.
+    /// Set once the file system has rejected a direct write.
     refused: AtomicBool,
 }
 
 impl DirectFile {
-    /// The file as it is when the file system knows no second way.
+    /// Opens the direct descriptor. Returns the file unchanged as the error if the file system does not
+    /// support it.
     pub(super) fn over(file: RealFile) -> std::result::Result<Self, RealFile> {
         let flag = i32::try_from(rustix::fs::OFlags::DIRECT.bits()).expect("a flag of open");
         match File::options().write(true).custom_flags(flag).open(&file.path) {
@@ -47,7 +49,7 @@ impl DiskFile for DirectFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
         if self.takes(bytes, offset) {
             match self.direct.write_all_at(bytes, offset) {
-                // A disk with larger blocks, or a file system that does not do it.
+                // The disk has larger blocks, or the file system does not support direct writes.
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {
                     self.refused.store(true, Ordering::Relaxed);
                 }
@@ -89,7 +91,7 @@ mod tests {
         DirectFile::over(RealFile { file, path })
     }
 
-    /// Writes blocks and odd bytes over each other and reads them after each.
+    /// Interleaves overlapping aligned and unaligned writes, and verifies the contents after each.
     fn is_coherent(file: &dyn DiskFile) {
         let mut expected = vec![0; 4 << 20];
         let writes: [(usize, usize); 7] =
@@ -111,7 +113,7 @@ mod tests {
     #[test]
     fn what_is_written_past_the_cache_and_through_it_is_read_alike() {
         let dir = tempfile::tempdir().unwrap();
-        // Not every file system knows it: then there is nothing to test.
+        // Skip the test if the file system does not support direct I/O.
         let Ok(file) = file_in(dir.path()) else { return };
         is_coherent(&file);
     }
@@ -120,7 +122,8 @@ mod tests {
     fn a_file_that_refuses_is_written_through_the_cache() {
         let dir = tempfile::tempdir().unwrap();
         let Ok(mut file) = file_in(dir.path()) else { return };
-        // Says "invalid argument" to whatever is no number, as a disk does to blocks smaller than its own.
+        // This file returns "invalid argument" for anything but a number, as a disk does for blocks smaller
+        // than its own.
         file.direct = File::options().write(true).open("/proc/self/oom_score_adj").unwrap();
         is_coherent(&file);
         assert!(file.refused.into_inner());

@@ -8,17 +8,17 @@ use std::path::{Path, PathBuf};
 use super::DiskFile;
 use crate::{Error, Result};
 
-/// Turns an error of the system into ours, keeping "not there" apart.
+/// Converts an operating system error into this crate's error, distinguishing "not found".
 pub(super) fn refused(operation: &'static str, path: &Path, error: io::Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => Error::NotFound { what: path.display().to_string() },
-        // A quota is a full disk to us: both end when something is removed.
+        // Treat an exceeded quota as a full disk: both are resolved by removing data.
         ErrorKind::QuotaExceeded => Error::Full { path: path.to_owned() },
         _ => Error::io(operation, path, error),
     }
 }
 
-/// A file with the path it was opened by, for its errors.
+/// A file, with its path for error messages.
 #[derive(Debug)]
 pub(super) struct RealFile {
     pub(super) file: File,

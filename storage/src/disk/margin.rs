@@ -1,7 +1,8 @@
 //! The margins: how much of a file system each kind of write leaves free.
 //!
-//! A write that can be refused or repeated stops earlier than one that cannot, and leaves the rest to it. So a file system
-//! fills from the bottom of the table to the top, and deletes are the last to stop.
+//! A write that can be rejected or retried stops earlier than one that cannot, and leaves the remaining space
+//! to it. As a file system fills, writes therefore stop from the bottom of the table to the top, and deletes
+//! stop last.
 
 const MIB: u64 = 1 << 20;
 
@@ -15,25 +16,25 @@ pub struct Space {
 }
 
 impl Space {
-    /// What a file system has that reports no figures.
+    /// The space of a file system that does not report its usage.
     pub const UNLIMITED: Space = Space { bytes: u64::MAX, inodes: u64::MAX };
 
-    /// So many bytes, and no inodes.
+    /// Returns an amount of bytes, with no inodes.
     pub const fn bytes(bytes: u64) -> Space {
         Space { bytes, inodes: 0 }
     }
 
-    /// So many inodes, and no bytes.
+    /// Returns an amount of inodes, with no bytes.
     pub const fn inodes(inodes: u64) -> Space {
         Space { bytes: 0, inodes }
     }
 
-    /// Whether this is at least `needed`, in bytes and in inodes.
+    /// Returns whether this is at least `needed`, in both bytes and inodes.
     pub const fn covers(self, needed: Space) -> bool {
         self.bytes >= needed.bytes && self.inodes >= needed.inodes
     }
 
-    /// The sum, saturating.
+    /// Returns the saturating sum.
     #[must_use]
     pub const fn plus(self, other: Space) -> Space {
         Space {
@@ -42,7 +43,7 @@ impl Space {
         }
     }
 
-    /// The difference, saturating.
+    /// Returns the saturating difference.
     #[must_use]
     pub const fn minus(self, other: Space) -> Space {
         Space {
@@ -52,12 +53,12 @@ impl Space {
     }
 }
 
-/// A kind of write, in the order of the space that it leaves free.
+/// A kind of write, ordered by the space that it leaves free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Margin {
     /// A batch of the data layer. It waits.
     Batch,
-    /// The flush of a memtable, which waits; and any command, also a delete, which is refused.
+    /// A memtable flush, which waits; and any command, including a delete, which is rejected.
     Flush,
     /// A merge of tables. It waits.
     Merge,
@@ -87,7 +88,7 @@ const TABLE: [(Margin, Space); 8] = [
     (Margin::Resume, Space { bytes: 24 * MIB, inodes: 256 }),
 ];
 
-// The build fails unless each row is in its place and leaves more than the row before it.
+// Compile-time check that the rows are in order and that each margin exceeds the previous one.
 const _: () = {
     let mut row = 1;
     while row < TABLE.len() {
@@ -98,7 +99,7 @@ const _: () = {
 };
 
 impl Margin {
-    /// What this kind of write leaves free.
+    /// Returns the space that this kind of write leaves free.
     pub const fn space(self) -> Space {
         TABLE[self as usize].1
     }

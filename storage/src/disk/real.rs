@@ -103,8 +103,8 @@ impl Disk for RealDisk {
         let allocated = match fallocate(&file, FallocateFlags::empty(), 0, bytes) {
             Ok(()) => Ok(()),
             Err(error @ (Errno::NOSPC | Errno::DQUOT)) => Err(refused("allocate", path, error.into())),
-            // ext3, NFS before 4.2 and many FUSE file systems lack the call, and differ in the error that says so. NFS
-            // reports a lack of space only at the sync.
+            // ext3, NFS before 4.2 and many FUSE file systems do not support the call, and report that with
+            // different errors. NFS reports a lack of space only on sync.
             Err(_) => {
                 let file = RealFile { file, path: path.to_owned() };
                 write_zeroes(&file, bytes).and_then(|()| file.sync_data())
@@ -140,10 +140,10 @@ impl DiskLock for RealLock {}
 
 impl Drop for RealLock {
     fn drop(&mut self) {
-        // A lock ends with the last descriptor of its file, and a program that this process is just
-        // starting holds copies of all of them for a moment.
+        // Unlock explicitly: a lock is otherwise held until the last descriptor of its file is closed, and a
+        // child process that is being spawned briefly holds copies of all descriptors.
         if let Err(error) = self.file.unlock() {
-            tracing::warn!(%error, "a lock was not given back; it ends with the process");
+            tracing::warn!(%error, "failed to release a file lock; it is released when the process exits");
         }
     }
 }

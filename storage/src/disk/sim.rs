@@ -1,9 +1,8 @@
-//! A disk in memory that is as bad as a real one may be.
+//! An in-memory disk that simulates the worst permitted behavior of a real one.
 //!
-//! What was not synced is, at [`SimDisk::crash`], lost, kept or torn, page by page and in any order;
-//! names that were not synced with their directory may or may not be there. After a failed sync the
-//! bytes it should have saved are never durable, however often it is repeated. Everything follows
-//! from the seed.
+//! On [`SimDisk::crash`], unsynced data is lost, kept or torn, page by page and in any order. Names whose
+//! directory was not synced may or may not survive. After a failed sync, the affected bytes never become
+//! durable, however often the sync is retried. All outcomes are determined by the seed.
 
 mod file;
 mod inode;
@@ -27,14 +26,14 @@ use self::state::{Shared, State, eio};
 use super::{Disk, DiskFile, DiskLock, OpenMode};
 use crate::{Error, Result};
 
-/// A simulated disk; clones are the same disk.
+/// A simulated disk. Clones refer to the same disk.
 #[derive(Debug, Clone)]
 pub struct SimDisk {
     state: Shared,
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new(seed: u64) -> Self {
         SimDisk {
             state: Shared::new(State {
@@ -55,7 +54,7 @@ impl SimDisk {
         }
     }
 
-    /// Another disk with the same content, cached and durable, and no fault.
+    /// Returns an independent disk with the same cached and durable contents, and no fault.
     pub fn fork(&self) -> SimDisk {
         let mut state = self.state().clone();
         state.locks.clear();
@@ -64,44 +63,47 @@ impl SimDisk {
         SimDisk { state: Shared::new(state) }
     }
 
-    /// Loses power and comes back: what was not synced is decided by the seed, open files and locks are gone.
+    /// Simulates a power failure and restart. The seed decides what happens to unsynced data; open files and
+    /// locks are invalidated.
     pub fn crash(&self) {
         self.state().crash();
     }
 
-    /// Calls so far that change something or sync: the points at which a fault can strike.
+    /// Returns the number of modifying and syncing calls so far. These are the points at which a fault can be
+    /// injected.
     pub fn calls(&self) -> u64 {
         self.state().calls
     }
 
-    /// Lets the call with this number (the first is 1) go wrong.
+    /// Injects a fault at the given call, counting from 1.
     pub fn fail_at(&self, call: u64, fault: Fault) {
         self.state().fault = Some((call, fault));
     }
 
-    /// Lets no chosen call go wrong any more.
+    /// Cancels the scheduled fault.
     pub fn clear_fault(&self) {
         self.state().fault = None;
     }
 
-    /// Whether a [`Fault::PowerLoss`] has struck: nothing works until [`SimDisk::crash`].
+    /// Returns whether a [`Fault::PowerLoss`] has occurred. All operations then fail until
+    /// [`SimDisk::crash`].
     pub fn is_dark(&self) -> bool {
         self.state().dark
     }
 
-    /// Bytes that all files together have now.
+    /// Returns the total size of all files.
     pub fn used_bytes(&self) -> u64 {
         self.state().used()
     }
 
-    /// Bytes that were written and not synced.
+    /// Returns the number of bytes written but not synced.
     pub fn unsynced_bytes(&self) -> u64 {
         let state = self.state();
         let pending = state.inodes.values().flat_map(|inode| &inode.pending);
         pending.map(|(_, bytes)| bytes.len() as u64).sum()
     }
 
-    /// Bytes that all files together may have.
+    /// Sets the maximum total size of all files.
     pub fn set_capacity(&self, bytes: u64) {
         self.state().capacity = bytes;
     }
@@ -109,7 +111,7 @@ impl SimDisk {
     /// Inverts the bits of `mask` in one byte, durably.
     ///
     /// # Panics
-    /// When there is no such byte.
+    /// If the byte does not exist.
     pub fn flip(&self, path: &Path, offset: u64, mask: u8) {
         let mut state = self.state();
         let inode = state.names[path];
@@ -120,7 +122,7 @@ impl SimDisk {
         }
     }
 
-    /// The bytes of a file as a reader sees them now.
+    /// Returns the contents of a file as a reader currently sees them.
     pub fn bytes(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.state();
         Some(state.inodes[state.names.get(path)?].cached.clone())
@@ -200,7 +202,8 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> Result<()> {
-        // Directories are durable at once: what is lost with them is lost with their files, too.
+        // Directories are durable immediately: losing their files already covers anything that would be lost
+        // with them.
         self.state().dirs.extend(dir.ancestors().map(Path::to_owned));
         Ok(())
     }

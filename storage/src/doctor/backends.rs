@@ -1,4 +1,4 @@
-//! Which backends wrote a directory: what its list says, else what is there.
+//! Determines which backends wrote a directory, from its list of backends or else from its files.
 
 use std::path::{Path, PathBuf};
 
@@ -11,14 +11,14 @@ use crate::{Error, Result};
 /// The backends of a directory.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Backends {
-    /// `None` when they cannot be told.
+    /// `None` if they cannot be determined.
     pub(super) layers: Option<Layers>,
-    /// The list says so: what belongs to others is left over.
+    /// Whether the backends come from the list. If so, files of other backends are leftovers.
     pub(super) listed: bool,
 }
 
 impl Backends {
-    /// Reads the list; notes in `report` what is wrong with it.
+    /// Reads the list, and adds any problems with it to `report`.
     pub(super) fn find(dir: &Path, report: &mut Report) -> Result<Self> {
         let partial = dir.join(Layers::PARTIAL);
         if partial.exists() {
@@ -27,7 +27,7 @@ impl Backends {
         }
         match Layers::read(&RealDisk, dir) {
             Ok(Some(layers)) => Ok(Backends { layers: Some(layers), listed: true }),
-            // It was used before there was a list.
+            // The directory predates the list.
             Ok(None) => Ok(Backends { layers: Some(Layers::default()), listed: false }),
             Err(error) => {
                 let layers = shown(dir)?;
@@ -42,7 +42,7 @@ impl Backends {
     }
 }
 
-/// What the files of a directory show; `None` when they do not tell.
+/// Infers the backends from the files in a directory. Returns `None` if they are inconclusive.
 fn shown(dir: &Path) -> Result<Option<Layers>> {
     let log_dir = dir.join(LOG);
     let has = |backend| files(backend, &log_dir).map(|files| !files.is_empty());
@@ -57,7 +57,7 @@ fn shown(dir: &Path) -> Result<Option<Layers>> {
         other => other?,
     };
     let Some(replica) = replicas.first().map(|name| shards.join(name)) else { return Ok(None) };
-    // A backend in memory makes no directory.
+    // An in-memory backend creates no directory.
     let snapshot = match replica.join("snapshots").exists() {
         true => SnapshotBackend::CompressedFile,
         false => SnapshotBackend::MemorySnapshot,
@@ -66,7 +66,7 @@ fn shown(dir: &Path) -> Result<Option<Layers>> {
     Ok(Some(Layers { log, snapshot, data }))
 }
 
-/// The files of a backend in the directory of a log; none when it never wrote there.
+/// Returns the files of a backend in a log directory; none if it never wrote there.
 pub(super) fn files(backend: LogBackend, dir: &Path) -> Result<Vec<PathBuf>> {
     match backend {
         LogBackend::AppendLog => append_log::files(&RealDisk, dir),

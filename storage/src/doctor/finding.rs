@@ -1,4 +1,4 @@
-//! One thing that a check found, and what to do about it.
+//! A finding of a check, and its remedy.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -8,25 +8,25 @@ use serde::Serialize;
 use crate::Error;
 use crate::log::GroupId;
 
-/// How bad it is; the worst first.
+/// The severity of a finding, worst first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Severity {
-    /// What was stored is not what is there.
+    /// Stored data is corrupt.
     Damage,
-    /// A replica that an earlier repair gave up, and that was not replaced yet.
+    /// A replica that an earlier repair abandoned and that has not been replaced yet.
     Lost,
-    /// A sign that the disk spoils bytes, or what nobody knows; nothing that counts is hit.
+    /// A sign that the disk corrupts data, or something unrecognized. No live data is affected.
     Warning,
-    /// What a crash left behind and what the next start removes.
+    /// Remains of a crash, which the next start removes.
     Leftover,
 }
 
-/// Which part of the directory it concerns.
+/// The part of the directory that a finding concerns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Part {
-    /// The node itself: who it is, and which backends it uses.
+    /// The node itself: its identity and backends.
     Node,
     /// The log of all groups.
     Log,
@@ -38,71 +38,71 @@ pub enum Part {
     Snapshot,
 }
 
-/// What can be done.
+/// The remedy for a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Remedy {
-    /// Nothing.
+    /// No action.
     None,
     /// The next start removes it, and so does a repair.
     Remove,
-    /// It was never acknowledged: the next start cuts it, and so does a repair.
+    /// The data was never acknowledged. The next start truncates it, as does a repair.
     CutTail,
-    /// A repair writes the list of backends again, from what the directory shows.
+    /// A repair rebuilds the list of backends from the directory's contents.
     WriteLayers,
-    /// A repair sets the file aside; the next snapshot takes its place.
+    /// A repair quarantines the file, and the next snapshot replaces it.
     SetAside,
-    /// The other replicas of the shard hold its data; a repair gives this one up, so that the rest of the node
-    /// can go on.
+    /// The other replicas of the shard hold the data. A repair abandons this replica, so that the rest of the
+    /// node can continue.
     Refill,
-    /// The node as a whole must be rebuilt from the others.
+    /// The entire node must be rebuilt from the other nodes.
     ReplaceNode,
 }
 
 impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Remedy::None => "nothing to do here; look at the disk",
-            Remedy::Remove => "harmless: the next start removes it, or --repair",
-            Remedy::CutTail => "never acknowledged: the next start cuts it, or --repair",
-            Remedy::WriteLayers => "--repair writes it again from what the directory shows",
-            Remedy::SetAside => "--repair sets it aside under damaged/, the next snapshot takes its place",
+            Remedy::None => "no repair needed; check the disk",
+            Remedy::Remove => "harmless: the next start or --repair removes it",
+            Remedy::CutTail => "never acknowledged: the next start or --repair truncates it",
+            Remedy::WriteLayers => "--repair rebuilds it from the contents of the directory",
+            Remedy::SetAside => "--repair moves it to damaged/, and the next snapshot replaces it",
             Remedy::Refill => {
-                "--repair gives this replica up and sets it aside under damaged/, the node's others go on; the other \
-                 replicas of its shard hold its data: `odgm node replace`. A shard with one replica comes back only \
-                 from a snapshot or a backup"
+                "--repair abandons this replica and moves it to damaged/; the node's other replicas \
+                 continue. Rebuild it from the other replicas of its shard with `odgm node replace`. A \
+                 shard with one replica can only be restored from a snapshot or a backup"
             }
             Remedy::ReplaceNode => {
-                "the other nodes hold the data: start this one empty and run `odgm node replace`; keep the directory. \
-                 Shards with one replica come back only from a snapshot or a backup"
+                "the other nodes hold the data: start this node empty and run `odgm node replace`; keep \
+                 the directory. Shards with one replica can only be restored from a snapshot or a backup"
             }
         })
     }
 }
 
-/// One thing that was found.
+/// A problem found by a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity.
     pub severity: Severity,
-    /// What it concerns.
+    /// The affected part of the directory.
     pub part: Part,
-    /// The group, when it concerns one.
+    /// The affected group, if any.
     pub group: Option<GroupId>,
-    /// The replica, when it concerns one.
+    /// The affected replica, if any.
     pub replica: Option<u64>,
     /// The file or directory.
     pub path: PathBuf,
-    /// Byte offset of what is damaged in the file, where it is known.
+    /// Byte offset of the corruption in the file, if known.
     pub offset: Option<u64>,
-    /// What it is.
+    /// Description of the problem.
     pub what: String,
-    /// What can be done about it.
+    /// The suggested remedy.
     pub remedy: Remedy,
 }
 
 impl Finding {
-    /// A finding that names no group and no offset.
+    /// Creates a finding without a group or an offset.
     pub fn new(
         severity: Severity,
         part: Part,
@@ -113,7 +113,7 @@ impl Finding {
         Finding { severity, part, group: None, replica: None, path, offset: None, what: what.into(), remedy }
     }
 
-    /// Damage that a layer told, met in `path` when the error names none.
+    /// Creates a finding for corruption reported by a layer. Uses `path` if the error has none.
     pub(super) fn damage(part: Part, path: &Path, error: &Error, remedy: Remedy) -> Self {
         let (path, offset, what) = match error {
             Error::Corrupt { path, offset, what } => (path.clone(), Some(*offset), what.clone()),
@@ -123,7 +123,7 @@ impl Finding {
         Finding { offset, ..Finding::new(Severity::Damage, part, path, what, remedy) }
     }
 
-    /// A wrong byte that hits nothing: it is known what belongs there.
+    /// Creates a warning for a corrupt byte that is harmless because its correct value is known.
     pub(super) fn blemish(part: Part, path: &Path, error: &Error) -> Self {
         Finding { severity: Severity::Warning, ..Finding::damage(part, path, error, Remedy::None) }
     }

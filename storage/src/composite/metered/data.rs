@@ -1,4 +1,4 @@
-//! The data of a shard, with its calls counted.
+//! Metering for the data layer.
 
 use std::io::{Read, Write};
 use std::ops::Bound;
@@ -15,7 +15,7 @@ use crate::data::{
     DataView, Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
 };
 
-/// The data of a shard, with its calls counted.
+/// A shard's data store whose calls are counted.
 #[derive(Debug)]
 pub(in crate::composite) struct MeteredData {
     inner: Arc<dyn SnapshotCapableStorage>,
@@ -57,7 +57,7 @@ impl ApplicationDataStorage for MeteredData {
     }
 
     fn import(&self) -> Result<Box<dyn DataImport>> {
-        // An import is built beside the present data, which a failure of it does not harm.
+        // An import is built next to the current data, so its failure does not harm that data.
         let inner = self.meter.run_read(|| self.inner.import())?;
         Ok(Box::new(MeteredImport { inner, meter: self.meter.clone() }))
     }
@@ -78,7 +78,8 @@ impl ApplicationDataStorage for MeteredData {
         self.inner.stored_bytes()
     }
 
-    // When these fail for want of disk space, the store continues. After any other failure its next write fails too.
+    // If these fail for lack of disk space, the store continues. After any other failure, its next write also
+    // fails.
     fn flush(&self) -> Result<()> {
         self.meter.run_read(|| self.inner.flush())
     }
@@ -98,7 +99,7 @@ impl ApplicationDataStorage for MeteredData {
 
 impl SnapshotCapableStorage for MeteredData {
     fn checkpoint_as(&self, target: &Path, request: &CheckpointRequest) -> Result<CheckpointManifest> {
-        // It changes nothing of the store, and may fail where its target is.
+        // A checkpoint does not modify the store, and may fail because of its target.
         self.meter.run_read(|| self.inner.checkpoint_as(target, request))
     }
 
@@ -111,7 +112,7 @@ impl SnapshotCapableStorage for MeteredData {
     }
 
     fn restore(&self, checkpoint: &Path) -> Result<CheckpointManifest> {
-        // What is wrong with a checkpoint says nothing of the store.
+        // A faulty checkpoint does not affect the health of the store.
         let manifest = self.meter.run_foreign(|| self.inner.restore(checkpoint))?;
         self.meter.storage.snapshots_restored.fetch_add(1, Ordering::Relaxed);
         Ok(manifest)
@@ -148,7 +149,7 @@ impl DataView for MeteredView {
         to: Bound<Bytes>,
         direction: Direction,
     ) -> Box<dyn Iterator<Item = Result<Row>> + Send + 'a> {
-        // The rows are read as the caller takes them, so only the start is timed.
+        // Rows are read lazily, so only the start of the scan is timed.
         let rows = self.meter.run_read(|| Ok(self.inner.scan(keyspace, from, to, direction)));
         let rows = rows.into_iter().flatten();
         Box::new(rows.inspect(|row| match row {

@@ -1,4 +1,4 @@
-//! The log, with its calls counted.
+//! Metering for the log layer.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,7 @@ use crate::log::{
 };
 use crate::{Error, Result};
 
-/// The log of a node, with its calls counted.
+/// A node's log whose calls are counted.
 #[derive(Debug)]
 pub(in crate::composite) struct MeteredLog {
     inner: Arc<dyn AppendOnlyLogStorage>,

@@ -1,4 +1,4 @@
-//! The snapshots of a shard, with the calls counted.
+//! Metering for the snapshot layer.
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::snapshot::{
 };
 use crate::{Error, Result};
 
-/// The snapshots of a shard, with the calls counted.
+/// A shard's snapshot store whose calls are counted.
 #[derive(Debug)]
 pub(in crate::composite) struct MeteredSnapshots {
     inner: Arc<dyn RaftSnapshotStorage>,
@@ -63,7 +63,7 @@ impl RaftSnapshotStorage for MeteredSnapshots {
 
     fn delete(&self, id: Uuid) -> Result<()> {
         self.meter.run(|| self.inner.delete(id))?;
-        // If another one is damaged, too, the next check finds it.
+        // If another snapshot is also corrupt, the next check detects it.
         self.meter.clear(FaultKind::Damage);
         Ok(())
     }
@@ -123,7 +123,7 @@ impl SnapshotReceiver for Metered<Box<dyn SnapshotReceiver>> {
 
     fn finish(self: Box<Self>) -> Result<SnapshotInfo> {
         let Metered { inner, meter } = *self;
-        // Damage on the way is the sender's, or the network's: nothing of it stays here.
+        // Corruption in transit comes from the sender or the network, and leaves nothing behind on this node.
         let outcome = meter.run_foreign(|| inner.finish());
         if let Err(error @ (Error::Io { .. } | Error::Full { .. })) = &outcome {
             meter.note(Call::Write, error);
@@ -142,7 +142,7 @@ impl Read for Metered<Box<dyn Read + Send>> {
                 Ok(count)
             }
             Err(error) => {
-                // Ours, with file and offset, is inside.
+                // The I/O error wraps this crate's error, which has the file and offset.
                 let inside = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
                 if let Some(error) = inside {
                     self.meter.note(Call::Read, error);

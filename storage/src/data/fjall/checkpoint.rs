@@ -1,12 +1,13 @@
-//! A frozen copy of a database by hard links, without a sync while writers wait.
+//! Checkpoints of a database by hard links, with no sync while writers are blocked.
 //!
-//! All files of an LSM tree but the journal are written once and replaced by name, so a link freezes
-//! them. First everything is flushed while writes go on. Then, under the write gate, the version of each
-//! tree is linked and its tables are held, and the journals are linked. After it the tables are linked, and
-//! the few batches that came in between are copied out of the journals into one of their own: what a
-//! crash at that moment would have left, without what is in tables already. Tables carry the checksum
-//! that fjall took when it wrote them, so none is read. The manifest comes last, and the name of the whole
-//! after everything is synced. For another file system the links are made beside the store, and copied.
+//! All files of an LSM tree except the journal are immutable and replaced by name, so a link freezes them.
+//! First, everything is flushed while writes continue. Then, under the write gate, the version of each tree
+//! is linked, its tables are pinned, and the journals are linked. After the gate is released, the tables are
+//! linked, and the few batches written since the flush are copied from the journals into a new one. The
+//! result is what a crash at that moment would have left, minus the batches already in tables. No table is
+//! read, because fjall recorded its checksum when writing it. The manifest is written last, and the directory
+//! gets its final name after everything is synced. For a target on another file system, the links are created
+//! next to the store and then copied.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -22,16 +23,17 @@ use crate::data::checkpoint::{CheckpointFile, CheckpointManifest, CheckpointRequ
 use crate::disk::RealDisk;
 use crate::{Error, Result};
 
-/// What manifests call this store.
+/// The engine name in manifests.
 pub(super) const ENGINE: &str = "fjall";
-/// Where links are made that are to be copied; removed at the next open.
+/// Directory for links that will be copied; removed at the next open.
 pub(super) const LINKED_DIR: &str = "checkpoint.linked";
-/// Links to the journals, while a checkpoint is made.
+/// Directory for links to the journals while a checkpoint is created.
 const JOURNALS_DIR: &str = "journals";
-/// Changes of `current` during one round of links, each by a flush or a compaction that ended.
+/// Maximum attempts to link a tree. Each flush or compaction that finishes meanwhile changes `current` and
+/// forces a retry.
 const ROUNDS: usize = 1000;
 
-/// Freezes a database of the store in `dir` under `target`, which must not exist. One at a time.
+/// Checkpoints a database of the store in `dir` to `target`, which must not exist. Must not run concurrently.
 pub(super) fn take(
     dir: &Path,
     database: &Database,
@@ -79,7 +81,7 @@ fn make(
         let _gate = close_gate(gate);
         database.sequence()
     };
-    // What was written until here is in tables after this, so the journals need not be read for it.
+    // The flush moves all earlier writes into tables, so they need not be copied from the journals.
     database.flush()?;
     let Frozen { sequence, trees } = freeze(database, gate, linked)?;
     let mut files = Files::default();
@@ -110,22 +112,22 @@ fn make(
     Ok(manifest)
 }
 
-/// The files of a checkpoint, by paths below it.
+/// The files of a checkpoint, by relative path.
 #[derive(Default)]
 struct Files {
     tables: Vec<CheckpointFile>,
-    /// Everything else: small, and not synced yet.
+    /// All other files: small, and not yet synced.
     others: Vec<String>,
 }
 
-/// What was frozen while nobody wrote.
+/// The state captured while writes were blocked.
 struct Frozen<V> {
-    /// That of the next write.
+    /// Sequence number of the next write.
     sequence: u64,
     trees: Vec<FrozenTree<V>>,
 }
 
-/// Takes hold of all trees and journals at one moment. Nothing in here waits for the disk.
+/// Captures all trees and journals at one point in time, without syncing.
 fn freeze(database: &Database, gate: &Gate, linked: &Path) -> Result<Frozen<impl Sized + use<>>> {
     let journals = linked.join(JOURNALS_DIR);
     create_dir(&journals)?;
@@ -134,14 +136,14 @@ fn freeze(database: &Database, gate: &Gate, linked: &Path) -> Result<Frozen<impl
     }
     let _gate = close_gate(gate);
     for (number, path) in journal::journals(database.path())? {
-        // One that is gone has all it held in tables.
+        // If a journal was removed meanwhile, all its contents are in tables.
         link(&path, &journals.join(format!("{number}.jnl")))?;
     }
     let trees = Keyspace::ALL.into_iter().map(|keyspace| freeze_tree(database, keyspace, linked));
     Ok(Frozen { trees: trees.collect::<Result<_>>()?, sequence: database.sequence() })
 }
 
-/// Links the version of a tree that `current` names, and holds its tables.
+/// Links the version of a tree that `current` names, and pins its tables.
 fn freeze_tree(
     database: &Database,
     keyspace: Keyspace,
@@ -158,7 +160,7 @@ fn freeze_tree(
             write(&target.join("current"), &current)?;
             return Ok(tree);
         }
-        // It was replaced in between.
+        // The version was replaced meanwhile.
         std::thread::yield_now();
     }
     Err(Error::Engine(format!("{} changes faster than it can be linked", source.display())))
@@ -181,7 +183,7 @@ fn link_tables<V>(database: &Database, tree: &FrozenTree<V>, linked: &Path, file
     Ok(())
 }
 
-/// Makes one journal of the batches that may be in no table.
+/// Writes a single journal with the batches that may not be in any table.
 fn write_journal(linked: &Path, sequences: &std::ops::Range<u64>) -> Result<()> {
     let journals = linked.join(JOURNALS_DIR);
     let mut batches = Vec::new();
@@ -192,8 +194,8 @@ fn write_journal(linked: &Path, sequences: &std::ops::Range<u64>) -> Result<()> 
     write(&linked.join("0.jnl"), &batches)
 }
 
-/// Links the tree in which fjall keeps its keyspaces. It has no handle, and changes only when a keyspace is
-/// made; a table belongs to its version when the version names it with its checksum.
+/// Links the tree in which fjall records its keyspaces. That tree has no handle and changes only when a
+/// keyspace is created. A table belongs to its version if the version lists the table's id and checksum.
 fn link_meta_tree(database: &Path, partial: &Path, files: &mut Files) -> Result<()> {
     let root = "keyspaces/0";
     let (source, target) = (database.join(root), partial.join(root));
@@ -217,17 +219,17 @@ fn link_meta_tree(database: &Path, partial: &Path, files: &mut Files) -> Result<
     Ok(())
 }
 
-/// The name of the version that `current` names.
+/// Returns the file name of the version that `current` points to.
 fn version_of(tree: &Path, current: &[u8]) -> Result<String> {
     let id = current.first_chunk::<8>().ok_or_else(|| Error::Corrupt {
         path: tree.join("current"),
         offset: 0,
-        what: "pointer to a version".to_owned(),
+        what: "version pointer".to_owned(),
     })?;
     Ok(format!("v{}", u64::from_le_bytes(*id)))
 }
 
-/// Makes the names of everything below durable.
+/// Syncs `root` and all directories below it.
 pub(super) fn sync_dirs(root: &Path) -> Result<()> {
     let mut dirs = vec![root.to_owned()];
     while let Some(dir) = dirs.pop() {
@@ -246,7 +248,7 @@ fn device(path: &Path) -> Result<u64> {
     Ok(std::fs::metadata(path).map_err(|error| Error::io("read", path, error))?.dev())
 }
 
-/// Links a file, or copies it where links cannot be made; `false` when the source is gone.
+/// Links a file, or copies it if linking is not possible. Returns `false` if the source no longer exists.
 pub(super) fn link(from: &Path, to: &Path) -> Result<bool> {
     match std::fs::hard_link(from, to) {
         Ok(()) => Ok(true),
@@ -264,7 +266,7 @@ fn has_no_links(kind: ErrorKind) -> bool {
     matches!(kind, CrossesDevices | PermissionDenied | TooManyLinks | Unsupported)
 }
 
-/// Copies a file; durable, but for its name.
+/// Copies a file and syncs its contents, but not its directory entry.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     let copied = std::fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
     copied.map_err(|error| Error::io("copy", to, error))
@@ -278,7 +280,7 @@ fn read(path: &Path) -> Result<Vec<u8>> {
     std::fs::read(path).map_err(|error| Error::io("read", path, error))
 }
 
-/// Writes a small file; it is synced when no writer waits.
+/// Writes a small file without syncing. It is synced later, when writers are not blocked.
 fn write(path: &Path, bytes: &[u8]) -> Result<()> {
     let written = File::create(path).and_then(|mut file| file.write_all(bytes));
     written.map_err(|error| Error::io("write", path, error))

@@ -1,5 +1,5 @@
-//! An open fjall database with the keyspaces of a shard, and with `trees` every call of fjall that its public
-//! documentation does not promise: rotation, sizes of memtables, a shared cache, no workers.
+//! An open fjall database with the keyspaces of a shard. Together with `trees`, this module holds every use
+//! of fjall's undocumented API: rotation, memtable sizes, a shared cache, and running without workers.
 
 use std::fmt;
 use std::path::Path;
@@ -17,15 +17,15 @@ use crate::data::{Durability, Keyspace, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Fjall's own rotation never starts below this.
+/// Memtable size limit given to fjall, so large that fjall never rotates on its own.
 const NEVER_ROTATE_BYTES: u64 = 1 << 50;
-/// Above this fjall would ask its workers to rotate; ours has rotated long before.
+/// Journal size above which fjall would ask its workers to rotate. This crate rotates long before that.
 const JOURNALS_BYTES: u64 = 8 << 30;
-/// Tables that a database keeps open: a node has hundreds of databases.
+/// Maximum number of open tables per database. A node has hundreds of databases.
 const OPEN_FILES: usize = 128;
-/// From so many bytes of journals and tables on, a database has workers of its own.
+/// Size of journals and tables at which a database gets its own workers.
 pub(super) const SMALL_BYTES: u64 = 8 << 20;
-/// What the journal adds to a row.
+/// Journal overhead per row.
 const ROW_BYTES: u64 = 21;
 
 /// The block cache that the databases of a node share.
@@ -39,20 +39,20 @@ impl fmt::Debug for SharedCache {
 
 impl SharedCache {
     pub(super) fn new(bytes: u64) -> Self {
-        // The type of the cache has no public name: a configuration carries it. Nothing is opened, and an absolute path
-        // needs no current directory, which may be gone.
+        // The cache type has no public name, so a configuration carries it. Nothing is opened here. The path
+        // is absolute because the current directory may no longer exist.
         SharedCache(Fjall::builder("/").cache_size(bytes).into_config())
     }
 }
 
-/// Who opens a database.
+/// The purpose for which a database is opened.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Purpose<'a> {
-    /// A shard: with so many workers that flush and compact.
+    /// Serving a shard, with this many flush and compaction workers.
     Serve(usize),
-    /// A shard whose files have so many bytes, fewer than [`SMALL_BYTES`]: without workers of its own.
+    /// Serving a shard without its own workers. Holds the size of its files, which is below [`SMALL_BYTES`].
     ServeSmall(&'a SharedWorkers, u64),
-    /// A reader of a checkpoint: nothing in it changes.
+    /// Reading a checkpoint, which is not modified.
     Read,
 }
 
@@ -63,10 +63,11 @@ pub(super) struct Database {
     room: Arc<SharedSpace>,
 }
 
-/// What a database has in place of workers of its own.
+/// State of a database that uses the shared workers.
 struct Small {
     workers: Member,
-    /// About what its files have. Locked while a batch is written: no memtable may be sealed with half of one.
+    /// Approximate size of the files. Locked while a batch is written, so that no memtable is sealed with a
+    /// partial batch.
     bytes: Mutex<u64>,
 }
 
@@ -76,27 +77,27 @@ impl fmt::Debug for Database {
     }
 }
 
-/// What the memtables of one keyspace weigh.
+/// The memtable sizes of one keyspace.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemtableSizes {
     pub(super) active: u64,
-    /// Active, sealed, and those that an open view still needs.
+    /// Total of the active and sealed memtables and of those that an open view still needs.
     pub(super) all: u64,
     pub(super) sealed: usize,
 }
 
-/// A tree at one of its versions.
+/// A tree pinned at one of its versions.
 pub(super) struct FrozenTree<V> {
     pub(super) keyspace: Keyspace,
     pub(super) version: u64,
-    /// Numbers of the tables, with the xxh3-128 of their files.
+    /// Table ids, with the xxh3-128 of their files.
     pub(super) tables: Vec<(u64, u128)>,
-    /// Keeps the files.
+    /// Prevents deletion of the files.
     _held: V,
 }
 
 impl Database {
-    /// Opens a database, making it when absent. Its journals were looked at, or just made.
+    /// Opens a database, creating it if absent. Its journals must have been inspected or newly created.
     pub(super) fn open(
         path: &Path,
         cache: &SharedCache,
@@ -134,13 +135,13 @@ impl Database {
         Ok(Arc::new(Database { small, trees, room: room.clone() }))
     }
 
-    /// Whether it uses the shared workers.
+    /// Returns whether the database uses the shared workers.
     pub(super) fn is_small(&self) -> bool {
         self.small.is_some()
     }
 
-    /// Whether it is time to open it anew with workers of its own. Says so once; and again after some more writes, in case that
-    /// did not work.
+    /// Returns whether the database should be reopened with its own workers. Returns `true` once, and again
+    /// after further writes in case reopening failed.
     pub(super) fn take_outgrown(&self) -> bool {
         let Some(small) = &self.small else { return false };
         let mut bytes = small.bytes.lock().unpoisoned();
@@ -163,7 +164,7 @@ impl Database {
         self.trees.db.snapshot()
     }
 
-    /// Writes a batch in which no key comes twice. Waits for room.
+    /// Writes a batch without duplicate keys. Waits for free disk space.
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         let bytes =
             batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
@@ -200,23 +201,24 @@ impl Database {
             .unwrap_or_else(|_| self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).sum())
     }
 
-    /// What the largest merge of tables may write.
+    /// Returns the maximum output size of the largest table merge.
     pub(super) fn merge_bytes(&self) -> u64 {
         merge_bytes(self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0))
     }
 
-    /// Whether all memtables can be written to tables now.
+    /// Returns whether there is enough disk space to flush all memtables.
     pub(super) fn has_room_to_flush(&self) -> bool {
         let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
         self.room.fits_flush(self.path(), memtables)
     }
 
-    /// Whether there are enough inodes for a checkpoint.
+    /// Returns whether there are enough inodes for a checkpoint.
     pub(super) fn has_inodes_for_checkpoint(&self) -> bool {
         self.room.fits_checkpoint(self.path(), self.tables())
     }
 
-    /// Bytes of the tables or of the journals, whichever is more: they mostly hold the same rows.
+    /// Returns the size of the tables or of the journals, whichever is larger, since they mostly hold the
+    /// same rows.
     pub(super) fn stored_bytes(&self) -> Result<u64> {
         Ok(journal::stored_bytes(self.path())?.max(tree_bytes(self.path()).sum()))
     }
@@ -249,20 +251,20 @@ impl Database {
         rotated.map(drop).map_err(|error| engine_error("rotate", self.path(), error))
     }
 
-    /// Writes all memtables to tables, on this thread: it waits for no worker that compacts. Complete when
-    /// nobody writes meanwhile.
+    /// Flushes all memtables on this thread, without waiting for a worker that is compacting. The flush is
+    /// complete if there are no concurrent writes.
     ///
-    /// Writers wait while fjall syncs its journal, so most of it is synced beside fjall before.
+    /// Fjall blocks writers while it syncs its journal, so most of the journal is first synced directly.
     ///
     /// # Errors
-    /// [`Error::Full`] when there is no room for the tables: nothing was begun.
+    /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush(&self) -> Result<()> {
         if !self.has_room_to_flush() {
             return Err(Error::Full { path: self.path().to_owned() });
         }
         for (_, path) in journal::journals(self.path())? {
             match std::fs::File::open(&path).and_then(|file| file.sync_data()) {
-                // It was flushed and removed.
+                // The journal was flushed and removed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 other => other.map_err(|error| Error::io("fsync", path, error))?,
             }
@@ -281,12 +283,12 @@ impl Database {
         compacted.map_err(|error| engine_error("compact", self.path(), error))
     }
 
-    /// The number that the next write takes.
+    /// Returns the sequence number of the next write.
     pub(super) fn sequence(&self) -> u64 {
         self.trees.db.supervisor.seqno.get()
     }
 
-    /// Rows, with versions and tombstones that are not compacted yet.
+    /// Returns the row counts, including versions and tombstones that are not yet compacted.
     pub(super) fn approximate_rows(&self) -> [u64; 4] {
         Keyspace::ALL.map(|keyspace| self.keyspace(keyspace).approximate_len() as u64)
     }
@@ -295,20 +297,20 @@ impl Database {
         self.trees.keyspaces.iter().map(|keyspace| keyspace.table_count() as u64).sum()
     }
 
-    /// Where a keyspace's tree lies, below the database.
+    /// Returns the directory of a keyspace's tree, relative to the database.
     pub(super) fn tree_dir(&self, keyspace: Keyspace) -> String {
         format!("keyspaces/{}", self.keyspace(keyspace).id())
     }
 
-    /// The tables of a tree at its present version. They stay on disk while the result lives.
+    /// Pins the current version of a tree. Its tables stay on disk until the result is dropped.
     pub(super) fn frozen_tree(&self, keyspace: Keyspace) -> FrozenTree<impl Sized + use<>> {
         let version = self.keyspace(keyspace).tree.current_version();
         let tables = version.iter_tables().map(|table| (table.id(), table.checksum().into_u128())).collect();
         FrozenTree { keyspace, version: version.id(), tables, _held: version }
     }
 
-    /// Passes a sequence number that no row has, so that what was there before can be forgotten. The
-    /// caller excludes writes: else a batch with a lower number would become visible half applied.
+    /// Publishes an unused sequence number, so that older versions can be released. The caller must exclude
+    /// writes; otherwise a partially applied batch with a lower number would become visible.
     pub(super) fn advance(&self) {
         let supervisor = &self.trees.db.supervisor;
         supervisor.snapshot_tracker.publish(supervisor.seqno.next());
@@ -320,10 +322,10 @@ impl Database {
     }
 }
 
-/// Fjall stores these with a keyspace: they are for new ones only.
+/// Returns the options for new keyspaces. Fjall persists them, so they do not affect existing keyspaces.
 fn keyspace_options() -> KeyspaceCreateOptions {
-    // The filter and the index of a full table have megabytes. In one piece, each read that misses the cache reads all of it.
-    // On all levels, since tables move down as they are.
+    // The filter and index of a full table take megabytes. Unpartitioned, they would be read entirely on
+    // every cache miss. Partition on all levels, since tables move down unchanged.
     let in_blocks = || PartitioningPolicy::all(true);
     KeyspaceCreateOptions::default()
         .max_memtable_size(NEVER_ROTATE_BYTES)

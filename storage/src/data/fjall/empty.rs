@@ -1,5 +1,5 @@
-//! A database without rows, kept in memory. fjall syncs some ninety times to make one, and a node has hundreds: all but the
-//! first are written as copies of its few small files.
+//! An in-memory template of an empty database. Fjall syncs about ninety times to create a database, and a
+//! node has hundreds, so all but the first are written as copies of its few small files.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -8,15 +8,15 @@ use std::path::{Path, PathBuf};
 use super::{journal, sync_dir};
 use crate::{Error, Result};
 
-/// The files of a closed database that nothing was written to.
+/// The files of a closed database that was never written to.
 #[derive(Debug, Default)]
 pub(super) struct EmptyDatabase {
-    /// Those above others come first.
+    /// Directories, parents first.
     dirs: Vec<PathBuf>,
     files: Vec<(PathBuf, Content)>,
 }
 
-/// What is in a file, and how long it is: a journal ends in a hole.
+/// The data and length of a file. They differ for a journal, which ends in a hole.
 #[derive(Debug)]
 struct Content {
     bytes: Vec<u8>,
@@ -47,7 +47,8 @@ impl EmptyDatabase {
         Ok(empty)
     }
 
-    /// Makes such a database in `dir`, which does not exist; durable when it returns, but for the name of `dir` itself.
+    /// Creates an empty database in `dir`, which must not exist. Everything but the entry of `dir` in its
+    /// parent is durable on return.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
         for below in &self.dirs {
             let path = dir.join(below);
@@ -63,7 +64,8 @@ impl EmptyDatabase {
             });
             unsynced.push((written.map_err(|error| Error::io("write", &path, error))?, path));
         }
-        // After all are written: the files share blocks of the file system, which then go to the disk fewer times.
+        // Sync only after all files are written: they share file system blocks, which are then written fewer
+        // times.
         for (file, path) in unsynced {
             file.sync_all().map_err(|error| Error::io("fsync", &path, error))?;
         }

@@ -1,4 +1,5 @@
-//! What the stores of a node share: block cache, write buffers and their thread, workers for the small ones.
+//! Resources shared by the stores of a node: the block cache, the write buffers and their thread, and the
+//! workers for small stores.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -35,11 +36,11 @@ pub struct FjallEngine {
     cache: SharedCache,
     pub(super) buffers: Arc<WriteBuffers>,
     pub(super) room: Arc<SharedSpace>,
-    /// Checkpoints that a view holds open: a directory can be open once.
+    /// Checkpoints held open by a view. A directory can only be opened once at a time.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
     workers: usize,
     shared_workers: SharedWorkers,
-    /// Made with the first new database.
+    /// Template captured from the first new database.
     empty: OnceLock<EmptyDatabase>,
     thread: Option<JoinHandle<()>>,
 }
@@ -48,7 +49,7 @@ impl FjallEngine {
     /// Starts the engine.
     ///
     /// # Errors
-    /// [`Error::Options`], or [`Error::Io`] when no thread can be started.
+    /// [`Error::Options`], or [`Error::Io`] if a thread cannot be spawned.
     pub fn new(options: &DataStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
         let shared_workers = SharedWorkers::start()?;
@@ -73,55 +74,56 @@ impl FjallEngine {
         }))
     }
 
-    /// Bytes that all memtables of the node take, as last measured, with what was written since.
+    /// Returns the size of all memtables of the node: the last measurement plus the bytes written since.
     pub fn memtable_bytes(&self) -> u64 {
         self.buffers.held_bytes()
     }
 
-    /// From now on writes that find no room on the disk wait for some, and don't fail: a node that watches the room
-    /// ([`FjallEngine::flush_bytes`], [`FjallEngine::merge_bytes`]) never comes to that by its own data.
+    /// Makes writes wait for free disk space instead of failing. A node that monitors its space
+    /// ([`FjallEngine::flush_bytes`], [`FjallEngine::merge_bytes`]) never reaches that point through its own
+    /// data.
     pub fn wait_for_room(&self) {
         self.room.hold_back();
     }
 
-    /// From now on an import that takes more than it gives back leaves so many bytes of the disk free.
+    /// Sets how many bytes an import must leave free if it uses more space than it releases.
     pub fn keep_free(&self, bytes: u64) {
         self.room.keep(bytes);
     }
 
-    /// From now on this much of the free space that the file system reports does not count: a quota withholds it.
+    /// Sets how much of the reported free space is withheld by a quota and must be ignored.
     pub fn set_withheld(&self, withheld: Space) {
         self.room.set_withheld(withheld);
     }
 
-    /// Ends all waiting for room, now and later: those writes fail with [`Error::Closed`].
+    /// Makes all current and future writes that wait for disk space fail with [`Error::Closed`].
     pub fn stop_waiting(&self) {
         self.room.stop();
     }
 
-    /// Bytes of memtables that have yet to be written to tables.
+    /// Returns the size of the memtables that are not yet flushed.
     pub fn flush_bytes(&self) -> u64 {
         self.buffers.pending_bytes()
     }
 
-    /// What the largest merge of tables may write before it can remove what it read.
+    /// Returns how much the largest table merge may write before it can remove its inputs.
     pub fn merge_bytes(&self) -> u64 {
         self.buffers.merge_bytes()
     }
 
-    /// Makes a database without rows in a directory that does not exist. The name of the directory is not durable yet.
+    /// Creates an empty database in a directory that does not exist. The parent directory is not synced.
     pub(super) fn make_empty(&self, path: &Path) -> Result<()> {
         if let Some(empty) = self.empty.get() {
             return empty.write(path);
         }
         drop(self.database(path)?);
-        // At the second opening fjall removes files that it no longer needs. The copies are without them.
+        // On the second open, fjall removes files that it no longer needs, so the copies omit them.
         drop(self.database(path)?);
         let _ = self.empty.set(EmptyDatabase::read(path)?);
         Ok(())
     }
 
-    /// Opens a database with the workers that fit its size.
+    /// Opens a database with shared or dedicated workers, depending on its size.
     pub(super) fn database(&self, path: &Path) -> Result<Arc<Database>> {
         let bytes = journal::stored_bytes(path)? + tree_bytes(path).sum::<u64>();
         // Only fjall's workers remove an older journal.
@@ -132,13 +134,13 @@ impl FjallEngine {
         Database::open(path, &self.cache, &self.room, Purpose::ServeSmall(&self.shared_workers, bytes))
     }
 
-    /// Opens a database with workers of its own.
+    /// Opens a database with its own workers.
     pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
         journal::mend_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::Serve(self.workers))
     }
 
-    /// The database of a checkpoint, shared by all that read it at the same time.
+    /// Opens the database of a checkpoint, which all concurrent readers share.
     pub(super) fn checkpoint(&self, path: &Path) -> Result<Arc<Database>> {
         let mut open = self.checkpoints.lock().unpoisoned();
         open.retain(|_, database| database.strong_count() > 0);
@@ -156,7 +158,7 @@ impl Drop for FjallEngine {
     fn drop(&mut self) {
         self.buffers.stop();
         if let Some(thread) = self.thread.take() {
-            // It only ends by `stop`; a panic in it was reported by the hook.
+            // The thread only exits on `stop`. The panic hook has already reported any panic.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,4 @@
-//! Reads a store that nobody has open, and changes nothing.
+//! Read-only inspection of a store that is not open.
 
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -14,23 +14,24 @@ use crate::data::{DataView, Direction, Keyspace};
 use crate::disk::RealDisk;
 use crate::{Error, Result};
 
-/// What a look at a store found.
+/// The result of inspecting a store.
 #[derive(Debug, Default)]
 pub(crate) struct Examined {
-    /// What is damaged.
+    /// Corruption that was found.
     pub(crate) damaged: Vec<Error>,
-    /// Files in which one byte is wrong, which the next open puts right.
+    /// Files with a single corrupt byte, which the next open repairs.
     pub(crate) spoiled: Vec<Error>,
-    /// What the next open removes.
+    /// Paths that the next open removes.
     pub(crate) leftovers: Vec<PathBuf>,
-    /// Rows that were read.
+    /// Number of rows read.
     pub(crate) rows: u64,
 }
 
-/// Reads all of a store: what an open checks, every table against its checksum, and every row.
+/// Reads an entire store: runs the checks of an open, verifies the checksum of every table, and reads every
+/// row.
 ///
 /// # Errors
-/// What concerns `copy`, the directory of a copy that fjall opens.
+/// Errors concerning `copy`, the scratch directory in which fjall opens a copy.
 pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Result<Examined> {
     let mut found = Examined::default();
     if !dir.exists() {
@@ -58,14 +59,14 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
     Ok(found)
 }
 
-/// The pointers of a database in which one byte is wrong.
+/// Returns an error for each pointer file of a database that has a single corrupt byte.
 pub(crate) fn spoiled_pointers(database: &Path) -> Result<Vec<Error>> {
     let spoiled = journal::spoiled_pointers(database)?.into_iter();
-    let what = "one byte of a pointer of fjall";
+    let what = "byte in a fjall pointer";
     Ok(spoiled.map(|(path, _)| Error::Corrupt { path, offset: 0, what: what.to_owned() }).collect())
 }
 
-/// The generation that serves; `None` when none ever did.
+/// Returns the directory of the active generation, or `None` if there never was one.
 fn serving(dir: &Path) -> Result<Option<PathBuf>> {
     let Some(number) = pointer::read(dir)? else {
         if pointer::generations(dir)?.is_empty() {
@@ -79,7 +80,7 @@ fn serving(dir: &Path) -> Result<Option<PathBuf>> {
         return Ok(Some(staging));
     }
     if !path.exists() {
-        let what = "store: the generation that serves is missing".to_owned();
+        let what = "store: the active generation is missing".to_owned();
         return Err(Error::Corrupt { path, offset: 0, what });
     }
     store::check_journals(dir, number).map(|_| Some(path))
@@ -116,13 +117,13 @@ fn read(engine: &Arc<FjallEngine>, copy: &Path, found: &mut Examined) -> Result<
     Ok(())
 }
 
-/// Compares each table of a tree with the checksum that fjall took when it wrote it.
+/// Verifies each table of a tree against the checksum that fjall recorded when writing it.
 fn compare_tables(database: &Database, keyspace: Keyspace, found: &mut Examined) -> Result<()> {
     let tree = database.frozen_tree(keyspace);
     for &(table, xxh3) in &tree.tables {
         let path = format!("{}/tables/{table}", database.tree_dir(keyspace));
         if describe(&RealDisk, database.path(), &path)?.xxh3 != xxh3 {
-            let (path, what) = (database.path().join(path), "table: its checksum differs".to_owned());
+            let (path, what) = (database.path().join(path), "table: checksum mismatch".to_owned());
             found.damaged.push(Error::Corrupt { path, offset: 0, what });
         }
     }

@@ -1,9 +1,9 @@
-//! One generation of a store: a database that serves until an import replaces it, and whose
-//! directory goes when it was replaced and its last view is dropped.
+//! One generation of a store: a database that is active until an import replaces it. Its directory is removed
+//! once it has been replaced and its last view is dropped.
 //!
-//! Views are clones of a snapshot that the writer takes when its batch is complete. One taken at any
-//! other moment may see half a batch: a flush or compaction that ends while a batch is being applied
-//! moves fjall's visible sequence number past that of the batch.
+//! Views are clones of a snapshot that the writer takes after each complete batch. A snapshot taken at any
+//! other time may see a partial batch, because a flush or compaction that finishes while a batch is being
+//! applied advances fjall's visible sequence number past that batch.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
@@ -16,7 +16,7 @@ use crate::Result;
 use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 
-/// Excludes writes to a store, whichever generation serves.
+/// Excludes writes to a store, across all its generations.
 pub(super) type Gate = Mutex<()>;
 
 /// Closes the gate.
@@ -24,15 +24,15 @@ pub(super) fn close_gate(gate: &Gate) -> MutexGuard<'_, ()> {
     gate.lock().unpoisoned()
 }
 
-/// A database with what decides about its directory.
+/// A database and the state that determines the lifetime of its directory.
 pub(super) struct Generation {
     pub(super) number: u64,
-    /// `None` only while dropping, as `db`.
+    /// `None` only during drop, like `db`.
     published: RwLock<Option<Snapshot>>,
     db: Option<Arc<Database>>,
     gate: Arc<Gate>,
     retired: AtomicBool,
-    /// Where it has its directory removed.
+    /// Receives the request to remove the directory.
     inbox: Arc<Inbox>,
 }
 
@@ -55,13 +55,13 @@ impl Generation {
         self.db.as_ref().expect("only drop takes the database")
     }
 
-    /// The state after the last complete batch.
+    /// Returns the state after the last complete batch.
     pub(super) fn snapshot(&self) -> Snapshot {
         let published = self.published.read().unpoisoned();
         published.clone().expect("only drop takes the snapshot")
     }
 
-    /// Writes a batch in which no key comes twice; the caller holds the gate.
+    /// Writes a batch without duplicate keys. The caller must hold the gate.
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         self.db().write(batch, durability)?;
         self.publish();
@@ -74,13 +74,14 @@ impl Generation {
         drop(old);
     }
 
-    /// Frees the memtables that were flushed and the tables that were merged, as far as no view needs them; not while
-    /// someone writes, which it tells. It never waits for the gate: who holds that may wait for the thread that calls this.
+    /// Frees flushed memtables and merged tables that no view needs. Returns `false` without doing so if a
+    /// write is in progress. Never waits for the gate, because its holder may be waiting for the calling
+    /// thread.
     pub(super) fn release_memtables(&self) -> bool {
         self.gate.try_lock().map(|gate| self.forget_versions(&gate)).is_ok()
     }
 
-    /// Rewrites all tables without what no view needs, and removes the old ones.
+    /// Rewrites all tables, dropping data that no view needs, and removes the old tables.
     pub(super) fn compact(&self) -> Result<()> {
         self.forget_versions(&close_gate(&self.gate));
         self.db().compact()?;
@@ -94,7 +95,7 @@ impl Generation {
         self.db().forget_versions();
     }
 
-    /// Lets the directory go with the last reference.
+    /// Schedules the directory for removal when the last reference is dropped.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Release);
     }

@@ -1,4 +1,4 @@
-//! The replacement of a store's data: a new generation, built beside the one that serves.
+//! Replacement of a store's data by a new generation, built next to the active one.
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::data::stream::StreamReader;
 use crate::data::{DataImport, Keyspace};
 use crate::{Error, Result};
 
-/// How far an import is.
+/// The progress of an import.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Progress {
     Empty,
@@ -22,7 +22,7 @@ enum Progress {
     Complete,
 }
 
-/// An import. Its directory goes with it, unless `finish` made it the one that serves.
+/// An import. Dropping it removes its directory, unless `finish` made that the active generation.
 #[derive(Debug)]
 pub(super) struct FjallImport {
     store: Arc<Inner>,
@@ -45,7 +45,7 @@ impl FjallImport {
 
     fn remove(&self) {
         if let Err(error) = remove_dir(&self.path) {
-            tracing::warn!(%error, "an unfinished import stays until the next start");
+            tracing::warn!(%error, "failed to remove an unfinished import; it stays until the next start");
         }
     }
 
@@ -57,7 +57,7 @@ impl FjallImport {
 impl DataImport for FjallImport {
     fn read(&mut self, from: &mut dyn Read) -> Result<()> {
         if self.progress != Progress::Empty {
-            return Err(Error::Engine("an import reads one stream".to_owned()));
+            return Err(Error::Engine("an import can read only one stream".to_owned()));
         }
         self.progress = Progress::Reading;
         ingest(&self.store, self.database(), StreamReader::new(from))?;
@@ -72,7 +72,7 @@ impl DataImport for FjallImport {
         self.database().sync()?;
         sync_dir(&self.path)?;
         sync_dir(&self.store.dir)?;
-        // It was empty when it was opened: now its size says which workers it needs.
+        // The database was empty when opened. Reopen it with the workers that its size requires.
         self.database = None;
         let database = self.store.engine.database(&self.path).inspect_err(|_| self.remove())?;
         let generation = Generation::new(
@@ -97,10 +97,10 @@ impl Drop for FjallImport {
     }
 }
 
-/// Bytes of rows between two looks at the room on the disk.
+/// Bytes of rows between two checks of the free disk space.
 const STEP: u64 = 1 << 20;
 
-/// Writes the rows of a stream as sorted tables, keyspace by keyspace, past journal and memtables.
+/// Writes the rows of a stream as sorted tables, keyspace by keyspace, bypassing the journal and memtables.
 fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> Result<()> {
     let path = database.path();
     let fail = |error| engine_error("ingest", path, error);

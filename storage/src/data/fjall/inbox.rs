@@ -1,4 +1,4 @@
-//! What the thread of the write buffers is asked for.
+//! Requests to the write-buffer thread.
 
 use std::path::PathBuf;
 use std::sync::{Condvar, Mutex, MutexGuard};
@@ -15,7 +15,7 @@ pub(super) struct Inbox {
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     pub(super) stop: bool,
-    /// To measure all memtables now.
+    /// Request to measure all memtables now.
     pub(super) look: bool,
     /// Directories to be removed.
     pub(super) removals: Vec<PathBuf>,
@@ -40,18 +40,18 @@ impl Inbox {
         self.wake();
     }
 
-    /// Has a directory removed.
+    /// Requests the removal of a directory.
     pub(super) fn remove(&self, path: PathBuf) {
         self.lock().removals.push(path);
         self.wake();
     }
 
-    /// Waits until something is asked for, at most so long, and takes it.
+    /// Waits up to `pause` for a request, then takes all pending requests.
     pub(super) fn take(&self, pause: Duration) -> Calls {
         let idle = |calls: &mut Calls| !calls.stop && !calls.look && calls.removals.is_empty();
         let (mut calls, _) = self.wake.wait_timeout_while(self.lock(), pause, idle).unpoisoned();
         let Calls { stop, look, removals } = &mut *calls;
-        // Who is told to stop stays so.
+        // A stop request is never cleared.
         Calls { stop: *stop, look: std::mem::take(look), removals: std::mem::take(removals) }
     }
 }

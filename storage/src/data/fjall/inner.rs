@@ -1,4 +1,4 @@
-//! What a store shares with its imports: the generation that serves, and what excludes writers from each other.
+//! State that a store shares with its imports: the active generation and the writer locks.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,16 +12,16 @@ use crate::data::{Durability, Keyspace, WriteBatch, Writer, WriterLock};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What the store shares with its imports.
+/// State that the store shares with its imports.
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) engine: Arc<FjallEngine>,
     pub(super) dir: PathBuf,
     /// `None` once closed.
     pub(super) serving: RwLock<Option<Arc<Generation>>>,
-    /// Held while anything is written or the generation changes, so that a checkpoint can exclude it.
+    /// Held during every write and generation switch, so that a checkpoint can exclude them.
     pub(super) gate: Arc<Gate>,
-    /// Held by a transaction from its begin on, so always taken before the gate.
+    /// Held for the whole of a transaction, so it is always acquired before the gate.
     pub(super) writer: WriterLock,
     /// Held while a checkpoint is taken.
     pub(super) checkpointing: Mutex<()>,
@@ -38,7 +38,7 @@ impl Inner {
         self.serving.read().unpoisoned().clone()
     }
 
-    /// The generation to write to.
+    /// Returns the generation to write to.
     pub(super) fn writable(&self) -> Result<Arc<Generation>> {
         match self.poison.get() {
             Some(cause) => Err(Error::Poisoned { cause: cause.clone() }),
@@ -46,7 +46,7 @@ impl Inner {
         }
     }
 
-    /// Nothing is acknowledged after a failed write.
+    /// Poisons the store on error, so that nothing is acknowledged after a failed write.
     pub(super) fn poison_on_error<T>(&self, outcome: Result<T>) -> Result<T> {
         if let Err(error) = &outcome {
             self.poison.get_or_init(|| error.to_string());
@@ -54,12 +54,12 @@ impl Inner {
         outcome
     }
 
-    /// A number that no generation of this store ever had.
+    /// Returns a generation number that this store has never used.
     pub(super) fn reserve_generation(&self) -> u64 {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Lets `next` serve; durable when it returns.
+    /// Makes `next` the active generation. Durable on return.
     pub(super) fn replace(&self, next: Arc<Generation>) -> Result<()> {
         let mut writer = self.writer.lock();
         let _gate = close_gate(&self.gate);
@@ -68,16 +68,16 @@ impl Inner {
         Ok(())
     }
 
-    /// Excludes the other writers; taken before the gate.
+    /// Excludes other writers. Must be acquired before the gate.
     pub(super) fn lock_writer(&self) -> Writer<'_> {
         self.writer.lock()
     }
 
-    /// As [`Inner::replace`], for a caller that has closed the gate.
+    /// Like [`Inner::replace`], for a caller that has closed the gate.
     pub(super) fn serve(&self, writer: &mut Writer<'_>, next: Arc<Generation>) -> Result<()> {
         self.writable()?;
         match pointer::switch(&self.dir, next.number) {
-            // There was no room for a new pointer: the old one stands.
+            // There was no disk space for the new pointer, so the old one is still valid.
             Err(full @ Error::Full { .. }) if pointer::read(&self.dir)? != Some(next.number) => {
                 return Err(full);
             }
@@ -101,7 +101,8 @@ impl Inner {
         let Some(generation) = taken else { return Ok(()) };
         self.engine.buffers.deregister(&generation);
         if self.poison.get().is_some() {
-            // What a failed write or sync left is in memory perhaps, and not on the disk: nobody may count on it.
+            // After a failed write or sync, data may be in memory but not on disk. Do not record a clean
+            // close.
             return Ok(());
         }
         generation.db().sync()?;
@@ -137,13 +138,13 @@ impl Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::warn!(%error, "a store was closed without its last sync");
+            tracing::warn!(%error, "failed to sync a store on close");
         }
     }
 }
 
-/// Keeps the last operation on each key: in one fjall batch all have the same sequence number. Sorts the keys, too: a
-/// memtable takes a key faster behind its neighbour.
+/// Keeps the last operation on each key, because all operations of a fjall batch have the same sequence
+/// number. Also sorts the keys, because a memtable inserts adjacent keys faster.
 fn last_of_each_key(mut batch: WriteBatch) -> WriteBatch {
     batch.operations.reverse();
     batch.operations.sort_by(|a, b| (a.0.slot(), &a.1).cmp(&(b.0.slot(), &b.1)));

@@ -1,18 +1,18 @@
-//! A look at a database's files before fjall opens it, for damage that fjall does not report.
+//! Checks a database's files, before fjall opens it, for corruption that fjall does not report.
 //!
-//! fjall ends the replay of a journal at the first framing byte that it does not know, and cuts the rest
-//! off: one flipped bit takes every later batch with it, silently. And it does not compare the checksum of
-//! a tree's version file. So here:
-//! - a journal in which a sound batch follows a bad one is damaged, unless the bad one ends in zeroes up
-//!   to the end of a page, which is what a loss of power leaves of pages that were never synced;
-//! - what a clean close left behind must all be there again;
-//! - the version that a tree's `current` names must have the checksum that is noted there.
+//! Fjall stops replaying a journal at the first unknown framing byte and truncates the rest, so one flipped
+//! bit silently discards every later batch. It also does not verify the checksum of a tree's version file.
+//! This module therefore enforces these rules:
+//! - a journal in which a valid batch follows an invalid one is corrupt, unless the invalid one has zeroes up
+//!   to the end of a page, which is what a power failure leaves of pages that were never synced;
+//! - everything recorded at a clean close must still exist;
+//! - the version that a tree's `current` names must match the checksum recorded there.
 //!
-//! What stays: the last batch of a journal that was not closed cannot be told from a torn one.
+//! Limitation: after an unclean shutdown, a corrupt last batch cannot be distinguished from a torn one.
 //!
-//! A journal is batches: `01` items (4) sequence (8), the items, `03` xxh3-64 of the items (8) `FJL 03`; an
-//! item is `02` type (1) codec (1) keyspace (8) key length (2) value length (4) stored length (4) key value,
-//! or `04` keyspace (8); all little-endian (fjall 3.1, `journal/entry.rs`).
+//! A journal is a sequence of batches: `01` items (4) sequence (8), the items, `03` xxh3-64 of the items (8)
+//! `FJL 03`. An item is `02` type (1) codec (1) keyspace (8) key length (2) value length (4) stored length
+//! (4) key value, or `04` keyspace (8). All integers are little-endian (fjall 3.1, `journal/entry.rs`).
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -34,33 +34,33 @@ const CLEAR: u8 = 4;
 const START_BYTES: usize = 13;
 const TRAILER: &[u8] = b"FJL\x03";
 const PAGE_BYTES: usize = 4096;
-/// What `version` of a database holds.
+/// Contents of a database's `version` file.
 const FORMAT: &[u8] = b"FJL\x03";
-/// So many zeroes before the end of a page are no coincidence.
+/// Minimum run of zeroes at the end of a page that counts as a hole.
 const HOLE_BYTES: usize = 16;
-/// `current` of a tree: version, xxh3-128 of its file, kind of checksum.
+/// Size of a tree's `current` file: version id, xxh3-128 of the version file, and checksum type.
 const CURRENT_BYTES: usize = 25;
 
-/// Where a journal's last sound batch ends.
+/// The end of a journal's last valid batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JournalEnd {
-    /// The number in its name.
+    /// The number in the journal's file name.
     pub(super) number: u64,
     pub(super) bytes: u64,
 }
 
-/// Held while a journal is in memory. One may have 64 MiB and more, and all shards of a node read theirs when it starts,
-/// or when they take a checkpoint: together they would take more memory than a small container has.
+/// Held while a journal is in memory. A journal can exceed 64 MiB, and all shards of a node read theirs at
+/// startup and for checkpoints. Reading them concurrently would exhaust the memory of a small container.
 static IN_MEMORY: Mutex<()> = Mutex::new(());
 
 fn one_in_memory() -> MutexGuard<'static, ()> {
     IN_MEMORY.lock().unpoisoned()
 }
 
-/// The journals of a database, oldest first.
+/// Verifies the journals of a database and returns their ends, oldest first.
 ///
 /// # Errors
-/// [`Error::Corrupt`] for a journal with damage inside.
+/// [`Error::Corrupt`] if a journal is corrupt before its end.
 pub(crate) fn inspect(dir: &Path) -> Result<Vec<JournalEnd>> {
     let mut found = Vec::new();
     for (number, path) in journals(dir)? {
@@ -73,21 +73,21 @@ pub(crate) fn inspect(dir: &Path) -> Result<Vec<JournalEnd>> {
     Ok(found)
 }
 
-/// Writes the journals of an open database to the disk as they are read, for the case that a sync failed in an earlier
-/// process: see [`disk::write_again`]. Nothing may be written to the database meanwhile.
+/// Rewrites the journals of an open database with the bytes read from them, in case a sync failed in a
+/// previous process: see [`disk::write_again`]. There must be no concurrent writes to the database.
 ///
 /// # Errors
-/// What the disk answers.
+/// Any disk error.
 pub(crate) fn write_again(dir: &Path) -> Result<()> {
     for (_, path) in journals(dir)? {
         let _turn = one_in_memory();
-        // What is behind the sound batches counts for nothing, and may be a hole that takes no room.
+        // Bytes after the valid batches are irrelevant, and may be a hole that uses no space.
         let written = read_data(&path).map(|bytes| sound_prefix(&bytes) as u64).and_then(|end| match end {
             0 => Ok(()),
             end => disk::write_again(&RealDisk, &path, 0..end),
         });
         match written {
-            // Its batches are in tables, which fjall has synced.
+            // The journal was removed: its batches are in tables, which fjall has synced.
             Err(_) if !path.exists() => {}
             written => written?,
         }
@@ -95,13 +95,13 @@ pub(crate) fn write_again(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Bytes that the journals of a database take on the disk.
+/// Returns the disk usage of a database's journals, in bytes.
 pub(super) fn stored_bytes(dir: &Path) -> Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut bytes = 0;
     for (_, path) in journals(dir)? {
         match std::fs::metadata(&path) {
-            // In blocks of 512 bytes, whatever the file system's are.
+            // The unit is 512 bytes, regardless of the file system's block size.
             Ok(file) => bytes += file.blocks() * 512,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(Error::io("read", path, error)),
@@ -110,7 +110,7 @@ pub(super) fn stored_bytes(dir: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Where the newest journal ends, without a look behind.
+/// Returns the end of the newest journal, without checking the bytes after it.
 pub(super) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
     let Some((number, path)) = journals(dir)?.pop() else { return Ok(None) };
     let _turn = one_in_memory();
@@ -118,11 +118,11 @@ pub(super) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
     Ok(Some(JournalEnd { number, bytes }))
 }
 
-/// Appends the batches of a journal whose sequence numbers are in a range to `into`. The journal may grow
-/// meanwhile, by batches behind that range.
+/// Appends the batches of a journal whose sequence numbers are in `sequences` to `into`. Batches after that
+/// range may be added to the journal concurrently.
 ///
 /// # Errors
-/// [`Error::Corrupt`] for a journal with damage inside.
+/// [`Error::Corrupt`] if the journal is corrupt before its end.
 pub(super) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Vec<u8>) -> Result<()> {
     let _turn = one_in_memory();
     let bytes = read_data(journal)?;
@@ -138,7 +138,7 @@ pub(super) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Ve
     check_rest(&bytes, at).map_err(|what| Error::Corrupt { path, offset: at as u64, what })
 }
 
-/// Compares the version file of each tree with its checksum.
+/// Verifies the checksum of each tree's version file.
 pub(crate) fn check_versions(dir: &Path) -> Result<()> {
     let trees = dir.join("keyspaces");
     let entries = match std::fs::read_dir(&trees) {
@@ -152,14 +152,14 @@ pub(crate) fn check_versions(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Puts right what fjall could not open a database with though all of it is there: one wrong byte in the pointer of a
-/// tree, which is known from its version, or in the file that names fjall's format.
+/// Repairs corruption that would prevent fjall from opening an otherwise intact database: a single corrupt
+/// byte in a tree's pointer, which can be derived from the version file, or in fjall's format file.
 ///
 /// # Errors
-/// What the disk answers.
+/// Any disk error.
 pub(crate) fn mend_pointers(dir: &Path) -> Result<()> {
     for (path, content) in spoiled_pointers(dir)? {
-        tracing::warn!(path = %path.display(), "one byte was wrong, and is put right");
+        tracing::warn!(path = %path.display(), "repairing one corrupt byte");
         let partial = path.with_extension("partial");
         let written = File::create(&partial).and_then(|mut file| {
             file.write_all(&content)?;
@@ -173,7 +173,7 @@ pub(crate) fn mend_pointers(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The files that [`mend_pointers`] writes, with what belongs into them.
+/// Returns the files that [`mend_pointers`] rewrites, with their correct contents.
 pub(crate) fn spoiled_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let differ_in_one = |found: &[u8], wanted: &[u8]| {
         found.len() == wanted.len() && found.iter().zip(wanted).filter(|(a, b)| a != b).count() == 1
@@ -216,26 +216,26 @@ fn check_version(tree: &Path) -> Result<()> {
         |path: &Path, what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
     let current = match std::fs::read(&path) {
         Ok(current) => current,
-        // The tree was being made.
+        // The tree was still being created.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(Error::io("read", path, error)),
     };
     let parts = (current.first_chunk::<8>(), current.get(8..24).and_then(|sum| sum.try_into().ok()));
     let ((Some(id), Some(sum)), CURRENT_BYTES, Some(0)) = (parts, current.len(), current.last()) else {
-        return Err(corrupt(&path, "pointer to the version of a tree"));
+        return Err(corrupt(&path, "tree version pointer"));
     };
     let version = tree.join(format!("v{}", u64::from_le_bytes(*id)));
     match std::fs::read(&version) {
         Ok(bytes) if xxh3_128(&bytes) == u128::from_le_bytes(sum) => Ok(()),
-        Ok(_) => Err(corrupt(&version, "version of a tree, or the checksum in its pointer")),
+        Ok(_) => Err(corrupt(&version, "tree version, or the checksum in its pointer")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(corrupt(&path, "pointer to the version of a tree: there is no such version"))
+            Err(corrupt(&path, "tree version pointer: there is no such version"))
         }
         Err(error) => Err(Error::io("read", version, error)),
     }
 }
 
-/// The journals of a database by their numbers.
+/// Returns the journals of a database, sorted by number.
 pub(super) fn journals(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
@@ -254,7 +254,7 @@ pub(super) fn journals(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     Ok(found)
 }
 
-/// A file up to the end of its last data: a journal is extended by a hole far ahead.
+/// Reads a file up to the end of its last data. A journal ends in a large hole.
 pub(crate) fn read_data(path: &Path) -> Result<Vec<u8>> {
     use rustix::fs::{SeekFrom, seek};
     let fail = |error| Error::io("read", path, error);
@@ -264,9 +264,9 @@ pub(crate) fn read_data(path: &Path) -> Result<Vec<u8>> {
     loop {
         match seek(&file, SeekFrom::Data(end)) {
             Ok(data) => end = seek(&file, SeekFrom::Hole(data)).unwrap_or(len),
-            // There is none from here on: a new journal is nothing but a hole.
+            // No data follows. A new journal consists only of a hole.
             Err(rustix::io::Errno::NXIO) => break,
-            // The file system does not know holes.
+            // The file system does not support holes.
             Err(_) => {
                 end = len;
                 break;
@@ -279,7 +279,7 @@ pub(crate) fn read_data(path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The end of the sound batches that the bytes begin with.
+/// Returns the end of the valid batches at the start of `bytes`.
 fn sound_prefix(bytes: &[u8]) -> usize {
     let mut at = 0;
     while let Some(end) = batch_end(bytes, at) {
@@ -288,7 +288,7 @@ fn sound_prefix(bytes: &[u8]) -> usize {
     at
 }
 
-/// Says what is wrong with what follows the sound batches.
+/// Checks the bytes after the valid batches, and describes any corruption.
 fn check_rest(bytes: &[u8], end: usize) -> Result<(), String> {
     if bytes[end..].iter().all(|byte| *byte == 0) {
         return Ok(());
@@ -299,10 +299,11 @@ fn check_rest(bytes: &[u8], end: usize) -> Result<(), String> {
     if has_hole(bytes, end, next) {
         return Ok(());
     }
-    Err(format!("journal of fjall: the batch here is damaged, a sound one follows at {next}"))
+    Err(format!("fjall journal: invalid batch, followed by a valid one at {next}"))
 }
 
-/// Whether a page between ends in zeroes, as one does that was written and never synced.
+/// Returns whether a page between `from` and `to` ends in zeroes, like a page that was written but never
+/// synced.
 fn has_hole(bytes: &[u8], from: usize, to: usize) -> bool {
     let first_page = (from / PAGE_BYTES + 1) * PAGE_BYTES;
     (first_page..=to).step_by(PAGE_BYTES).any(|page| {
@@ -311,7 +312,7 @@ fn has_hole(bytes: &[u8], from: usize, to: usize) -> bool {
     })
 }
 
-/// Where the sound batch that begins here ends.
+/// Returns the end of the batch at `start`, if it is valid.
 fn batch_end(bytes: &[u8], start: usize) -> Option<usize> {
     if *bytes.get(start)? != START {
         return None;

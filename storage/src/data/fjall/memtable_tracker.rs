@@ -1,4 +1,4 @@
-//! The memtables of the node as the write-buffer thread saw them last.
+//! The memtables of the node, as last measured by the write-buffer thread.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -6,27 +6,27 @@ use std::time::{Duration, Instant};
 use super::database::MemtableSizes;
 use crate::data::Keyspace;
 
-/// How often flushed memtables are asked for while a view holds them.
+/// Interval between attempts to release flushed memtables while a view holds them.
 const RELEASE_PAUSE: Duration = Duration::from_secs(5);
-/// How soon after they were flushed.
+/// Delay between a flush and the first attempt to release its memtables.
 const RELEASE_DELAY: Duration = Duration::from_millis(20);
 
 /// All memtables of the node.
 #[derive(Debug, Default)]
 pub(super) struct MemtableTracker {
     memtables: HashMap<(usize, Keyspace), TrackedMemtable>,
-    /// When a generation may next be asked to release, and what it then held.
+    /// For each generation, the time of the next release attempt and the bytes held at the last one.
     releases: HashMap<usize, (Instant, u64)>,
 }
 
-/// One keyspace's.
+/// The memtables of one keyspace.
 #[derive(Debug)]
 pub(super) struct TrackedMemtable {
     active: u64,
     at: Instant,
-    /// Since when nothing was written.
+    /// Start of the period without writes.
     pub(super) since: Instant,
-    /// Sizes of those handed to a worker, oldest first.
+    /// Sizes of the memtables handed to a worker, oldest first.
     pub(super) sealed: VecDeque<u64>,
 }
 
@@ -37,7 +37,7 @@ impl TrackedMemtable {
 }
 
 impl MemtableTracker {
-    /// Notes what was measured.
+    /// Records a measurement.
     pub(super) fn see(
         &mut self,
         generation: usize,
@@ -57,8 +57,8 @@ impl MemtableTracker {
         seen
     }
 
-    /// Whether a generation that keeps so many flushed bytes in memory is to let go of them now; fewer
-    /// than `least` are not asked for.
+    /// Returns whether a generation that holds `kept` flushed bytes in memory should release them now. Never
+    /// true below `least` bytes.
     pub(super) fn may_release(&mut self, generation: usize, kept: u64, least: u64, now: Instant) -> bool {
         if kept < least {
             self.releases.remove(&generation);
@@ -73,12 +73,12 @@ impl MemtableTracker {
         true
     }
 
-    /// The generation was asked to release and had no time for it.
+    /// Schedules an early retry after a generation was too busy to release its memtables.
     pub(super) fn release_soon(&mut self, generation: usize, kept: u64, now: Instant) {
         self.releases.insert(generation, (now + RELEASE_DELAY, kept));
     }
 
-    /// Forgets those that were not measured this time.
+    /// Removes the memtables that were not measured at `now`.
     pub(super) fn forget_unseen(&mut self, now: Instant) {
         self.memtables.retain(|_, seen| seen.at == now);
         let memtables = &self.memtables;
@@ -96,7 +96,7 @@ mod tests {
         assert!(!tracker.may_release(1, 100, 10, start), "it was just flushed");
         let asked = start + RELEASE_DELAY;
         assert!(tracker.may_release(1, 100, 10, asked));
-        assert!(!tracker.may_release(1, 100, 10, asked + RELEASE_DELAY), "a view holds on to it");
+        assert!(!tracker.may_release(1, 100, 10, asked + RELEASE_DELAY), "a view still holds it");
         tracker.release_soon(1, 100, asked);
         assert!(tracker.may_release(1, 100, 10, asked + RELEASE_DELAY));
         assert!(!tracker.may_release(1, 100, 10, asked + 2 * RELEASE_DELAY));

@@ -1,5 +1,5 @@
-//! The write buffers of a node: one thread that decides which memtable of which shard is written to
-//! disk next, within one budget, and lets writers wait when the disk cannot follow.
+//! The write buffers of a node. One thread decides which memtable of which shard is flushed next, within a
+//! single budget, and stalls writers when the disk cannot keep up.
 
 use std::cell::LazyCell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,47 +15,51 @@ use super::shared_space::SharedSpace;
 use crate::data::Keyspace;
 use crate::unpoisoned::Unpoisoned;
 
-/// A memtable of this size is written whatever the budget: a journal to replay stays short.
+/// Size at which a memtable is flushed regardless of the budget, to keep journal replay short.
 const LARGE_BYTES: u64 = 16 << 20;
-/// The budget is not enforced by memtables smaller than this, as their tables would be too many; unless
-/// there are so many memtables that it could not be kept otherwise.
+/// Smaller memtables are not flushed to meet the budget, as that would create too many tables, unless there
+/// are so many memtables that the budget cannot be met otherwise.
 const SMALL_BYTES: u64 = 256 << 10;
-/// A memtable that saw no write for this long is written, so that its journal can go.
+/// Idle time after which a memtable is flushed, so that its journal can be removed.
 const IDLE: Duration = Duration::from_secs(30);
-/// Not so one below this size in a small database: that keeps its journal anyway, and a table would cost more.
+/// In a small database, idle memtables below this size are not flushed: the journal is kept anyway, and a
+/// table would cost more.
 const TINY_BYTES: u64 = 16 << 10;
-/// Journals of a database from which on all its memtables are written, to let the oldest go.
+/// Number of journals at which all memtables of a database are flushed, so that the oldest journal can be
+/// removed.
 const MANY_JOURNALS: usize = 3;
-/// Flushed memtables of a shard below this stay in memory until its next rotation, unless there are many shards.
+/// Below this size, a shard's flushed memtables stay in memory until its next rotation, unless there are many
+/// shards.
 const KEPT_BYTES: u64 = 1 << 20;
-/// Sealed memtables of a keyspace that wait for the disk; fjall makes writers sleep at four.
+/// Maximum number of sealed memtables per keyspace waiting to be flushed. Fjall puts writers to sleep at
+/// four.
 const SEALED_LIMIT: usize = 2;
-/// Written bytes after which the thread looks again.
+/// Bytes written after which the thread measures again.
 const STEP_BYTES: u64 = 1 << 20;
-/// How long one write may be held back.
+/// Maximum time for which one write is stalled.
 const STALL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What the thread and the stores share.
+/// State shared by the thread and the stores.
 #[derive(Debug)]
 pub(super) struct WriteBuffers {
-    /// What all memtables may take. From five eighths of it on they are written to disk, at three quarters
-    /// writers wait; the rest is for those that are on disk and not yet given back.
+    /// Budget for all memtables. Flushing starts at five eighths of it and writers stall at three quarters;
+    /// the rest is for memtables that are flushed but not yet released.
     most: u64,
     generations: Mutex<Vec<Weak<Generation>>>,
     inbox: Arc<Inbox>,
     room: Arc<SharedSpace>,
-    /// Memory of all memtables: as last measured, and what was written since.
+    /// Memory used by all memtables: the last measurement plus the bytes written since.
     held: AtomicU64,
-    /// The part of it that a flush frees: what an open view holds on to stops no writer.
+    /// The part of `held` that a flush frees. Memory retained by an open view does not stall writers.
     pending: AtomicU64,
     unseen: AtomicU64,
-    /// What the largest merge of tables may write, as last measured.
+    /// Maximum output size of the largest table merge, as last measured.
     merge: AtomicU64,
     looked: Condvar,
 }
 
 impl WriteBuffers {
-    /// For memtables of so many bytes: there writers wait for the disk.
+    /// Creates write buffers with a memtable budget of `most` bytes.
     pub(super) fn new(most: u64, room: Arc<SharedSpace>) -> Arc<Self> {
         Arc::new(WriteBuffers {
             most,
@@ -74,12 +78,12 @@ impl WriteBuffers {
         self.generations().push(Arc::downgrade(generation));
     }
 
-    /// Forgets a generation; when it returns, the thread holds no reference to it.
+    /// Removes a generation. On return, the thread holds no reference to it.
     pub(super) fn deregister(&self, generation: &Arc<Generation>) {
         self.generations().retain(|known| !std::ptr::eq(known.as_ptr(), Arc::as_ptr(generation)));
     }
 
-    /// Where the thread of these buffers is asked for something.
+    /// Returns the inbox of the write-buffer thread.
     pub(super) fn inbox(&self) -> &Arc<Inbox> {
         &self.inbox
     }
@@ -88,7 +92,7 @@ impl WriteBuffers {
         self.inbox.stop();
     }
 
-    /// Counts a write, and holds the writer back while too much waits for the disk.
+    /// Counts a write, and stalls the writer while too much data is waiting to be flushed.
     pub(super) fn written(&self, bytes: u64) {
         self.held.fetch_add(bytes, Ordering::Relaxed);
         let pending = self.pending.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -105,12 +109,12 @@ impl WriteBuffers {
         self.held.load(Ordering::Relaxed)
     }
 
-    /// What a flush of all memtables would write.
+    /// Returns how many bytes a flush of all memtables would write.
     pub(super) fn pending_bytes(&self) -> u64 {
         self.pending.load(Ordering::Relaxed)
     }
 
-    /// What the largest merge of tables may write.
+    /// Returns the maximum output size of the largest table merge.
     pub(super) fn merge_bytes(&self) -> u64 {
         self.merge.load(Ordering::Relaxed)
     }
@@ -141,7 +145,7 @@ impl WriteBuffers {
         self.generations.lock().unpoisoned()
     }
 
-    /// The thread: until [`WriteBuffers::stop`].
+    /// Runs the thread's loop until [`WriteBuffers::stop`] is called.
     pub(super) fn run(&self) {
         let mut tracker = MemtableTracker::default();
         loop {
@@ -150,7 +154,7 @@ impl WriteBuffers {
             let Calls { stop, removals, .. } = self.inbox.take(pause);
             for path in removals {
                 if let Err(error) = remove_dir(&path) {
-                    tracing::warn!(%error, "a replaced generation stays until the next start");
+                    tracing::warn!(%error, "failed to remove a replaced generation; it stays until the next start");
                 }
             }
             if stop {
@@ -162,7 +166,7 @@ impl WriteBuffers {
         }
     }
 
-    /// Measures all memtables and rotates those that must go.
+    /// Measures all memtables and rotates those that must be flushed.
     fn look(&self, tracker: &mut MemtableTracker) {
         let mut known = self.generations();
         known.retain(|generation| generation.strong_count() > 0);
@@ -175,7 +179,8 @@ impl WriteBuffers {
         for generation in &generations {
             let db = generation.db();
             if lacks_room && !db.is_small() {
-                // The tables that a merge has replaced go with the memtables, and else at the next flush only.
+                // Releasing the memtables also removes tables replaced by a merge, which would otherwise stay
+                // until the next flush.
                 generation.release_memtables();
             }
             merge = merge.max(db.merge_bytes());
@@ -224,7 +229,7 @@ impl WriteBuffers {
             self.rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);
             pending -= sizes.active;
         }
-        // While `known` is locked no reference outlives this call: see `deregister`.
+        // Drop the references while `known` is still locked: see `deregister`.
         drop(generations);
         drop(known);
     }
@@ -239,8 +244,8 @@ impl WriteBuffers {
         self.room.queue_flush();
         match generation.db().rotate(keyspace) {
             Ok(()) => seen.sealed.push_back(sizes.active),
-            // It poisoned the database, so the next write of the shard reports it.
-            Err(error) => tracing::warn!(%error, "a memtable was not rotated"),
+            // The error poisoned the database, so the shard's next write reports it.
+            Err(error) => tracing::warn!(%error, "failed to rotate a memtable"),
         }
     }
 }

@@ -1,12 +1,12 @@
-//! Copies of engine directories that may be written to, without their tables.
+//! Writable copies of engine directories that share the original's tables.
 
 use std::path::Path;
 
 use super::journal;
 use crate::{Error, Result};
 
-/// Copies a directory of fjall: tables and versions of trees, which are never written again, as symbolic
-/// links; everything else byte by byte, without the holes that journals end with.
+/// Copies a fjall directory. Tables and tree versions are immutable and become symbolic links. Everything
+/// else is copied byte by byte, without the trailing holes of journals.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
     std::fs::create_dir_all(to).map_err(|error| Error::io("create", to, error))?;
     let tables = from.file_name().is_some_and(|name| name == "tables");
@@ -33,7 +33,7 @@ fn is_version(name: &std::ffi::OsStr) -> bool {
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 
-/// The same error, of the directory that was copied.
+/// Rewrites the paths in an error from the copy to the source directory.
 pub(crate) fn of_source(error: Error, scratch: &Path, source: &Path) -> Error {
     let back =
         |path: &Path| path.strip_prefix(scratch).map_or_else(|_| path.to_owned(), |below| source.join(below));

@@ -1,5 +1,5 @@
-//! The small files of a store: the pointer to the generation that serves, replaced by rename, so that a
-//! crash leaves the old one or the new one; and the mark of a clean close.
+//! The small files of a store: the pointer to the active generation, and the clean-close marker. The pointer
+//! is replaced by rename, so a crash leaves either the old or the new one.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,28 +16,28 @@ const VERSION: &str = "1";
 const KIND: &str = "odgm-data";
 const CLOSED_FILE: &str = "closed";
 const CLOSED_KIND: &str = "odgm-closed";
-const POINTER: &str = "pointer to a generation";
-const CLOSE: &str = "mark of a clean close";
-/// Longer than these files ever are.
+const POINTER: &str = "generation pointer";
+const CLOSE: &str = "clean-close marker";
+/// Upper bound on the size of these files.
 const LONGEST: usize = 128;
 
-/// The directory of a generation.
+/// Returns the directory of a generation.
 pub(super) fn generation_dir(dir: &Path, number: u64) -> PathBuf {
     dir.join(number.to_string())
 }
 
-/// The directory in which the first generation is made, before the pointer exists.
+/// Returns the directory in which the first generation is created, before the pointer exists.
 pub(super) fn staging_dir(dir: &Path) -> PathBuf {
     dir.join("1.new")
 }
 
-/// The generation that serves; `None` when none ever did.
+/// Returns the active generation, or `None` if there never was one.
 pub(super) fn read(dir: &Path) -> Result<Option<u64>> {
     let line = read_line(&dir.join(FILE), KIND, POINTER)?;
     Ok(line.map(|[generation]| generation))
 }
 
-/// Points to a generation; durable and visible when it returns.
+/// Points to a generation. Durable and visible on return.
 pub(super) fn switch(dir: &Path, number: u64) -> Result<()> {
     let (partial, path) = (dir.join(PARTIAL), dir.join(FILE));
     write_line(&partial, KIND, &[number])?;
@@ -45,13 +45,14 @@ pub(super) fn switch(dir: &Path, number: u64) -> Result<()> {
     sync_dir(dir)
 }
 
-/// The generation that was closed, and what its newest journal held then.
+/// Returns the generation that was closed, and the end of its newest journal at that time.
 pub(super) fn read_closed(dir: &Path) -> Result<Option<(u64, JournalEnd)>> {
     let line = read_line(&dir.join(CLOSED_FILE), CLOSED_KIND, CLOSE)?;
     Ok(line.map(|[generation, number, bytes]| (generation, JournalEnd { number, bytes })))
 }
 
-/// Leaves the mark of a clean close. It stays true whatever is written later: a journal only grows, or goes.
+/// Writes the clean-close marker. Later writes do not invalidate it, because a journal only grows or is
+/// removed.
 pub(super) fn mark_closed(dir: &Path, generation: u64, end: &JournalEnd) -> Result<()> {
     let partial = dir.join("closed.partial");
     write_line(&partial, CLOSED_KIND, &[generation, end.number, end.bytes])?;
@@ -60,7 +61,8 @@ pub(super) fn mark_closed(dir: &Path, generation: u64, end: &JournalEnd) -> Resu
     sync_dir(dir)
 }
 
-/// The small files of a store in which a byte is wrong that [`read`] and [`read_closed`] put right.
+/// Returns an error for each small file of a store with a corrupt byte that [`read`] and [`read_closed`]
+/// correct.
 pub(super) fn spoiled(dir: &Path) -> Vec<Error> {
     let pointer = read_bytes(&dir.join(FILE)).and_then(|bytes| match bytes {
         Some(bytes) => numbers::<1>(&dir.join(FILE), &bytes, KIND, POINTER).map(drop),
@@ -81,7 +83,8 @@ fn read_bytes(path: &Path) -> Result<Option<Vec<u8>>> {
     }
 }
 
-/// The numbers in a one-line file of ours; `None` when it is absent. One wrong byte is put right.
+/// Reads the numbers in a one-line file, correcting a single corrupt byte. Returns `None` if the file is
+/// absent.
 fn read_line<const N: usize>(path: &Path, kind: &str, what: &str) -> Result<Option<[u64; N]>> {
     let Some(mut bytes) = read_bytes(path)? else { return Ok(None) };
     let found = numbers(path, &bytes, kind, what);
@@ -89,11 +92,11 @@ fn read_line<const N: usize>(path: &Path, kind: &str, what: &str) -> Result<Opti
     if bytes.len() > LONGEST || !one_byte(&mut bytes, |bytes| numbers::<N>(path, bytes, kind, what).is_ok()) {
         return Err(error);
     }
-    tracing::warn!(%error, "one byte was wrong, and is put right");
+    tracing::warn!(%error, "corrected one corrupt byte");
     numbers(path, &bytes, kind, what).map(Some)
 }
 
-/// The numbers in the content of a one-line file.
+/// Parses the numbers in a one-line file.
 fn numbers<const N: usize>(path: &Path, bytes: &[u8], kind: &str, what: &str) -> Result<[u64; N]> {
     let corrupt = || Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
     let text = std::str::from_utf8(bytes).map_err(|_| corrupt())?;
@@ -127,7 +130,7 @@ fn write_line(path: &Path, kind: &str, numbers: &[u64]) -> Result<()> {
     written.map_err(|error| Error::io("write", path, error))
 }
 
-/// The generations found in a directory, the staged one left out.
+/// Returns the generations in a directory, excluding the staged one.
 pub(super) fn generations(dir: &Path) -> Result<Vec<u64>> {
     let entries = std::fs::read_dir(dir).map_err(|error| Error::io("list", dir, error))?;
     let mut found = Vec::new();

@@ -1,6 +1,6 @@
-//! A new generation with the same tables, which leaves behind what only fjall still holds on to: journals whose batches
-//! are in tables, up to 64 MB of them for each database, and tables of merges that failed. It is also how a database that
-//! has grown gets workers of its own.
+//! Creates a new generation with the same tables, to drop files that fjall retains needlessly: journals whose
+//! batches are in tables (up to 64 MB per database) and tables of failed merges. This is also how a database
+//! that has grown gets its own workers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::{journal, restore};
 use crate::Result;
 use crate::data::{CheckpointRequest, Writer};
 
-/// Where the tables are linked together; removed at the next open.
+/// Directory in which the tables are linked; removed at the next open.
 pub(super) const LINKED_DIR: &str = "renewed";
-/// Journals of fewer bytes are left as they are.
+/// Minimum journal size that is worth reclaiming.
 const LEAST_BYTES: u64 = 1 << 20;
 
-/// Lets go of journals that hold nothing but what is in tables. Writes wait meanwhile: the memtables are flushed before,
-/// so for little more than an open takes.
+/// Reclaims journals whose contents are all in tables. Writes are blocked for little longer than an open
+/// takes, because the memtables are flushed beforehand.
 pub(super) fn renew(store: &Inner) -> Result<()> {
     let before = store.writable()?;
     if journal::stored_bytes(before.db().path())? < LEAST_BYTES {
@@ -32,13 +32,13 @@ pub(super) fn renew(store: &Inner) -> Result<()> {
     reopen(store, &mut store.lock_writer(), FjallEngine::database)
 }
 
-/// Gives a database that is no longer small workers of its own. When that fails it goes on with the shared ones.
+/// Gives a database that is no longer small its own workers. On failure it continues with the shared workers.
 pub(super) fn grow(store: &Inner, writer: &mut Writer<'_>) {
-    // Whoever holds it may wait for the writer.
+    // The holder of this lock may be waiting for the writer.
     let Ok(_one) = store.checkpointing.try_lock() else { return };
     let outgrown = store.writable().is_ok_and(|generation| generation.db().take_outgrown());
     if outgrown && let Err(error) = reopen(store, writer, FjallEngine::large_database) {
-        tracing::warn!(%error, "a shard that has grown gets its own workers later");
+        tracing::warn!(%error, "failed to start dedicated workers for a shard that has grown; will retry");
     }
 }
 
@@ -50,7 +50,7 @@ fn reopen(
     let _gate = close_gate(&store.gate);
     let linked = store.dir.join(LINKED_DIR);
     remove_dir(&linked)?;
-    // The gate of the store is closed: the checkpoint has one to itself.
+    // The store's gate is already closed, so the checkpoint gets a separate one.
     let (request, free) = (CheckpointRequest::default(), Gate::default());
     let manifest = checkpoint::take(&store.dir, store.writable()?.db(), &free, &linked, &request)?;
     let number = store.reserve_generation();

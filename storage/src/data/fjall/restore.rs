@@ -1,4 +1,4 @@
-//! A checkpoint as the data of a store: a new generation of links to its files, switched to by rename.
+//! Restores a checkpoint as a new generation of links to its files, activated by a rename.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::data::checkpoint::CheckpointManifest;
 use crate::disk::RealDisk;
 use crate::{Error, Result};
 
-/// Verifies a checkpoint and lets it serve.
+/// Verifies a checkpoint and makes it the active generation.
 pub(super) fn install(store: &Inner, checkpoint: &Path) -> Result<CheckpointManifest> {
     let manifest = CheckpointManifest::read(&RealDisk, checkpoint, ENGINE)?;
     manifest.verify(&RealDisk, checkpoint)?;
@@ -50,7 +50,7 @@ pub(super) fn open(
         if !is_immutable(&file.path) {
             copy(&from, &to)?;
         } else if !link(&from, &to)? {
-            return Err(Error::NotFound { what: format!("{} of a checkpoint", from.display()) });
+            return Err(Error::NotFound { what: format!("checkpoint file {}", from.display()) });
         }
     }
     sync_dirs(&path)?;
@@ -59,7 +59,8 @@ pub(super) fn open(
     Ok(Generation::new(number, database, store.engine.buffers.inbox().clone(), store.gate.clone()))
 }
 
-/// Tables and versions of trees are never written again; the rest fjall opens for writing.
+/// Returns whether a file is a table or a tree version, which are immutable. Fjall opens all other files for
+/// writing.
 fn is_immutable(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap_or(path);
     path.starts_with("keyspaces/") && name != "current"

@@ -1,11 +1,12 @@
-//! Room on the disk below the databases of a node.
+//! The free disk space shared by the databases of a node.
 //!
-//! Fjall takes no write any more once one of its files could not grow, until it is opened anew. So what it is about to
-//! write waits here until it fits: batches first, then memtables, then merges of tables, which can wait longest.
-//! Merges also begin one after the other while there is not room for all of them: what has to be kept free for them
-//! is the size of the largest.
+//! Once one of its files fails to grow, fjall rejects all writes until it is reopened. Writes therefore wait
+//! here until they fit. Batches have priority, then memtables, then table merges, which can wait longest.
+//! Merges also run one at a time while there is not enough space for all of them, so only the size of the
+//! largest must be kept free.
 //!
-//! Nothing waits before [`SharedSpace::hold_back`]: a store that is used alone answers with the error of the disk.
+//! Nothing waits until [`SharedSpace::hold_back`] is called: a standalone store returns the disk's error
+//! instead.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,25 +22,26 @@ use crate::{Error, Result};
 
 /// What the flush of one memtable creates: a table, a version of its tree, and a temporary file.
 const FLUSH_INODES: u64 = 3;
-/// Bytes that a merge writes between two looks at the disk.
+/// Bytes that a merge writes between two checks of the free space.
 const MERGE_STEP: u64 = 1 << 20;
-/// The largest merge: fjall merges a level with what it overlaps of the next, in tables of 64 MiB.
+/// Size of the largest merge: fjall merges a level with the overlapping part of the next, in tables of 64
+/// MiB.
 const LARGEST_MERGE: u64 = 1 << 30;
-/// How often the disk is asked by who waits.
+/// Interval at which waiting writes poll the free space.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What the databases of a node know of the room that they share.
+/// Accounting of the disk space that the databases of a node share.
 #[derive(Debug, Default)]
 pub(super) struct SharedSpace {
     holds_back: AtomicBool,
-    /// Bytes that are needed for what is stored already.
+    /// Bytes reserved for data that is already stored.
     kept: AtomicU64,
     /// The part of the reported free space that a quota withholds.
     withheld_bytes: AtomicU64,
     withheld_inodes: AtomicU64,
     /// Sealed memtables that are not flushed yet.
     queued_flushes: AtomicU64,
-    /// Somebody waits for room.
+    /// Set when a write is waiting for disk space.
     wanted: AtomicBool,
     merges: Mutex<Merges>,
     changed: Condvar,
@@ -48,29 +50,29 @@ pub(super) struct SharedSpace {
 #[derive(Debug, Default)]
 struct Merges {
     count: usize,
-    /// What they may write together.
+    /// Maximum total output of the running merges.
     bytes: u64,
-    /// Nothing waits any more.
+    /// Set on shutdown: nothing waits any longer.
     stopped: bool,
 }
 
-/// The reported free space where a path lies; unlimited when the file system does not report any.
+/// Returns the reported free space at `path`, or unlimited if the file system does not report it.
 fn free(path: &Path) -> Space {
     RealDisk.free_space(path).unwrap_or(Space::UNLIMITED)
 }
 
 impl SharedSpace {
-    /// From now on writes wait for room.
+    /// Makes writes wait for free space from now on.
     pub(super) fn hold_back(&self) {
         self.holds_back.store(true, Ordering::Relaxed);
     }
 
-    /// From now on nothing new may take the last bytes of the disk, so many.
+    /// Sets how many bytes new data must leave free.
     pub(super) fn keep(&self, bytes: u64) {
         self.kept.store(bytes, Ordering::Relaxed);
     }
 
-    /// From now on this much of the reported free space does not count.
+    /// Sets how much of the reported free space to ignore.
     pub(super) fn set_withheld(&self, withheld: Space) {
         self.withheld_bytes.store(withheld.bytes, Ordering::Relaxed);
         self.withheld_inodes.store(withheld.inodes, Ordering::Relaxed);
@@ -86,27 +88,27 @@ impl SharedSpace {
         self.queued_flushes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Whether there are enough inodes for a checkpoint of so many tables. It needs hardly any bytes, and lets the log free
-    /// some. On tmpfs each hard link counts as an inode.
+    /// Returns whether there are enough inodes for a checkpoint of `tables` tables. A checkpoint needs hardly
+    /// any bytes, and lets the log free some. On tmpfs each hard link counts as an inode.
     pub(super) fn fits_checkpoint(&self, path: &Path, tables: u64) -> bool {
         self.fits(path, Space::inodes(Margin::Snapshot.space().inodes + tables))
     }
 
-    /// Whether an import that has written so many bytes may go on. One that is smaller than what it replaces gives room
-    /// back when it is done, so it may take what is kept until then.
+    /// Returns whether an import that has written `written` bytes may continue. An import smaller than the
+    /// data it replaces frees space when it completes, so it may use the reserved space until then.
     pub(super) fn fits_import(&self, path: &Path, written: u64, replaced: u64) -> bool {
         let kept = if written <= replaced { 0 } else { self.kept.load(Ordering::Relaxed) };
         let margin = Margin::Snapshot.space();
         self.fits(path, Space { bytes: kept.max(margin.bytes), ..margin })
     }
 
-    /// Whoever waits is refused, now and later: the node stops.
+    /// Fails all current and future waits, because the node is stopping.
     pub(super) fn stop(&self) {
         self.merges().stopped = true;
         self.changed.notify_all();
     }
 
-    /// Whether somebody has waited for room since this was asked last.
+    /// Returns whether a write has waited for disk space since the last call.
     pub(super) fn was_wanted(&self) -> bool {
         self.wanted.swap(false, Ordering::Relaxed)
     }
@@ -123,21 +125,21 @@ impl SharedSpace {
         !self.holds_back.load(Ordering::Relaxed) || free(path).minus(withheld).covers(needed)
     }
 
-    /// Whether the memtables of a database, so many bytes, can be written to tables now.
+    /// Returns whether `bytes` of a database's memtables can be flushed now.
     pub(super) fn fits_flush(&self, path: &Path, bytes: u64) -> bool {
         let inodes = FLUSH_INODES * self.queued_flushes.load(Ordering::Relaxed);
         self.fits(path, Margin::Flush.space().plus(Space { bytes, inodes }))
     }
 
-    /// Waits until a batch of so many bytes can be written.
+    /// Waits until a batch of `bytes` bytes can be written.
     ///
     /// # Errors
-    /// [`Error::Closed`] when the node stops first.
+    /// [`Error::Closed`] if the node stops first.
     pub(super) fn await_batch(&self, path: &Path, bytes: u64) -> Result<()> {
         if self.await_room(path, bytes, Margin::Batch) { Ok(()) } else { Err(Error::Closed) }
     }
 
-    /// `false` when the node stops first.
+    /// Waits for free space. Returns `false` if the node stops first.
     fn await_room(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
         let needed = margin.space().plus(Space::bytes(bytes));
         if self.fits(path, needed) {
@@ -156,7 +158,8 @@ impl SharedSpace {
         false
     }
 
-    /// Waits until a merge of so many bytes fits beside those under way. One alone always begins.
+    /// Waits until a merge of `bytes` bytes fits in addition to those in progress. Never waits if no other
+    /// merge is running.
     fn begin_merge(&self, path: &Path, bytes: u64) {
         let mut merges = self.merges();
         let needed = Margin::Merge.space().plus(Space::bytes(bytes));
@@ -177,17 +180,17 @@ impl SharedSpace {
     }
 }
 
-/// What a merge of tables of so many bytes may write.
+/// Returns the maximum output of a merge of tables whose total size is `tables` bytes.
 pub(super) fn merge_bytes(tables: u64) -> u64 {
     tables.min(LARGEST_MERGE)
 }
 
-/// Watches the merges of one keyspace. Fjall asks a filter for each row that it writes, without any lock: the one place
-/// where a merge can be held back.
+/// Throttles the merges of one keyspace. Fjall calls a filter for each row that it writes, without holding a
+/// lock, so this is the only place where a merge can be paused.
 #[derive(Debug)]
 pub(super) struct MergeWatch {
     pub(super) room: Arc<SharedSpace>,
-    /// Of the database.
+    /// Path of the database.
     pub(super) path: PathBuf,
 }
 
@@ -201,13 +204,14 @@ impl Factory for MergeWatch {
     }
 }
 
-/// A merge under way. It keeps every row.
+/// A merge in progress, as a filter that keeps every row.
 struct Merge {
     room: Arc<SharedSpace>,
     path: PathBuf,
-    /// What it was counted with.
+    /// The size with which the merge was registered.
     begun: Option<u64>,
-    /// Bytes since the last look at the disk. The first row already looks: many small merges fill a disk, too.
+    /// Bytes since the last check of the free space. The first row also triggers a check, because many small
+    /// merges can fill a disk too.
     unseen: u64,
 }
 
@@ -237,7 +241,7 @@ impl Drop for Merge {
     }
 }
 
-/// Bytes of the tables of each tree of a database. What is gone meanwhile counts as nothing.
+/// Returns the total table size of each tree of a database. Files removed concurrently count as zero.
 pub(super) fn tree_bytes(database: &Path) -> impl Iterator<Item = u64> {
     let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
     let tree = move |tree: std::fs::DirEntry| -> u64 {

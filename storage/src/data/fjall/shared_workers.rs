@@ -1,8 +1,8 @@
-//! The workers that the small databases of a node share. fjall gives each database threads of its own, and a node may have
-//! thousands of databases that are hardly ever written to.
+//! The workers shared by the small databases of a node. Fjall gives each database its own threads, but a node
+//! may have thousands of databases that are rarely written to.
 //!
-//! They flush and merge. To begin a new journal takes a worker of fjall's, so a database that has grown is opened anew with
-//! those (`renew`).
+//! These workers flush and merge. Only a fjall worker can start a new journal, so a database that has grown
+//! is reopened with fjall workers (`renew`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
@@ -12,26 +12,26 @@ use super::trees::Trees;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// A flush of a small memtable mostly waits for syncs: so more than a small machine has processors.
+/// More than the cores of a small machine, because flushing a small memtable mostly waits for syncs.
 const THREADS: usize = 4;
-/// From so many new tables on, fjall's strategy merges them.
+/// Number of new tables at which fjall's strategy merges them.
 const MERGE_TABLES: usize = 4;
 
-/// The threads. They end when this and all [`Member`]s are dropped.
+/// The worker threads. They exit when this and all [`Member`]s are dropped.
 #[derive(Debug)]
 pub(super) struct SharedWorkers {
-    /// Holds each database once at most.
+    /// Holds each database at most once.
     queue: Sender<Arc<Job>>,
 }
 
-/// A database that the shared workers look after. Dropping it waits for their work on it.
+/// A database served by the shared workers. Dropping it waits for any work in progress on it.
 pub(super) struct Member {
     queue: Sender<Arc<Job>>,
     job: Arc<Job>,
 }
 
 struct Job {
-    /// Locked while a worker is at it; `None` once the database is closed.
+    /// Locked while a worker runs the job; `None` once the database is closed.
     trees: Mutex<Option<Trees>>,
     queued: AtomicBool,
     failure: OnceLock<Error>,
@@ -51,7 +51,7 @@ impl SharedWorkers {
     }
 
     pub(super) fn add(&self, trees: Trees) -> Member {
-        // The last process may have ended before a merge.
+        // The previous process may have exited before a merge.
         let is_behind = trees.keyspaces.iter().any(|keyspace| keyspace.l0_table_count() >= MERGE_TABLES);
         let job =
             Job { trees: Mutex::new(Some(trees)), queued: AtomicBool::new(false), failure: OnceLock::new() };
@@ -64,14 +64,15 @@ impl SharedWorkers {
 }
 
 impl Member {
-    /// Has the sealed memtables flushed, and the tables merged.
+    /// Schedules a flush of the sealed memtables and a merge of the tables.
     pub(super) fn wake(&self) {
         if !self.job.queued.swap(true, Ordering::SeqCst) && self.queue.send(self.job.clone()).is_err() {
-            let _ = self.job.failure.set(Error::Engine("the shared workers have ended".to_owned()));
+            let _ = self.job.failure.set(Error::Engine("the shared workers have exited".to_owned()));
         }
     }
 
-    /// Fails once a flush or a merge has failed: the database takes no more writes then, as with fjall's own workers.
+    /// Fails once a flush or merge has failed. The database then rejects writes, as it would with fjall's own
+    /// workers.
     pub(super) fn check(&self) -> Result<()> {
         self.job.failure.get().map_or(Ok(()), |error| Err(Error::Poisoned { cause: error.to_string() }))
     }
@@ -90,7 +91,7 @@ fn work(jobs: &Mutex<Receiver<Arc<Job>>>) {
         job.queued.store(false, Ordering::SeqCst);
         let Some(trees) = trees.as_ref().filter(|_| job.failure.get().is_none()) else { continue };
         if let Err(error) = flush_and_merge(trees) {
-            tracing::error!(%error, "a flush or merge failed; the shard takes no more writes");
+            tracing::error!(%error, "a flush or merge failed; the shard rejects all further writes");
             let _ = job.failure.set(error);
         }
     }

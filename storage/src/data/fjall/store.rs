@@ -27,21 +27,21 @@ pub struct FjallData {
 }
 
 impl FjallEngine {
-    /// Opens the store of a shard replica, making it when the directory is absent or empty.
+    /// Opens the store of a shard replica, creating it if the directory is absent or empty.
     ///
     /// # Errors
-    /// [`Error::Locked`] while another store, or a view of one, has the directory open;
-    /// [`Error::Corrupt`] and [`Error::Format`] for what cannot be served.
+    /// [`Error::Locked`] if another store, or a view of one, has the directory open; [`Error::Corrupt`] or
+    /// [`Error::Format`] if the data is unreadable.
     pub fn open(self: &Arc<Self>, dir: &Path) -> Result<Arc<FjallData>> {
         FjallData::open(self.clone(), dir)
     }
 
-    /// Opens a new store in `dir` with the present data of another one: a second replica on the same disk.
-    /// The tables are shared by hard links, so it takes the time of a checkpoint, and no space until
-    /// either of the two rewrites them.
+    /// Opens a new store in `dir` with the current data of `source`, as a second replica on the same disk.
+    /// The tables are shared by hard links, so this takes as long as a checkpoint and uses no space until
+    /// either store rewrites them.
     ///
     /// # Errors
-    /// [`Error::Options`] when `dir` exists; what a checkpoint and a restore answer.
+    /// [`Error::Options`] if `dir` exists, or any error from the checkpoint or the restore.
     pub fn clone_replica(
         self: &Arc<Self>,
         source: &FjallData,
@@ -76,7 +76,7 @@ impl FjallData {
             sync_dir(dir)?;
         }
         if !path.exists() {
-            let what = "store: the generation that serves is missing".to_owned();
+            let what = "store: the active generation is missing".to_owned();
             return Err(Error::Corrupt { path, offset: 0, what });
         }
         let closed = check_journals(dir, number)?;
@@ -84,11 +84,11 @@ impl FjallData {
             pointer::switch(dir, number)?;
         }
         let database = engine.database(&path)?;
-        // What is served from now on is durable, whatever was synced before.
+        // Make everything that will be served durable, regardless of earlier syncs.
         if !closed {
             journal::write_again(&path)?;
         }
-        // The lock of the database is ours: what else lies here was left behind by a crash.
+        // This process holds the database lock, so anything else here was left behind by a crash.
         for other in pointer::generations(dir)?.into_iter().filter(|&other| other != number) {
             remove_dir(&generation_dir(dir, other))?;
         }
@@ -117,36 +117,37 @@ impl FjallData {
     }
 }
 
-/// Compares the journals of the generation that is to serve with what a clean close left; says whether nothing was
-/// written since one.
+/// Checks the journals of generation `number` against the clean-close marker. Returns whether nothing was
+/// written since a clean close.
 pub(super) fn check_journals(dir: &Path, number: u64) -> Result<bool> {
     let path = generation_dir(dir, number);
     let journals = journal::inspect(&path)?;
     if journals.is_empty() {
-        let what = "database: it has no journal, and would begin its sequence numbers anew".to_owned();
+        let what = "database: it has no journal, so its sequence numbers would restart".to_owned();
         return Err(Error::Corrupt { path, offset: 0, what });
     }
     let closed = match pointer::read_closed(dir) {
-        // It only says more than the journals do.
+        // The marker only provides an additional check of the journals.
         Err(error @ (Error::Corrupt { .. } | Error::Format { .. })) => {
-            tracing::warn!(%error, "the end of the journals is not compared");
+            tracing::warn!(%error, "unreadable clean-close marker; skipping the journal length check");
             None
         }
         read => read?,
     };
     let Some((_, closed)) = closed.filter(|(generation, _)| *generation == number) else { return Ok(false) };
-    // One that is gone was flushed.
+    // A journal that no longer exists was flushed.
     match journals.iter().find(|journal| journal.number == closed.number) {
         Some(journal) if journal.bytes < closed.bytes => Err(Error::Corrupt {
             path: path.join(format!("{}.jnl", journal.number)),
             offset: journal.bytes,
-            what: format!("journal of fjall: it was sound up to {} when it was closed", closed.bytes),
+            what: format!("fjall journal: it was valid up to {} when it was closed", closed.bytes),
         }),
         _ => Ok(journals.last() == Some(&closed)),
     }
 }
 
-/// Makes the first generation of a store: staged, pointed to, then named; each step can be repeated.
+/// Creates the first generation of a store: stages it and writes the pointer, after which it is renamed. Each
+/// step can be repeated.
 fn make_first_generation(engine: &FjallEngine, dir: &Path) -> Result<u64> {
     if !pointer::generations(dir)?.is_empty() {
         let what = "store: generations without a pointer".to_owned();
@@ -226,7 +227,7 @@ impl ApplicationDataStorage for FjallData {
     fn flush(&self) -> Result<()> {
         let generation = self.inner.writable()?;
         match generation.db().flush() {
-            // It was not begun.
+            // The flush was not started.
             Err(full @ Error::Full { .. }) => Err(full),
             flushed => self.inner.poison_on_error(flushed),
         }

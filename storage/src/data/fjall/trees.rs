@@ -1,5 +1,5 @@
-//! The trees of a database, and the work that keeps them in shape where fjall's own workers do not do it: flushes, merges,
-//! and forgetting old versions.
+//! The trees of a database, and the maintenance that fjall's own workers do not perform for them: flushes,
+//! merges and the release of old versions.
 
 use std::path::PathBuf;
 
@@ -23,8 +23,8 @@ impl Trees {
 
     /// Writes the sealed memtables of a keyspace to a table.
     ///
-    /// The journal is synced after they were sealed, as fjall's workers do: else a loss of power could leave one keyspace's
-    /// part of a batch in a table and lose the others' with the journal.
+    /// Like fjall's workers, syncs the journal after the memtables were sealed. Otherwise a power failure
+    /// could leave one keyspace's part of a batch in a table and lose the other parts with the journal.
     pub(super) fn flush_sealed(&self, keyspace: &fjall::Keyspace) -> Result<()> {
         let tree = &keyspace.tree;
         let flushing = tree.get_flush_lock();
@@ -52,8 +52,9 @@ impl Trees {
         }
     }
 
-    /// Drops the memtables and tables that old versions hold and no snapshot needs. fjall does it at its next
-    /// rotation, which an idle database never sees. It recounts its snapshots at every 10,000th close.
+    /// Drops the memtables and tables of old versions that no snapshot needs. Fjall does this only at its
+    /// next rotation, which never happens in an idle database. It recounts its snapshots on every 10,000th
+    /// close.
     pub(super) fn forget_versions(&self) {
         for _ in 0..10_000 {
             drop(self.db.snapshot());
@@ -62,12 +63,12 @@ impl Trees {
             let forgotten =
                 keyspace.tree.get_version_history_lock().maintenance(keyspace.path(), self.watermark());
             if let Err(error) = forgotten {
-                tracing::warn!(?error, path = %self.path.display(), "old versions were not removed");
+                tracing::warn!(?error, path = %self.path.display(), "failed to remove old versions");
             }
         }
     }
 
-    /// No snapshot sees what was replaced below this sequence number.
+    /// Returns the sequence number below which no snapshot can see overwritten data.
     fn watermark(&self) -> u64 {
         self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
     }

@@ -30,9 +30,9 @@ impl Source {
     }
 }
 
-/// A view; one of a closed store answers [`Error::Closed`].
+/// A view. A view of a closed store returns [`Error::Closed`].
 pub(super) struct FjallView {
-    /// The snapshot goes before the database.
+    /// The snapshot must be dropped before the database.
     open: Option<(Snapshot, Source)>,
     operations: Arc<Operations>,
 }
@@ -53,7 +53,8 @@ impl FjallView {
     }
 }
 
-/// A bound of a length that fjall takes: between a longer one and its head lies no key but the head.
+/// Truncates a bound to fjall's maximum key length. No valid key lies between a longer bound and its
+/// truncated prefix, except that prefix itself.
 fn within(bound: Bound<Bytes>, cut: fn(Bytes) -> Bound<Bytes>) -> Bound<Bytes> {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) if key.len() > MAX_KEY_BYTES => {
@@ -67,7 +68,7 @@ impl DataView for FjallView {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         self.operations.gets.add(1);
         let (snapshot, db) = self.open()?;
-        // fjall panics on a key that it cannot hold.
+        // Fjall panics on an oversized key.
         if key.len() > MAX_KEY_BYTES {
             return Ok(None);
         }

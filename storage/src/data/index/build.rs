@@ -1,10 +1,10 @@
-//! Making and dropping the indexes of a store, in steps of bounded size.
+//! Creating and dropping the indexes of a store, in steps of bounded size.
 //!
-//! Each step is a transaction of its own, so other writers get in between; what they write is in the index
-//! from its first step on. A crash leaves an index that [`resume`] completes.
+//! Each step is a separate transaction, so other writers can run in between. Their writes are indexed from
+//! the first step on. After a crash, [`resume`] completes the index.
 //!
-//! Used by tests and `odgm bench storage` only: shards define their indexes in their own state, and write the rows with
-//! [`change`](super::change).
+//! Used only by tests and `odgm bench storage`: shards define their indexes in their own state, and write the
+//! rows with [`change`](super::change).
 
 use std::ops::Bound;
 
@@ -17,18 +17,18 @@ use super::{
 use crate::data::{ApplicationDataStorage, Cursor, Durability, Keyspace, Select, Transaction, WriteBatch};
 use crate::{Error, Result};
 
-/// Rows of a step.
+/// Maximum rows per step.
 const STEP_ROWS: usize = 1000;
-/// Bytes of a step's rows; its first may be larger.
+/// Maximum bytes per step, unless its first row is larger.
 const STEP_BYTES: usize = 4 << 20;
 
-/// Makes an index over the rows of a keyspace, or completes it; ready when this returns. The same index
-/// again is fine.
+/// Creates or completes an index over the rows of a keyspace. The index is ready on return. Creating an
+/// identical index again succeeds.
 ///
 /// # Errors
-/// [`Error::Refused`] for a name that is taken by another index, and for a name or pointer that cannot be;
-/// [`Error::TooLarge`] when an indexed value is too long for a key: the index then stays unfinished, to be
-/// dropped or, once that row is gone, completed.
+/// [`Error::Refused`] if a different index has the name, or if the name or pointer is invalid.
+/// [`Error::TooLarge`] if an indexed value is too long for a key: the index then stays unfinished, and can be
+/// dropped or, once that row is removed, completed.
 pub fn create(
     store: &dyn ApplicationDataStorage,
     name: &str,
@@ -36,18 +36,18 @@ pub fn create(
     pointer: &str,
 ) -> Result<()> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES {
-        return Err(refused(name, "has no name of 1 to 255 bytes"));
+        return Err(refused(name, "must have a name of 1 to 255 bytes"));
     }
     if !pointer.is_empty() && !pointer.starts_with('/') {
         return Err(refused(name, "needs a JSON pointer, empty or beginning with /"));
     }
     if keyspace == Keyspace::Index {
-        return Err(refused(name, "cannot cover the rows of indexes"));
+        return Err(refused(name, "cannot cover the index keyspace"));
     }
     let mut step = Transaction::begin(store);
     match find(step.view(), name)? {
         Some(known) if known.keyspace.0 != keyspace || known.pointer != pointer => {
-            return Err(refused(name, "exists over other rows, or another pointer"));
+            return Err(refused(name, "already exists with a different keyspace or pointer"));
         }
         Some(known) if known.progress == Progress::Dropping => {
             return Err(refused(name, "is being dropped"));
@@ -60,7 +60,7 @@ pub fn create(
                     .try_into()
                     .ok()
                     .and_then(|last| u32::from_be_bytes(last).checked_add(1))
-                    .ok_or_else(|| refused(name, "gets no id: the last one is damaged"))?,
+                    .ok_or_else(|| refused(name, "cannot be assigned an id: the last id is corrupt"))?,
             };
             let definition = Definition {
                 id,
@@ -80,10 +80,10 @@ pub fn create(
     store.sync()
 }
 
-/// Drops an index with its rows; when it returns, nothing of it is left.
+/// Drops an index and all its rows before returning.
 ///
 /// # Errors
-/// [`Error::NotFound`] without such an index.
+/// [`Error::NotFound`] if the index does not exist.
 pub fn drop_index(store: &dyn ApplicationDataStorage, name: &str) -> Result<()> {
     let mut step = Transaction::begin(store);
     let mut definition = find(step.view(), name)?.ok_or_else(|| absent(name))?;
@@ -96,10 +96,10 @@ pub fn drop_index(store: &dyn ApplicationDataStorage, name: &str) -> Result<()> 
     store.sync()
 }
 
-/// Completes what a crash, or an import of a store where one had happened, left unfinished.
+/// Completes builds and drops that a crash interrupted, in this store or in the store that was imported.
 ///
 /// # Errors
-/// As [`create`].
+/// See [`create`].
 pub fn resume(store: &dyn ApplicationDataStorage) -> Result<()> {
     for index in super::definitions(&*store.view())? {
         match index.progress {
@@ -116,7 +116,7 @@ fn define(rows: &mut WriteBatch, definition: &Definition) {
     rows.put(Keyspace::Index, definition_key(&definition.name), encode(definition));
 }
 
-/// Takes the next older rows in; `false` when the index is ready.
+/// Indexes the next batch of existing rows. Returns `false` once the index is ready.
 fn fill_step(store: &dyn ApplicationDataStorage, name: &str) -> Result<bool> {
     let mut step = Transaction::begin(store);
     let mut index = find(step.view(), name)?.ok_or_else(|| absent(name))?;
@@ -140,12 +140,12 @@ fn fill_step(store: &dyn ApplicationDataStorage, name: &str) -> Result<bool> {
     Ok(index.progress != Progress::Ready)
 }
 
-/// Removes the next rows of an index, in the end its definition; `false` when nothing is left.
+/// Removes the next batch of index rows, and finally the definition. Returns `false` once nothing is left.
 fn clear_step(store: &dyn ApplicationDataStorage, name: &str) -> Result<bool> {
     let mut step = Transaction::begin(store);
     let Some(index) = find(step.view(), name)? else { return Ok(false) };
     if index.progress != Progress::Dropping {
-        return Err(Error::Refused { what: "an index", reason: format!("{name} was made again") });
+        return Err(Error::Refused { what: "an index", reason: format!("{name} was created again") });
     }
     let all = IndexSelect::range(Bound::Unbounded, Bound::Unbounded).limit(STEP_ROWS);
     let page = super::scan(step.view(), index.id, &all)?;

@@ -1,14 +1,14 @@
-//! Values as index keys: bytes that sort as the values do, and end themselves.
+//! Values as index keys: an order-preserving, self-delimiting encoding.
 //!
-//! | tag | value | bytes behind the tag |
+//! | tag | value | bytes after the tag |
 //! |---|---|---|
 //! | `10` | null | none |
 //! | `20` | false, true | `00`, `01` |
 //! | `30` | number | the nearest f64 in sortable form (8) · exact value minus that, plus 32768 (2, big-endian) |
 //! | `40` | string | UTF-8, each `00` as `00 ff` · `00 01` |
 //!
-//! So null sorts before false, true, numbers, strings; integers of 64 bits and floats sort by their exact
-//! values among each other.
+//! The order is therefore null, false, true, numbers, strings. 64-bit integers and floats sort together by
+//! their exact values.
 
 use serde_json::Value;
 
@@ -17,12 +17,12 @@ const BOOL: u8 = 0x20;
 const NUMBER: u8 = 0x30;
 const STRING: u8 = 0x40;
 
-/// A scalar that a row is found by, in its sortable form.
+/// An indexed scalar in its sortable encoding.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct IndexValue(Vec<u8>);
 
 impl IndexValue {
-    /// The form of a JSON scalar; `None` for an array or an object.
+    /// Encodes a JSON scalar. Returns `None` for an array or an object.
     #[must_use]
     pub fn of(value: &Value) -> Option<Self> {
         match value {
@@ -38,19 +38,19 @@ impl IndexValue {
         }
     }
 
-    /// The form of a float; `None` for NaN and the infinities, which JSON has not.
+    /// Encodes a float. Returns `None` for NaN and the infinities, which JSON cannot represent.
     #[must_use]
     pub fn of_f64(value: f64) -> Option<Self> {
         value.is_finite().then(|| number(value + 0.0, 0))
     }
 
-    /// Reads the sortable bytes back; `None` when they are none.
+    /// Parses the sortable encoding. Returns `None` if it is invalid.
     #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         (Self::end_in(bytes) == Some(bytes.len())).then(|| IndexValue(bytes.to_vec()))
     }
 
-    /// The scalar that it is the form of.
+    /// Decodes the value into a JSON scalar.
     #[must_use]
     pub fn to_json(&self) -> Value {
         let rest = &self.0[1..];
@@ -60,7 +60,7 @@ impl IndexValue {
             STRING => {
                 let text = &rest[..rest.len() - 2];
                 let mut bytes = Vec::with_capacity(text.len());
-                // Behind each 00 stands an ff, which no text has.
+                // Each 00 is followed by an ff, which never occurs in UTF-8.
                 bytes.extend(text.iter().filter(|byte| **byte != 0xff));
                 Value::String(String::from_utf8_lossy(&bytes).into_owned())
             }
@@ -68,13 +68,13 @@ impl IndexValue {
         }
     }
 
-    /// The sortable bytes.
+    /// Returns the sortable encoding.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// Where the value that `bytes` begin with ends; `None` when they begin with none.
+    /// Returns the length of the value at the start of `bytes`, or `None` if there is no valid value.
     pub(super) fn end_in(bytes: &[u8]) -> Option<usize> {
         let end = match *bytes.first()? {
             NULL => 1,
@@ -109,7 +109,7 @@ fn number(nearest: f64, rest: i16) -> IndexValue {
     IndexValue(form)
 }
 
-/// The number of a form behind its tag.
+/// Decodes a number from the bytes after its tag.
 fn to_number(form: &[u8]) -> Value {
     let (mut bits, mut rest) = ([0; 8], [0; 2]);
     bits.copy_from_slice(&form[..8]);
@@ -126,7 +126,7 @@ fn to_number(form: &[u8]) -> Value {
     }
 }
 
-/// Neighbours of a f64 below 2^64 are at most 2048 apart, so the rest is within ±1024.
+/// Adjacent f64 values below 2^64 are at most 2048 apart, so the remainder is within ±1024.
 fn integer(value: i128) -> IndexValue {
     let nearest = value as f64;
     number(nearest, (value - nearest as i128) as i16)

@@ -12,9 +12,9 @@ use crate::data::{
 use crate::disk::OpenMode;
 use crate::{Error, Result};
 
-/// The one file of a checkpoint, beside its manifest.
+/// The only file of a checkpoint besides its manifest.
 const EXPORT_FILE: &str = "export";
-/// What manifests call this store.
+/// The engine name in manifests.
 const ENGINE: &str = "memory";
 
 impl SnapshotCapableStorage for MemoryData {
@@ -66,7 +66,7 @@ impl MemoryData {
     }
 }
 
-/// Gives damage found in a stream the name of the file it was read from.
+/// Adds the path of the source file to a stream corruption error.
 fn named(error: Error, path: PathBuf) -> Error {
     match error {
         Error::Corrupt { offset, what, .. } => Error::Corrupt { path, offset, what },

@@ -1,4 +1,4 @@
-//! What checkpoints promise beyond being exact: their manifest, their checks, going back to them.
+//! Guarantees of checkpoints beyond their contents: manifests, verification and restore.
 
 use std::path::{Path, PathBuf};
 
@@ -47,7 +47,7 @@ pub fn a_manifest_says_what_is_in_a_checkpoint(make: Make<'_>) {
     assert_eq!(fixture.store.statistics().operations.checkpoints, 2);
 }
 
-/// A restore brings back the moment of the checkpoint, as often as wanted; views keep what they saw.
+/// A restore returns to the state of the checkpoint, can be repeated, and does not affect existing views.
 pub fn a_restore_goes_back(make: Make<'_>) {
     let fixture = fixture(make);
     fill(&*fixture.store, 100);
@@ -67,13 +67,17 @@ pub fn a_restore_goes_back(make: Make<'_>) {
     put(&*fixture.store, &[(Keyspace::Data, "000001/Data", "after")]);
     fixture.store.flush().expect("flush");
     fixture.store.compact().expect("compact");
-    fixture.store.verify_checkpoint(&target).expect("what the store does now leaves the checkpoint alone");
+    fixture
+        .store
+        .verify_checkpoint(&target)
+        .expect("later activity of the store does not modify the checkpoint");
     let other = super::fixture(make);
     other.store.restore(&target).expect("restore into another store");
     assert!(export(&*other.store.view()) == then);
 }
 
-/// Every file of a checkpoint with a bit changed, a byte too few, or gone is named; nothing is restored.
+/// A checkpoint file that is missing or has a flipped bit or the wrong size is named in the error, and
+/// nothing is restored.
 pub fn a_damaged_checkpoint_is_named_and_not_restored(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(Keyspace::Data, "k", "v"), (Keyspace::Meta, "m", "")]);
@@ -93,11 +97,11 @@ pub fn a_damaged_checkpoint_is_named_and_not_restored(make: Make<'_>) {
     };
     for path in files(&target) {
         let good = std::fs::read(&path).expect("read");
-        // A link shares the store's own bytes: damage a copy.
+        // A hard link shares the store's own bytes, so corrupt a copy.
         std::fs::remove_file(&path).expect("remove");
         refused(&path, "absence");
         std::fs::write(&path, [&good[..], b"x"].concat()).expect("write");
-        refused(&path, "a byte more");
+        refused(&path, "an extra byte");
         for at in (0..good.len()).step_by(1 + good.len() / 40) {
             let mut damaged = good.clone();
             damaged[at] ^= 1 << (at % 8);
@@ -105,7 +109,7 @@ pub fn a_damaged_checkpoint_is_named_and_not_restored(make: Make<'_>) {
             refused(&path, "a flipped bit");
         }
         std::fs::write(&path, &good).expect("write");
-        fixture.store.verify_checkpoint(&target).expect("it is whole again");
+        fixture.store.verify_checkpoint(&target).expect("the checkpoint is intact again");
     }
     assert_eq!(everything(&*fixture.store.view()), before, "a refused restore changes nothing");
     fixture.store.restore(&target).expect("restore");

@@ -1,4 +1,4 @@
-//! What pages, expiries and secondary indexes promise over every store.
+//! Guarantees of pagination, expiry and secondary indexes on every store.
 
 use std::ops::Bound;
 
@@ -19,19 +19,19 @@ fn write(store: &dyn ApplicationDataStorage, change: impl FnOnce(&mut Transactio
     writes.commit(Durability::Later).expect("commit");
 }
 
-/// All pages of a selection, one after another.
+/// Returns the keys of all pages of a selection, in order.
 fn paged(view: &dyn DataView, select: &Select) -> Vec<Bytes> {
     let (mut keys, mut select) = (Vec::new(), select.clone());
     loop {
         let page = view.page(DATA, &select).expect("page");
         keys.extend(page.rows.into_iter().map(|(key, _)| key));
-        assert!(keys.len() < 1000, "a cursor that does not move");
+        assert!(keys.len() < 1000, "the cursor does not advance");
         let Some(next) = page.next else { return keys };
         select = select.after(next);
     }
 }
 
-/// Pages cover a range or prefix once, in order, both ways, whatever their size.
+/// Pages cover a range or prefix exactly once and in order, in both directions and at any page size.
 pub fn pages_cover_a_selection_once(make: Make<'_>) {
     let fixture = fixture(make);
     let mut all: Vec<Bytes> = (0..60_u8).map(|n| vec![n / 20, 0xff, n].into()).collect();
@@ -73,7 +73,7 @@ fn expiring(fixture: &Fixture, now: u64) -> Vec<(u64, Bytes)> {
     expired.into_iter().map(|row| (row.deadline_unix_ms, row.key)).collect()
 }
 
-/// Rows expire in the order of their deadlines, keep being read until swept, and leave nothing behind.
+/// Rows expire in deadline order, stay readable until swept, and leave nothing behind.
 pub fn rows_expire_in_order_and_are_swept_whole(make: Make<'_>) {
     let fixture = fixture(make);
     let store = &*fixture.store;
@@ -104,7 +104,7 @@ pub fn rows_expire_in_order_and_are_swept_whole(make: Make<'_>) {
     let keys: Vec<_> = all.iter().map(|(_, key)| key.as_ref()).collect();
     assert_eq!(keys, [&b"a"[..], b"n", b"b", b"later", b"c", b"a"]);
     assert_eq!(expiry::first_deadline(&*store.view()).expect("first"), Some(10));
-    assert!(store.view().exists(DATA, b"a").expect("exists"), "no clock here: it stays until swept");
+    assert!(store.view().exists(DATA, b"a").expect("exists"), "an expired row stays until it is swept");
     write(store, |writes| {
         let swept = writes.sweep(25, 2).expect("sweep");
         assert_eq!(swept.iter().map(|row| &row.key[..]).collect::<Vec<_>>(), [b"a", b"n"]);
@@ -137,7 +137,7 @@ fn json(text: &str) -> IndexValue {
     IndexValue::of(&serde_json::from_str(text).expect("json")).expect("a scalar")
 }
 
-/// Scalars that an index holds, in its order.
+/// Indexable scalars, in index order.
 const ORDER: [&str; 19] = [
     "null",
     "false",
@@ -160,7 +160,7 @@ const ORDER: [&str; 19] = [
     "\"a\\u0000\"",
 ];
 
-/// Values of all types have one order, with exact numbers; equality and every range keep to it.
+/// Values of all types share one order, with exact numbers. Equality and range queries follow it.
 pub fn an_index_keeps_the_order_of_values(make: Make<'_>) {
     let fixture = fixture(make);
     build::create(&*fixture.store, "v", DATA, "/a/0/v").expect("create");
@@ -199,7 +199,7 @@ pub fn an_index_keeps_the_order_of_values(make: Make<'_>) {
     assert_eq!(hit.value, "a".into());
 }
 
-/// Old rows get in when it is made, new ones with their write; it is gone with its rows when dropped.
+/// Existing rows are indexed on creation and new rows when written. Dropping an index removes its rows.
 pub fn an_index_is_filled_kept_and_dropped(make: Make<'_>) {
     let fixture = fixture(make);
     let store = &*fixture.store;
@@ -212,7 +212,7 @@ pub fn an_index_is_filled_kept_and_dropped(make: Make<'_>) {
     });
     let before = everything(&*store.view());
     build::create(store, "group", DATA, "/group").expect("create");
-    build::create(store, "group", DATA, "/group").expect("the same again is fine");
+    build::create(store, "group", DATA, "/group").expect("creating the same index again succeeds");
     assert_eq!(found(&*store.view(), "group", &IndexSelect::equal(1_i64)).len(), 500);
     write(store, |writes| {
         writes.put(DATA, "0001", value(9)).expect("put");
@@ -240,10 +240,10 @@ pub fn an_index_is_filled_kept_and_dropped(make: Make<'_>) {
     assert_eq!(rows(&*store.view(), Keyspace::Index).len(), 1, "only the last id is left");
     assert_eq!(rows(&*store.view(), Keyspace::Meta), before[3]);
     build::create(store, "group", DATA, "/group").expect("create");
-    assert_eq!(index::definitions(&*store.view()).expect("definitions")[0].id, 2, "an id is given once");
+    assert_eq!(index::definitions(&*store.view()).expect("definitions")[0].id, 2, "ids are not reused");
 }
 
-/// An index that could not be completed is not asked, follows writes, and is completed later.
+/// An unfinished index rejects queries, tracks writes, and can be completed later.
 pub fn an_unfinished_index_is_completed_later(make: Make<'_>) {
     let fixture = fixture(make);
     let store = &*fixture.store;
@@ -259,19 +259,19 @@ pub fn an_unfinished_index_is_completed_later(make: Make<'_>) {
     write(store, |writes| {
         writes.put(DATA, "0", r#"{"v":1}"#).expect("put");
         assert!(matches!(writes.put(DATA, "c", long.clone()), Err(Error::TooLarge { .. })));
-        writes.delete(DATA, "b").expect("a row that is in no index can go");
+        writes.delete(DATA, "b").expect("an unindexed row can be deleted");
     });
     build::resume(store).expect("resume");
     assert_eq!(found(&*store.view(), "v", &select), ["0", "a"]);
 }
 
-/// Definitions, rows and deadlines travel in an export; the importing store keeps them from then on.
+/// An export includes definitions, rows and deadlines, and the importing store maintains them afterwards.
 pub fn indexes_and_deadlines_travel(make: Make<'_>) {
     let (source, target) = (fixture(make), fixture(make));
     build::create(&*source.store, "v", DATA, "/v").expect("create");
     build::create(&*target.store, "other", DATA, "/other").expect("create");
     write(&*source.store, |writes| writes.put_until(DATA, "a", r#"{"v":1}"#, 5).expect("put"));
-    // The importing store has its own indexes in mind when the data are replaced.
+    // Make the importing store cache its own index definitions before its data is replaced.
     write(&*target.store, |writes| writes.put(DATA, "z", r#"{"v":1,"other":2}"#).expect("put"));
     let stream = export(&*source.store.view());
     let mut import = target.store.import().expect("import");

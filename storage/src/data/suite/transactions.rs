@@ -1,4 +1,4 @@
-//! What write transactions promise over every store.
+//! Guarantees of write transactions on every store.
 
 use std::ops::Bound;
 
@@ -18,7 +18,8 @@ fn keys(view: &dyn DataView, direction: Direction) -> Vec<Bytes> {
     all.map(|row| row.expect("scan").0).collect()
 }
 
-/// Reads inside see the pending writes over the state at begin; others see them after the commit.
+/// A transaction sees its pending writes on top of its initial state. Other readers see them after the
+/// commit.
 pub fn a_transaction_reads_its_own_writes(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(DATA, "b", "old"), (DATA, "c", "old"), (DATA, "e", "old")]);
@@ -28,7 +29,7 @@ pub fn a_transaction_reads_its_own_writes(make: Make<'_>) {
     }
     assert!(writes.delete(DATA, "b").expect("delete"));
     assert!(!writes.delete(DATA, "absent").expect("delete"));
-    assert!(writes.delete(DATA, "f").expect("delete"), "its own write was there");
+    assert!(writes.delete(DATA, "f").expect("delete"), "the transaction sees its own write");
     assert_eq!(keys(writes.view(), Direction::Forward), ["a", "c", "d", "e"]);
     assert_eq!(keys(writes.view(), Direction::Backward), ["e", "d", "c", "a"]);
     let asked = ["e", "b", "c", "zz", "a"].map(Bytes::from);
@@ -46,10 +47,10 @@ pub fn a_transaction_reads_its_own_writes(make: Make<'_>) {
     assert_eq!(keys(&*fixture.store.view(), Direction::Forward), ["a", "c", "d", "e"]);
     let mut committed = Vec::new();
     fixture.store.view().export(&mut committed).expect("export");
-    assert!(exported == committed, "what the transaction saw is what it made");
+    assert!(exported == committed, "the committed state is what the transaction saw");
 }
 
-/// Rolled back, dropped, or refused: no trace, and the next writer goes on.
+/// Writes that are rolled back, dropped or rejected leave no trace and do not block the next writer.
 pub fn what_is_not_committed_leaves_nothing(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(DATA, "k", "v")]);
@@ -66,17 +67,20 @@ pub fn what_is_not_committed_leaves_nothing(make: Make<'_>) {
         assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");
     }
     let refused = writes.put_until(DATA, vec![1; MAX_KEY_BYTES], "v", 1);
-    assert!(matches!(refused, Err(Error::TooLarge { .. })), "no room for its deadline: {refused:?}");
+    assert!(
+        matches!(refused, Err(Error::TooLarge { .. })),
+        "the key is too long to have a deadline: {refused:?}"
+    );
     let refused = writes.put(Keyspace::Index, vec![0x1f, 1], "v");
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     let long = vec![1; MAX_KEY_BYTES + 5];
     assert!(!writes.view().exists(DATA, &long).expect("no store has such a key"));
-    writes.commit(Durability::Now).expect("what was refused is not in it");
+    writes.commit(Durability::Now).expect("rejected writes are not part of the transaction");
     assert_eq!(everything(&*fixture.store.view()), before);
     put(&*fixture.store, &[(DATA, "k", "still writable")]);
 }
 
-/// Transactions and plain writes wait for each other: none is lost between another's read and commit.
+/// Transactions and plain writes exclude each other, so no update is lost between a read and a commit.
 pub fn one_writer_at_a_time(make: Make<'_>) {
     let fixture = fixture(make);
     let store = &*fixture.store;
@@ -99,7 +103,7 @@ pub fn one_writer_at_a_time(make: Make<'_>) {
     assert_eq!(rows(&*store.view(), Keyspace::Meta).len(), 400);
 }
 
-/// A counter is an i64 of 8 little-endian bytes; nothing else is added to, nothing overflows.
+/// A counter is a little-endian i64 of 8 bytes. Incrementing any other value fails, as does overflow.
 pub fn counters_are_exact_or_refused(make: Make<'_>) {
     let fixture = fixture(make);
     put(&*fixture.store, &[(DATA, "text", "seven"), (DATA, "empty", "")]);
@@ -117,7 +121,7 @@ pub fn counters_are_exact_or_refused(make: Make<'_>) {
     assert_eq!(view.get(DATA, b"text").expect("get").expect("present"), "seven");
 }
 
-/// A swap happens when the value is the expected one, absence included.
+/// A swap happens only if the current value, or its absence, is as expected.
 pub fn a_swap_compares_first(make: Make<'_>) {
     let fixture = fixture(make);
     let swap = |expected: Option<&[u8]>, value: Option<&'static str>| {
@@ -135,7 +139,7 @@ pub fn a_swap_compares_first(make: Make<'_>) {
     assert!(rows(&*fixture.store.view(), DATA).is_empty());
 }
 
-/// A transaction that was begun before a close cannot commit.
+/// A transaction that began before a close cannot commit.
 pub fn a_commit_after_close_is_refused(make: Make<'_>) {
     let fixture = fixture(make);
     let mut writes = Transaction::begin(&*fixture.store);
@@ -144,7 +148,7 @@ pub fn a_commit_after_close_is_refused(make: Make<'_>) {
     assert!(matches!(writes.commit(Durability::Now), Err(Error::Closed)));
 }
 
-/// Writes to one store by the writer of another are stopped.
+/// Writing to a store with another store's writer panics.
 pub fn a_writer_belongs_to_its_store(make: Make<'_>) {
     let fixture = fixture(make);
     let other = MemoryData::new(1 << 20);
@@ -155,7 +159,7 @@ pub fn a_writer_belongs_to_its_store(make: Make<'_>) {
     put(&*fixture.store, &[(DATA, "k", "v")]);
 }
 
-/// Statistics follow what is done; a flush and a compaction change no row.
+/// Statistics track operations, and a flush or compaction changes no row.
 pub fn statistics_follow_and_upkeep_changes_nothing(make: Make<'_>) {
     let fixture = fixture(make);
     super::fill(&*fixture.store, 50);

@@ -1,4 +1,4 @@
-//! What is open on the simulated disk.
+//! Open files and locks of the simulated disk.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::state::{Shared, State, eio};
 use crate::Result;
 use crate::disk::{DiskFile, DiskLock};
 
-/// An open file; dead after a crash.
+/// An open file. A crash invalidates it.
 #[derive(Debug)]
 pub(super) struct SimFile {
     disk: Shared,
@@ -24,7 +24,7 @@ impl SimFile {
         SimFile { disk, inode, boot, path: path.to_owned() }
     }
 
-    /// Runs `change` on the inode, or half of it when the power goes now.
+    /// Runs `change` on the inode, only partially if the power fails during this call.
     fn change(
         &self,
         operation: &'static str,
@@ -104,7 +104,7 @@ impl DiskFile for SimFile {
     }
 }
 
-/// A lock that is held until it is dropped, or the power goes.
+/// A lock that is held until it is dropped or the power fails.
 #[derive(Debug)]
 pub(super) struct SimLock {
     disk: Shared,

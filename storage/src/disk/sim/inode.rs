@@ -1,4 +1,4 @@
-//! The bytes of a file: what is durable, what a reader sees, and what lies between.
+//! The contents of a file: the durable bytes, the bytes that a reader sees, and the unsynced writes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const SECTOR: usize = 512;
 pub(super) struct Inode {
     pub(super) durable: Vec<u8>,
     pub(super) cached: Vec<u8>,
-    /// Not synced: offset and bytes, in order.
+    /// Unsynced writes as offset and bytes, in order.
     pub(super) pending: Vec<(usize, Vec<u8>)>,
 }
 
@@ -36,8 +36,8 @@ impl Inode {
         }
     }
 
-    /// Every page that was written since the last sync takes the content after some of its writes;
-    /// one in four mixes two of them sector by sector.
+    /// Each page written since the last sync keeps a random prefix of its writes. One page in four is torn,
+    /// keeping a random subset of the sectors.
     pub(super) fn crash(&mut self, rng: &mut StdRng) {
         if self.durable.len() != self.cached.len() && rng.random() {
             self.durable.resize(self.cached.len(), 0);
@@ -68,7 +68,7 @@ impl Inode {
     }
 }
 
-/// Cuts a write where sectors begin.
+/// Splits a write at sector boundaries.
 fn sectors(mut at: usize, mut bytes: &[u8]) -> Vec<(usize, &[u8])> {
     let mut pieces = Vec::new();
     while !bytes.is_empty() {

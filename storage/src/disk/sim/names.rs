@@ -1,9 +1,9 @@
-//! The names of the files, as they change.
+//! Changes to file names.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// A change of a directory that its sync makes durable.
+/// A change to a directory, which becomes durable when the directory is synced.
 #[derive(Debug, Clone)]
 pub(super) enum NameChange {
     Link(PathBuf, u64),
@@ -12,7 +12,7 @@ pub(super) enum NameChange {
 }
 
 impl NameChange {
-    /// Whether it is one of this directory.
+    /// Returns whether the change affects `dir`.
     pub(super) fn touches(&self, dir: &Path) -> bool {
         match self {
             NameChange::Link(path, _) | NameChange::Unlink(path) => path.parent() == Some(dir),
@@ -20,7 +20,7 @@ impl NameChange {
         }
     }
 
-    /// Does it.
+    /// Applies the change to `names`.
     pub(super) fn apply(self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
             NameChange::Link(path, inode) => {

@@ -1,4 +1,4 @@
-//! What is on the simulated disk, and what goes wrong with it.
+//! The state of the simulated disk, and fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,20 +13,20 @@ use super::names::NameChange;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What goes wrong at a chosen call.
+/// A fault to inject at a chosen call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// That call fails with EIO; later ones work.
+    /// The call fails with EIO; later calls succeed.
     Io,
-    /// That call fails with ENOSPC; later ones work.
+    /// The call fails with ENOSPC; later calls succeed.
     Full,
     /// From that call on no file can grow, until [`SimDisk::set_capacity`](super::SimDisk::set_capacity).
     FullFromNow,
-    /// The power goes: that call may take effect in part, it and all later ones fail.
+    /// The power fails: the call may take partial effect, and it and all later calls fail.
     PowerLoss,
 }
 
-/// The state of a disk, as all that is open on it shares it.
+/// The state of a disk, shared by all its open files and locks.
 #[derive(Debug, Clone)]
 pub(super) struct Shared(Arc<Mutex<State>>);
 
@@ -50,7 +50,7 @@ pub(super) struct State {
     pub(super) durable_names: BTreeMap<PathBuf, u64>,
     pub(super) name_changes: Vec<NameChange>,
     pub(super) locks: BTreeSet<PathBuf>,
-    /// Rises at each crash: handles of before are dead.
+    /// Incremented at each crash, which invalidates earlier handles.
     pub(super) boot: u64,
     pub(super) calls: u64,
     pub(super) fault: Option<(u64, Fault)>,
@@ -59,7 +59,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Counts a call and lets it fail when its time has come. `Ok(true)`: take effect in part, then fail.
+    /// Counts a call and injects the fault if it is due. `Ok(true)` means: take partial effect, then fail.
     pub(super) fn strike(&mut self, operation: &'static str, path: &Path) -> Result<bool> {
         if self.dark {
             return Err(eio(operation, path));
