@@ -1,9 +1,9 @@
-//! Access control of the clients' port. zenoh does it, with its login and its rules; this makes them of the section `access`
-//! of the configuration.
+//! Access control for the client port. zenoh enforces it with its login and rules, which this module
+//! generates from the `access` section of the configuration.
 //!
-//! zenoh asks only those for their name who connect, never those to whom it connects itself, and its rules deny everything to
-//! who has no name. So a node with access control has two sessions for clients: one to which clients and the other nodes
-//! connect, with the rules, and one with which the node logs in at the others ([`GuardedSession`]).
+//! zenoh authenticates only inbound connections, and its rules deny everything to an unauthenticated peer. A
+//! node with access control therefore has two client sessions: one that enforces the rules and accepts
+//! clients and other nodes, and one with which the node logs in to the other nodes ([`GuardedSession`]).
 
 mod aliases;
 mod dictionary;
@@ -32,19 +32,19 @@ pub(crate) use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
 use crate::config::{AccessOptions, NodeConfig};
 
-/// What a node with access control knows when it opens its sessions.
+/// The access control settings and credentials that a node needs to open its sessions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Access {
     options: AccessOptions,
-    /// Of the nodes. The first is the own one.
+    /// The node identities. The first is this node's own.
     identities: Vec<NodeIdentity>,
     logins: Vec<Login>,
 }
 
-/// What must exist while a session with access control is open.
+/// Resources that must stay alive while a session with access control is open.
 #[derive(Debug)]
 pub(crate) struct Guard {
-    /// zenoh reads it for as long as the session is open.
+    /// zenoh reads this file for as long as the session is open.
     _dictionary: Dictionary,
     aliases: Aliases,
 }
@@ -56,15 +56,16 @@ impl Guard {
 }
 
 impl Access {
-    /// Reads the passwords; `None` without the section. `secrets` are those of the cluster, the own one first.
+    /// Reads the passwords. Returns `None` if there is no `access` section. `secrets` are the cluster
+    /// secrets, this node's own first.
     ///
     /// # Errors
-    /// When a file can't be read, or holds no password.
+    /// Fails if a file cannot be read or contains no password.
     pub(crate) fn read(config: &NodeConfig, secrets: &Secrets) -> anyhow::Result<Option<Self>> {
         let Some(options) = config.access.clone() else { return Ok(None) };
         let mut identities: Vec<_> = secrets.all().map(NodeIdentity::derive).collect();
         if identities.is_empty() {
-            // A node that is alone lets no other one in.
+            // A standalone node uses a random secret, so that no other node can log in.
             let secret = [Uuid::new_v4().into_bytes(), Uuid::new_v4().into_bytes()].concat();
             identities.push(NodeIdentity::derive(&secret));
         }
@@ -82,8 +83,8 @@ impl Access {
         &self.identities
     }
 
-    /// The same for another section `access`, or other passwords in the files. A user whose password cannot be read is left
-    /// out, and the reason is returned.
+    /// Returns a copy for a new `access` section or changed password files. A user whose password cannot be
+    /// read is omitted, and the reason is returned.
     pub(crate) fn changed(&self, options: AccessOptions) -> (Self, Vec<String>) {
         Access::of(options, self.identities.clone())
     }
@@ -108,12 +109,13 @@ impl Access {
         (Access { options, identities, logins }, unreadable)
     }
 
-    /// The options of the session between the nodes, so that nobody else can connect to it.
+    /// Returns options for the session between the nodes that allow only nodes to connect.
     pub(crate) fn between_nodes(&self, options: SessionOptions) -> odgm_transport::Result<SessionOptions> {
         options.between(&self.identities)
     }
 
-    /// Makes a session that clients and other nodes connect to ask for a login, and follow the rules. It connects to nobody.
+    /// Configures the session that accepts clients and other nodes to require a login and enforce the rules.
+    /// That session makes no outbound connections.
     pub(crate) fn guard(&self, options: &mut SessionOptions, config: &NodeConfig) -> anyhow::Result<Guard> {
         let classes = Classes::of(&self.options);
         let with_aliases = |(name, password): &Login| {
@@ -121,7 +123,7 @@ impl Access {
             classes.names_of(name).into_iter().map(move |name| (name, password.clone()))
         };
         let logins: Vec<Login> = self.logins.iter().flat_map(with_aliases).collect();
-        let dictionary = Dictionary::new(&logins).context("the list of users")?;
+        let dictionary = Dictionary::new(&logins).context("failed to create the user list")?;
         let nodes: Vec<&str> = self.identities.iter().map(NodeIdentity::user).collect();
         options.connect.clear();
         options.is_dialed = !config.zenoh.connect.is_empty();
@@ -134,7 +136,7 @@ impl Access {
         Ok(Guard { _dictionary: dictionary, aliases: classes.aliases(&self.options) })
     }
 
-    /// Tells the clients of a session their roles, until the declaration is dropped.
+    /// Serves the roles to the clients of a session until the declaration is dropped.
     pub(crate) fn serve_roles(
         &self,
         session: &dyn Session,
@@ -144,7 +146,8 @@ impl Access {
     }
 }
 
-/// A session that was not dialed as configured would have no name, and no rights.
+/// Disables autoconnect. A connection that was not dialed as configured would be unauthenticated and have no
+/// permissions.
 fn connect_to_nobody() -> Value {
     json!({"router": [], "peer": []})
 }

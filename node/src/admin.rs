@@ -1,5 +1,6 @@
-//! `ROOT/@admin`: the administration of a cluster. The node that serves the system shard answers for collections and
-//! nodes, and refuses keys that do not exist. Each shard answers for itself ([`shards`]).
+//! `ROOT/@admin`: cluster administration. The node that serves the system shard handles requests for
+//! collections and nodes, and rejects keys that do not exist. Each shard handles requests about itself
+//! ([`shards`]).
 
 pub(crate) mod auto_join;
 mod check;
@@ -27,10 +28,10 @@ use self::request::{AdminRequest, respond};
 use crate::context::NodeContext;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
-/// Requests that may wait. More are refused as busy.
+/// Maximum number of queued requests. Further requests are rejected as busy.
 const QUEUE: usize = 64;
 
-/// Declares the keys while this node serves the system shard, and answers; until the node stops.
+/// Declares the keys and handles requests while this node serves the system shard. Runs until the node stops.
 pub(crate) async fn serve(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
     let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
@@ -60,17 +61,17 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
     }
 }
 
-/// Declares all of `@admin`, so that keys that do not exist are refused too.
+/// Declares all of `@admin`, so that keys that do not exist are also rejected.
 fn declare(context: &NodeContext, sender: &mpsc::Sender<Query>) -> Option<Box<dyn Declaration>> {
     let key = KeyExpr::try_from(format!("{}/@admin/**", context.config.cluster.root));
     let handler = request::queueing(sender.clone());
     let served = key.map_err(|error| error.to_string());
     let served =
         served.and_then(|key| context.client.serve(&key, false, handler).map_err(|error| error.to_string()));
-    served.inspect_err(|error| tracing::error!(error, "@admin can't be served")).ok()
+    served.inspect_err(|error| tracing::error!(error, "failed to serve @admin")).ok()
 }
 
-/// Whether a query is for a shard that exists: the node that serves the shard answers it.
+/// Returns whether a query is for an existing shard, in which case the node that serves the shard answers it.
 fn is_shard(context: &NodeContext, map: &ClusterMap, query: &Query) -> bool {
     map.shards().any(|(collection, _, partition, _)| {
         query.key.as_str()
@@ -123,7 +124,7 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
         _ => {
             let allowed =
                 "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION, system";
-            Err(Refusal::new(Code::InvalidKey, format!("allowed behind @admin/ are {allowed}")))
+            Err(Refusal::new(Code::InvalidKey, format!("valid keys under @admin/ are {allowed}")))
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Starts shards on the runtime of a node.
 //!
-//! Generic code is compiled in the crate that gives it its types. These functions do so here: openraft and the tasks of a
-//! shard are compiled with this crate and its optimization, and not with each program that starts a shard.
+//! Generic code is compiled in the crate that instantiates it. These functions instantiate it here, so
+//! openraft and the shard tasks are compiled with this crate and its optimization level, not with each
+//! program that starts a shard.
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use crate::replication::{Opened, ReplicaParts, ShardFactory};
 use crate::runtime::CoreRuntime;
 use crate::shard::{ObjectShard, ShardParts};
 
-/// [`ShardFactory::open`].
+/// Calls [`ShardFactory::open`].
 #[inline(never)]
 pub fn replica(
     factory: &ShardFactory<CoreRuntime>,
@@ -25,7 +26,7 @@ pub fn replica(
     factory.open(kind, parts, shard)
 }
 
-/// [`RaftShard::start`].
+/// Calls [`RaftShard::start`].
 #[inline(never)]
 pub fn raft_shard(
     parts: ReplicaParts,
@@ -35,10 +36,10 @@ pub fn raft_shard(
     RaftShard::start(parts, router, options)
 }
 
-/// [`ObjectShard::start`].
+/// Calls [`ObjectShard::start`].
 ///
 /// # Errors
-/// As there.
+/// See [`ObjectShard::start`].
 #[inline(never)]
 pub fn object_shard(parts: ShardParts) -> Result<Arc<ObjectShard<CoreRuntime>>> {
     ObjectShard::start(parts)

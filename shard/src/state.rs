@@ -1,7 +1,7 @@
-//! The state machine: takes a position and commands, gives outcomes and changes.
+//! The state machine: applies the commands at a log position and returns outcomes and changes.
 //!
-//! No clock, no randomness, no I/O but the data layer: time and ids come in with the command, so
-//! every replica that applies the same log holds the same state.
+//! It uses no clock, no randomness and no I/O other than the data layer. Time and ids are part of the
+//! command, so all replicas that apply the same log hold the same state.
 
 pub mod change;
 pub mod command;

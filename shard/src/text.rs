@@ -1,29 +1,29 @@
-//! Text as people save it: UTF-8 with or without a byte-order mark, or UTF-16, as Notepad and PowerShell write it.
-//! Whatever takes a file of text decodes it here.
+//! Decodes text files: UTF-8 with or without a byte-order mark, or UTF-16 as written by Notepad and
+//! PowerShell. All code that reads a text file uses this module.
 
 use std::borrow::Cow;
 
 const UTF_8_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Why bytes are no text.
+/// The error returned for bytes that are not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("is no {encoding} text in line {line}: save it as UTF-8")]
+#[error("is not valid {encoding} text in line {line}: save it as UTF-8")]
 pub struct NoText {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What the bytes seem to be.
+    /// The detected encoding.
     pub encoding: &'static str,
 }
 
-/// The text, without a byte-order mark.
+/// Decodes text and strips the byte-order mark.
 ///
 /// # Errors
-/// With the first line that can't be read: a code page is not guessed.
+/// Reports the first line that cannot be decoded. Legacy code pages are not guessed.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NoText> {
     let unit: Option<fn([u8; 2]) -> u16> = match bytes {
         [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
         [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
-        // Without a mark: what people write for us begins with a character of ASCII.
+        // Without a byte-order mark, assume that the input starts with an ASCII character.
         [1..=255, 0, ..] => Some(u16::from_le_bytes),
         [0, 1..=255, ..] => Some(u16::from_be_bytes),
         _ => None,

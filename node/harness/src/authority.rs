@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
 use crate::Cluster;
 
-/// Signs certificates, and writes them into its directory.
+/// Signs certificates and writes them to its directory.
 #[derive(Debug)]
 pub struct Authority {
     dir: PathBuf,
@@ -15,7 +15,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Writes its certificate to `NAME.pem`.
+    /// Creates an authority and writes its certificate to `NAME.pem`.
     pub fn create(dir: &Path, name: &str) -> Self {
         let (key, mut parameters) = (KeyPair::generate().unwrap(), CertificateParams::default());
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -24,12 +24,12 @@ impl Authority {
         Authority { dir: dir.to_owned(), issuer: Issuer::new(parameters, key) }
     }
 
-    /// Writes `NAME.pem` and `NAME.key`, with this common name, for `127.0.0.1`.
+    /// Writes `NAME.pem` and `NAME.key`: a certificate for `127.0.0.1` with this common name, and its key.
     pub fn sign(&self, name: &str) {
         self.sign_with(name, |_| {});
     }
 
-    /// The same with other parameters.
+    /// Like `sign`, but lets `change` modify the certificate parameters.
     pub fn sign_with(&self, name: &str, change: impl FnOnce(&mut CertificateParams)) {
         let (key, mut parameters) =
             (KeyPair::generate().unwrap(), CertificateParams::new(["127.0.0.1".to_owned()]).unwrap());
@@ -42,8 +42,8 @@ impl Authority {
 }
 
 impl Cluster {
-    /// Gives nodes that do not run yet access control, and `tls` or `quic` at their client ports. Returns the login of an
-    /// administrator.
+    /// Configures access control, and `tls` or `quic` on the client ports, for nodes that are not yet
+    /// running. Returns the login of an administrator.
     pub fn encrypt(&mut self, protocol: &'static str) -> Login {
         let dir = self.dir().to_owned();
         Authority::create(&dir, "ca").sign("node");

@@ -1,5 +1,5 @@
-//! Clocks of processes that can be set or stopped, each by itself: a small library in front of libc's corrects the time by
-//! what a file says. It is compiled with `cc`; where there is none there are no such clocks.
+//! Per-process clocks that can be set or stopped. A small library preloaded before libc adjusts the time by
+//! the offsets in a file. It is compiled with `cc`, so these clocks are unavailable without a compiler.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-/// The file of a process has two numbers: by how many seconds its wall clock is ahead, and by how many nanoseconds its
-/// monotonic clock is behind.
+/// Source of the library. The file of a process holds two numbers: the seconds by which its wall clock is
+/// ahead, and the nanoseconds by which its monotonic clock is behind.
 const SOURCE: &str = include_str!("clock.c");
 const AHEAD_OFFSET: u64 = 0;
 const LOST_OFFSET: u64 = 8;
 
-/// The clocks of some processes.
+/// The clocks of a set of processes.
 #[derive(Debug, Clone)]
 pub struct WallClocks {
     dir: PathBuf,
@@ -23,10 +23,10 @@ pub struct WallClocks {
 }
 
 impl WallClocks {
-    /// Makes the library, in a directory of its own within `dir`.
+    /// Builds the library in a subdirectory of `dir`.
     ///
     /// # Errors
-    /// Where there is no compiler.
+    /// Fails if no compiler is available.
     pub fn create(dir: &Path) -> anyhow::Result<Self> {
         let dir = dir.join("clocks");
         std::fs::create_dir_all(&dir)?;
@@ -39,7 +39,7 @@ impl WallClocks {
         Ok(WallClocks { dir, library })
     }
 
-    /// What the environment of a process needs.
+    /// Returns the environment variables that a process needs.
     pub fn environment(&self, process: usize) -> [(String, String); 2] {
         let text = |path: PathBuf| path.display().to_string();
         [
@@ -48,18 +48,18 @@ impl WallClocks {
         ]
     }
 
-    /// Sets the clock of a process: how many seconds it is ahead of the true time.
+    /// Sets the wall clock of a process `ahead` seconds ahead of the true time.
     ///
     /// # Errors
-    /// When the file can't be written.
+    /// Fails if the file cannot be written.
     pub fn set(&self, process: usize, ahead: i64) -> std::io::Result<()> {
         self.open(process)?.write_all_at(&ahead.to_le_bytes(), AHEAD_OFFSET)
     }
 
-    /// Has the monotonic clock of a frozen process not count this time, as if its machine had been suspended.
+    /// Subtracts `time` from the monotonic clock of a frozen process, as if its machine had been suspended.
     ///
     /// # Errors
-    /// When the file can't be written.
+    /// Fails if the file cannot be written.
     pub fn lose(&self, process: usize, time: Duration) -> std::io::Result<()> {
         let (file, mut lost) = (self.open(process)?, [0; 8]);
         file.read_exact_at(&mut lost, LOST_OFFSET)?;

@@ -9,18 +9,18 @@ use tempfile::TempDir;
 use crate::node::{connect, keep_after_panic};
 use crate::{Node, program, until};
 
-/// How a cluster is set up. Default: three nodes, with one collection on all of them.
+/// The setup of a cluster. The default is three nodes, with one collection replicated on all of them.
 #[derive(Debug, Clone)]
 pub struct Setup {
-    /// How many nodes.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Partitions of `default`.
+    /// Number of partitions of the `default` collection.
     pub partitions: u32,
-    /// Further `--set` of each node.
+    /// Additional `--set` arguments for each node.
     pub settings: Vec<String>,
-    /// Instead of [`program`].
+    /// The binary to run instead of [`program`].
     pub program: Option<PathBuf>,
-    /// A directory that stays, instead of one of its own.
+    /// A persistent directory to use instead of a temporary one.
     pub dir: Option<PathBuf>,
 }
 
@@ -30,12 +30,12 @@ impl Default for Setup {
     }
 }
 
-/// The nodes `odgm-0`, `odgm-1` … of a cluster, by their numbers. The first one makes the cluster.
+/// The nodes `odgm-0`, `odgm-1` … of a cluster, indexed by number. The first node bootstraps the cluster.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: Vec<Node>,
     dir: PathBuf,
-    /// Holds the directory when it is its own.
+    /// Keeps the directory alive if it is temporary.
     own: Option<TempDir>,
 }
 
@@ -54,17 +54,17 @@ impl DerefMut for Cluster {
 }
 
 impl Cluster {
-    /// Nodes that are ready.
+    /// Starts a cluster and waits until its nodes are ready.
     pub fn start(setup: &Setup) -> Self {
         let mut cluster = Self::prepare(setup);
         cluster.restart();
         cluster
     }
 
-    /// Nodes of which none runs yet.
+    /// Prepares a cluster without starting its nodes.
     pub fn prepare(setup: &Setup) -> Self {
         let own = setup.dir.is_none().then(|| tempfile::tempdir().unwrap());
-        let given = || setup.dir.clone().expect("given, when there is none of its own");
+        let given = || setup.dir.clone().expect("setup.dir is set when there is no temporary directory");
         let dir = own.as_ref().map_or_else(given, |own| own.path().to_owned());
         let count = setup.nodes;
         let node = |n: usize| {
@@ -74,7 +74,8 @@ impl Cluster {
         };
         let mut nodes: Vec<Node> = (0..count).map(node).collect();
         for n in 0..count {
-            // Without the node's own: a copy of it has the same settings, and must not connect to the original.
+            // Omit the node's own endpoint: a copy of the node has the same settings and must not connect to
+            // the original.
             let others = |endpoint: fn(&Node) -> &str| {
                 let others = nodes.iter().enumerate().filter(|(other, _)| *other != n);
                 let endpoints: Vec<&str> = others.map(|(_, node)| endpoint(node)).collect();
@@ -96,8 +97,8 @@ impl Cluster {
         Cluster { nodes, dir, own }
     }
 
-    /// A further process with the settings of a node, on its own ports and these data; it does not run yet. The others do
-    /// not know of it.
+    /// Adds a process with the settings of a node, its own ports and this data directory, without starting
+    /// it. The other nodes are not configured to connect to it.
     pub fn add(&mut self, node: usize, data: &Path) -> usize {
         let number = self.len();
         let name = format!("process-{number}");
@@ -106,44 +107,44 @@ impl Cluster {
         number
     }
 
-    /// Starts all nodes, none of which runs, and waits until each is ready.
+    /// Starts all nodes, which must be stopped, and waits until each is ready.
     pub fn restart(&mut self) {
         self.iter_mut().for_each(Node::launch);
         self.iter_mut().for_each(Node::await_ready);
     }
 
-    /// SIGKILL to all that run, before waiting for any.
+    /// Sends SIGKILL to all running nodes before waiting for any of them.
     pub fn kill_all(&mut self) {
         self.iter_mut().for_each(Node::signal_kill);
         self.iter_mut().filter(|node| node.is_started()).for_each(Node::kill);
     }
 
-    /// The directory of all of them.
+    /// Returns the directory that contains all nodes.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Where clients connect to each node.
+    /// Returns the client endpoint of each node.
     pub fn endpoints(&self) -> Vec<String> {
         self.iter().map(|node| node.endpoint().to_owned()).collect()
     }
 
-    /// A client that prefers a node, and falls back to the others.
+    /// Returns a client that prefers one node and falls back to the others.
     pub async fn client(&self, node: usize) -> GridClient {
         let mut endpoints = self.endpoints();
         endpoints.rotate_left(node % self.len());
         connect(endpoints).await
     }
 
-    /// Who serves the first partition of a collection, once somebody does.
+    /// Waits until a node serves the first partition of a collection, and returns its number.
     pub fn await_serving(&self, collection: &str) -> usize {
         let mut serving = None;
-        until(&format!("somebody serves {collection}"), || {
+        until(&format!("a node serves {collection}"), || {
             let is = |node: &Node| node.shard(collection).is_some_and(|shard| shard["role"] == "serving");
             serving = self.iter().position(|node| node.is_started() && is(node));
             serving.is_some()
         });
-        serving.expect("it was waited for")
+        serving.expect("the wait ends only when a node serves")
     }
 }
 

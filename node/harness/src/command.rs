@@ -1,28 +1,29 @@
-//! The program as a script runs it.
+//! Runs the program as a script would.
 
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
-/// The program under test: what the variable `ODGM` names, such as a release binary, or what cargo built with the tests.
+/// Returns the program under test: the path in the `ODGM` variable, such as a release binary, or the binary
+/// that cargo built with the tests.
 pub fn program() -> PathBuf {
     let named = std::env::var_os("ODGM").or_else(|| std::env::var_os("CARGO_BIN_EXE_odgm"));
     named.map_or_else(built, PathBuf::from)
 }
 
-/// Beside the program that runs, or beside the folder `deps` with the tests.
+/// Returns the binary next to the running program, or next to the `deps` directory that holds the tests.
 fn built() -> PathBuf {
     let own = std::env::current_exe().unwrap();
     let folder = own.ancestors().skip(1).find(|folder| !folder.ends_with("deps")).unwrap();
     folder.join("odgm")
 }
 
-/// Runs `odgm` to its end.
+/// Runs `odgm` to completion.
 pub fn odgm(arguments: &[&str]) -> Output {
     odgm_with(arguments, "", &[])
 }
 
-/// Runs `odgm` with this on stdin and these variables.
+/// Runs `odgm` with the given stdin and environment variables.
 pub fn odgm_with(arguments: &[&str], stdin: &str, variables: &[(&str, &str)]) -> Output {
     let mut child = Command::new(program())
         .args(arguments)
@@ -32,17 +33,17 @@ pub fn odgm_with(arguments: &[&str], stdin: &str, variables: &[(&str, &str)]) ->
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
-    // A program that reads no stdin may have closed it.
+    // A program that does not read stdin may have closed it.
     let _ = child.stdin.take().unwrap().write_all(stdin.as_bytes());
     child.wait_with_output().unwrap()
 }
 
-/// What a program wrote to stdout.
+/// Returns the stdout of a program.
 pub fn stdout(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What a program wrote to stderr.
+/// Returns the stderr of a program.
 pub fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }

@@ -1,8 +1,8 @@
-//! Real nodes for the tests and for `odgm-torture`: processes that are killed, frozen and started again, the wires between
-//! them, clocks that can be set, and clients that check every answer.
+//! Real nodes for the tests and for `odgm-torture`: processes that can be killed, frozen and restarted, the
+//! connections between them, adjustable clocks, and clients that check every reply.
 //!
-//! A port or a process that the machine refuses is a panic: no test can go on without it. Processes and wires end when their
-//! value is dropped.
+//! Failure to obtain a port or start a process causes a panic, because no test can continue without it.
+//! Processes and wires are shut down when their value is dropped.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,12 +26,12 @@ pub use wires::{Plane, Wires};
 
 use odgm_shard::object::{CollectionName, ObjectKey};
 
-/// A key such as `alice` or `alice/city`.
+/// Parses a key such as `alice` or `alice/city`.
 pub fn key(text: &str) -> ObjectKey {
     text.parse().unwrap()
 }
 
-/// The name of a collection.
+/// Parses a collection name.
 pub fn collection(name: &str) -> CollectionName {
     CollectionName::parse(name).unwrap()
 }

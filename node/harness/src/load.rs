@@ -1,8 +1,8 @@
-//! Clients that keep a cluster busy, write down every answer, and check all of them.
+//! Clients that put load on a cluster, record every reply, and check all of them.
 //!
-//! Workers read and change a few objects for some seconds, then others; each object's history must then have an order that
-//! explains it. Watchers of each partition must see every change once and in order. At the end everything that there is must
-//! be as the histories ended, through every node.
+//! Workers read and change a few objects for some seconds, then move on to others. The history of each object
+//! must be linearizable. The watchers of each partition must see every change once and in order. At the end,
+//! every node must return the final state of the histories.
 
 mod audit;
 mod connection;
@@ -35,29 +35,29 @@ use self::watcher::Sight;
 use self::worker::Worker;
 use crate::eventually;
 
-/// Watchers of each partition.
+/// Number of watchers per partition.
 const WATCHERS: u32 = 2;
-/// How long a healthy cluster may take to answer all that clients still wait for.
+/// How long a healthy cluster may take to answer all outstanding requests.
 const ENDING: Duration = Duration::from_secs(300);
 
-/// How much the clients do.
+/// The parameters of a load.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
-    /// The collection that they use: of kind `raft`, and empty.
+    /// The collection to use. It must be of kind `raft` and empty.
     pub collection: CollectionName,
-    /// How many partitions it has.
+    /// Number of partitions of the collection.
     pub partitions: u32,
-    /// How many clients write and read.
+    /// Number of clients that write and read.
     pub clients: usize,
-    /// What they do is drawn from this.
+    /// The seed for the clients' random choices.
     pub seed: u64,
-    /// Between two operations of a client, at most.
+    /// Maximum pause between two operations of a client.
     pub pause: Duration,
-    /// How the clients log in.
+    /// The login of the clients.
     pub login: Login,
 }
 
-/// Clients at work.
+/// A running load.
 #[derive(Debug)]
 pub struct Load {
     endpoints: Vec<String>,
@@ -70,39 +70,39 @@ pub struct Load {
     end: watch::Sender<bool>,
 }
 
-/// The figures of a load that has ended. Violations are in the [`Record`].
+/// The statistics of a finished load. Violations are in the [`Record`].
 #[derive(Debug, Default, Serialize)]
 pub struct Summary {
-    /// How often operations of a kind ended how.
+    /// Number of operations by kind and outcome.
     pub operations: BTreeMap<String, BTreeMap<&'static str, u64>>,
-    /// Objects whose history was checked, and their operations.
+    /// Number of objects whose history was checked, and of their operations.
     pub checked: (u64, u64),
-    /// Objects that are there at the end.
+    /// Number of objects that exist at the end.
     pub objects: usize,
-    /// Changes of each partition.
+    /// Number of changes per partition.
     pub revisions: Vec<u64>,
-    /// What the watchers saw.
+    /// Statistics of the watchers.
     pub events: Events,
 }
 
-/// What watchers saw.
+/// Statistics of the watchers.
 #[derive(Debug, Default, Serialize)]
 pub struct Events {
-    /// How many there were.
+    /// Number of watchers.
     pub watchers: usize,
-    /// Events that came as they happened.
+    /// Number of events received live.
     pub live: u64,
-    /// Events that came out of the history.
+    /// Number of events replayed from the history.
     pub replayed: u64,
-    /// How often a watcher came back.
+    /// Number of times a watcher resumed.
     pub resumed: u64,
 }
 
 impl Load {
-    /// Starts the clients of a cluster whose nodes are at these endpoints. The history goes into `dir`.
+    /// Starts the clients against the nodes at these endpoints. The history is written to `dir`.
     ///
     /// # Errors
-    /// When the file can't be made.
+    /// Fails if the history file cannot be created.
     pub fn start(endpoints: Vec<String>, dir: &Path, options: LoadOptions) -> std::io::Result<Self> {
         let LoadOptions { collection, partitions, clients, seed, pause, login } = options;
         let shared = Arc::new(Shared {
@@ -129,31 +129,31 @@ impl Load {
         Ok(Load { endpoints, login, shared, workers, closing, watchers, sights, end })
     }
 
-    /// What the clients share, with their record.
+    /// Returns the state shared by the clients, including their record.
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// How many changes were acknowledged.
+    /// Returns the number of acknowledged changes.
     pub fn acknowledged(&self) -> u64 {
         let outcomes = self.shared.record.outcomes();
         outcomes.iter().filter(|((_, outcome), _)| *outcome == "acknowledged").map(|(_, count)| count).sum()
     }
 
-    /// Waits until so many more changes are acknowledged.
+    /// Waits until `more` additional changes are acknowledged.
     pub async fn await_changes(&self, more: u64) {
         let wanted = self.acknowledged() + more;
-        eventually("clients get on", async || self.acknowledged() >= wanted).await;
+        eventually("clients make progress", async || self.acknowledged() >= wanted).await;
     }
 
-    /// Waits until all that was done so far is read again and checked.
+    /// Waits until all objects used so far have been read again and checked.
     pub async fn await_checked(&self) {
         let (present, mut closed) = (self.shared.workload.present(), self.shared.closed.subscribe());
         let checked = tokio::time::timeout(ENDING, closed.wait_for(|closed| *closed > present)).await;
-        assert!(checked.is_ok(), "the objects of the clients can't be read");
+        assert!(checked.is_ok(), "timed out reading the clients' objects");
     }
 
-    /// Stops the clients, and checks what the cluster holds.
+    /// Stops the clients and checks the contents of the cluster.
     pub async fn finish(mut self) -> Summary {
         let shared = self.shared.clone();
         let record = &shared.record;
@@ -169,8 +169,10 @@ impl Load {
         };
         match tokio::time::timeout(ENDING, ending).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => record.violated(format!("the check of the histories failed: {error}")),
-            Err(_) => record.violated(format!("clients are not answered {ENDING:?} after the end")),
+            Ok(Err(error)) => record.violated(format!("failed to check the histories: {error}")),
+            Err(_) => {
+                record.violated(format!("clients still had no reply {ENDING:?} after the load stopped"))
+            }
         }
         let mut summary = self.read_all().await;
         self.compare_events(&mut summary).await;
@@ -181,12 +183,12 @@ impl Load {
             summary.operations.entry(kind.to_owned()).or_insert_with(BTreeMap::new).insert(outcome, count);
         }
         if let Err(error) = record.flush() {
-            record.violated(format!("the history can't be written: {error}"));
+            record.violated(format!("failed to write the history: {error}"));
         }
         summary
     }
 
-    /// Reads everything through each node: all must give the same.
+    /// Reads everything through each node; all nodes must return the same result.
     async fn read_all(&self) -> Summary {
         let mut summary = Summary::default();
         for (number, endpoint) in self.endpoints.iter().enumerate() {
@@ -195,14 +197,14 @@ impl Load {
                 Ok(told) if number == 0 => (summary.revisions, summary.objects) = told,
                 Ok(told) if told == (summary.revisions.clone(), summary.objects) => {}
                 Ok((revisions, objects)) => {
-                    let told = format!("{endpoint} tells of {objects} objects at {revisions:?}");
+                    let told = format!("{endpoint} reports {objects} objects at {revisions:?}");
                     let before = (summary.objects, &summary.revisions);
-                    self.shared.record.violated(format!("{told}, not of {before:?}"));
+                    self.shared.record.violated(format!("{told}, expected {before:?}"));
                 }
                 Err(error) => {
                     self.shared
                         .record
-                        .violated(format!("what there is can't be read at {endpoint}: {error:#}"));
+                        .violated(format!("failed to read all objects at {endpoint}: {error:#}"));
                 }
             }
             connection.close().await;
@@ -213,7 +215,7 @@ impl Load {
     async fn compare_events(&self, summary: &mut Summary) {
         let record = &self.shared.record;
         summary.revisions.resize(self.shared.workload.partitions as usize, 0);
-        // The comparison below reports the events that are missing then.
+        // On timeout, the comparison below reports the missing events.
         audit::await_sights(&self.sights, &summary.revisions, ENDING).await;
         let (acknowledged, possible) = record.changes();
         summary.events = Events { watchers: self.sights.len(), ..Events::default() };

@@ -1,4 +1,4 @@
-//! A node as a process of its own: started, asked, frozen, killed, and started again on the same ports.
+//! A node in its own process, which can be started, queried, frozen, killed and restarted on the same ports.
 
 use std::fs::OpenOptions;
 use std::io::{Read, Write};
@@ -18,12 +18,12 @@ use tempfile::TempDir;
 use crate::wait::PAUSE;
 use crate::{DEADLINE, odgm_with, program, stderr, stdout, within};
 
-/// How long a node may take to answer over HTTP: one that is frozen never does.
+/// Timeout of an HTTP request. A frozen node never responds.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Lines of a log that say how it ended.
+/// Number of log lines shown to explain how a node exited.
 const LAST_LINES: usize = 30;
 
-/// A node. Killed when it is dropped.
+/// A node process. It is killed on drop.
 #[derive(Debug)]
 pub struct Node {
     /// Used in messages only.
@@ -34,25 +34,25 @@ pub struct Node {
     child: Option<Child>,
     data: PathBuf,
     log: PathBuf,
-    /// Where clients connect.
+    /// The port for clients.
     pub clients: HeldPort,
-    /// The same as an endpoint of zenoh.
+    /// The client port as a zenoh endpoint.
     endpoint: String,
-    /// Where the other nodes connect.
+    /// The port for other nodes.
     pub cluster: HeldPort,
-    /// Where it answers over HTTP.
+    /// The HTTP port.
     pub http: HeldPort,
-    /// Its directory, when it has one to itself.
+    /// The node's temporary directory, if it has its own.
     own: Option<TempDir>,
 }
 
 impl Node {
-    /// A node that is ready, as it is without any configuration.
+    /// Starts a node with the default configuration and waits until it is ready.
     pub fn start() -> Self {
         Self::start_with(None, &[])
     }
 
-    /// The same with a configuration file, and with settings as `odgm start --set` takes them.
+    /// Like `start`, with a configuration file and with settings in the format of `odgm start --set`.
     pub fn start_with(config: Option<&Path>, settings: &[&str]) -> Self {
         let own = tempfile::tempdir().unwrap();
         let (data, log) = (own.path().join("data"), own.path().join("log"));
@@ -64,7 +64,7 @@ impl Node {
         node
     }
 
-    /// A node that does not run yet.
+    /// Prepares a node without starting it.
     pub(crate) fn prepare(name: String, program: PathBuf, data: PathBuf, log: PathBuf) -> Self {
         let [clients, cluster, http] = std::array::from_fn(|_| HeldPort::any());
         let (arguments, environment) = (vec!["start".to_owned()], Vec::new());
@@ -88,7 +88,7 @@ impl Node {
         node
     }
 
-    /// Another process with the settings of this one, on ports of its own.
+    /// Prepares another process with the same settings, on its own ports.
     pub(crate) fn copy(&self, name: String, data: PathBuf, log: PathBuf) -> Self {
         let mut copy = Node::prepare(name, self.program.clone(), data, log);
         (copy.arguments, copy.environment) = (self.arguments.clone(), self.environment.clone());
@@ -103,43 +103,43 @@ impl Node {
         self.set(&format!("http.listen={}", self.http.address()));
     }
 
-    /// A further `--set`, from the next start on.
+    /// Adds a `--set` argument, effective from the next start.
     pub fn set(&mut self, setting: &str) {
         self.arguments.push(format!("--set={setting}"));
     }
 
-    /// Further variables of its environment, from the next start on.
+    /// Adds environment variables, effective from the next start.
     pub fn set_environment(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         self.environment.extend(variables);
     }
 
-    /// Where its data are.
+    /// Returns the data directory.
     pub fn data_dir(&self) -> &Path {
         &self.data
     }
 
-    /// The directory with its data and its log, where a test can put files, too.
+    /// Returns the directory that holds the node's data and log. Tests may also put files there.
     pub fn dir(&self) -> &Path {
         self.log.parent().unwrap()
     }
 
-    /// Where clients connect, as zenoh names it.
+    /// Returns the zenoh endpoint for clients.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// Has clients connect by `tls` or `quic`, from the next start on.
+    /// Makes the client port use `tls` or `quic`, effective from the next start.
     pub fn listen_by(&mut self, protocol: &str) {
         self.endpoint = format!("{protocol}/{}", self.clients.address());
         self.set(&format!("zenoh.listen={}", self.endpoint));
     }
 }
 
-/// Its process.
+/// Process control.
 impl Node {
-    /// Starts the stopped process on its present data.
+    /// Starts the stopped process on its existing data.
     pub fn launch(&mut self) {
-        assert!(self.child.is_none(), "{} runs", self.name);
+        assert!(self.child.is_none(), "{} is already running", self.name);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).envs(self.environment.iter().cloned());
@@ -147,18 +147,18 @@ impl Node {
         self.child = Some(command.spawn().unwrap());
     }
 
-    /// Starts the process, and waits until it is ready.
+    /// Starts the process and waits until it is ready.
     pub fn restart(&mut self) {
         self.launch();
         self.await_ready();
     }
 
-    /// Waits until `/readyz` says yes.
+    /// Waits until `/readyz` reports that the node is ready.
     pub fn await_ready(&mut self) {
         let start = Instant::now();
         while !self.is_ready() {
             if let Some(status) = self.ended() {
-                panic!("{} ended: {status}\n{}", self.name, self.last_log());
+                panic!("{} exited: {status}\n{}", self.name, self.last_log());
             }
             let is_late = start.elapsed() > DEADLINE;
             assert!(
@@ -172,62 +172,62 @@ impl Node {
         }
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("a node that runs");
+        let mut child = self.child.take().expect("the node must be running");
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    /// SIGTERM; its exit code.
+    /// Sends SIGTERM, waits for the process to exit, and returns its exit code.
     pub fn terminate(&mut self) -> Option<i32> {
         self.signal_stop();
-        self.child.take().expect("a node that runs").wait().unwrap().code()
+        self.child.take().expect("the node must be running").wait().unwrap().code()
     }
 
-    /// SIGTERM, without waiting for the end.
+    /// Sends SIGTERM without waiting for the process to exit.
     pub fn signal_stop(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// SIGKILL, without waiting for the end; it may have ended by itself.
+    /// Sends SIGKILL without waiting. The process may already have exited.
     pub(crate) fn signal_kill(&mut self) {
         if let Some(child) = &mut self.child {
             let _ = child.kill();
         }
     }
 
-    /// SIGSTOP: the process keeps its connections and does nothing.
+    /// Sends SIGSTOP: the process keeps its connections but does not run.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
     fn signal(&self, signal: Signal) {
-        let child = self.child.as_ref().expect("a node that runs");
+        let child = self.child.as_ref().expect("the node must be running");
         kill_process(Pid::from_child(child), signal).unwrap();
     }
 
-    /// Whether it was started, and neither killed nor seen to end since.
+    /// Returns whether the process was started and has not been killed or seen to exit since.
     pub fn is_started(&self) -> bool {
         self.child.is_some()
     }
 
-    /// How it ended by itself. Returned once.
+    /// Returns the exit status if the process has exited on its own. The status is returned only once.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().unwrap()?;
         self.child = None;
         Some(status)
     }
 
-    /// Waits until it ends by itself; its exit code.
+    /// Waits until the process exits on its own, and returns its exit code.
     pub fn await_end(&mut self) -> Option<i32> {
         let mut ended = None;
-        let what = format!("{} ends by itself", self.name);
+        let what = format!("{} exits on its own", self.name);
         within(2 * DEADLINE, &what, || {
             ended = self.ended();
             ended.is_some()
@@ -236,14 +236,14 @@ impl Node {
     }
 }
 
-/// What it says.
+/// Status and logs.
 impl Node {
-    /// Whether `/readyz` says yes now.
+    /// Returns whether `/readyz` currently reports that the node is ready.
     pub fn is_ready(&self) -> bool {
         self.fetch("/readyz").starts_with("HTTP/1.1 200")
     }
 
-    /// The answer to an HTTP request; empty while nobody listens, or the process is frozen.
+    /// Returns the response to an HTTP request; empty if the node is not listening or is frozen.
     pub fn fetch(&self, path: &str) -> String {
         let mut reply = String::new();
         if let Ok(mut stream) = TcpStream::connect(self.http.address()) {
@@ -255,35 +255,36 @@ impl Node {
         reply
     }
 
-    /// `/status`; `None` while the node does not answer.
+    /// Returns `/status`, or `None` if the node does not respond.
     pub fn status(&self) -> Option<Value> {
         let reply = self.fetch("/status");
         serde_json::from_str(reply.split_once("\r\n\r\n")?.1).ok()
     }
 
-    /// The replicas that it runs of a collection, as `/status` shows them; none while it does not answer.
+    /// Returns the node's replicas of a collection as shown by `/status`; empty if the node does not respond.
     pub fn shards(&self, collection: &str) -> Vec<Value> {
         let status = self.status().unwrap_or_default();
         let shards = status["shards"].as_array().cloned().unwrap_or_default();
         shards.into_iter().filter(|shard| shard["collection"] == collection).collect()
     }
 
-    /// The first of them.
+    /// Returns the node's first replica of a collection.
     pub fn shard(&self, collection: &str) -> Option<Value> {
         self.shards(collection).into_iter().next()
     }
 
-    /// How many partitions of a collection it serves.
+    /// Returns the number of partitions of a collection that the node serves.
     pub fn served(&self, collection: &str) -> usize {
         self.shards(collection).iter().filter(|shard| shard["role"] == "serving").count()
     }
 
-    /// What it logged, over all its lives.
+    /// Returns the node's log across all restarts.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// What it logged last, and everything since its first panic if it has panicked since its last start.
+    /// Returns the last lines of the log. If the node has panicked since its last start, includes everything
+    /// since the first panic.
     pub fn last_log(&self) -> String {
         let log = self.log();
         let lines: Vec<_> = log.lines().collect();
@@ -293,46 +294,46 @@ impl Node {
         lines[panic.unwrap_or(first)..].join("\n")
     }
 
-    /// Resident memory, in KiB.
+    /// Returns the resident memory, in KiB.
     pub fn resident_kib(&self) -> u64 {
-        let pid = self.child.as_ref().expect("a node that runs").id();
+        let pid = self.child.as_ref().expect("the node must be running").id();
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
         line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or_default()
     }
 }
 
-/// Its clients.
+/// Clients and commands.
 impl Node {
-    /// A client that knows this node alone.
+    /// Returns a client that connects only to this node.
     pub async fn client(&self) -> GridClient {
         connect(vec![self.endpoint().to_owned()]).await
     }
 
-    /// Runs a command against it.
+    /// Runs a command against this node.
     pub fn run(&self, arguments: &[&str]) -> Output {
         self.run_with(arguments, "")
     }
 
-    /// Runs a command against it, with this on stdin.
+    /// Runs a command against this node with the given stdin.
     pub fn run_with(&self, arguments: &[&str], stdin: &str) -> Output {
         let all = [&["--connect", self.endpoint(), "--timeout", "60s"], arguments].concat();
         odgm_with(&all, stdin, &[])
     }
 
-    /// What a command prints that must succeed, without the end of the line.
+    /// Runs a command that must succeed, and returns its stdout without trailing whitespace.
     pub fn done(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert_eq!(output.status.code(), Some(0), "{arguments:?}: {output:?}\n{}", self.last_log());
         stdout(&output).trim_end().to_owned()
     }
 
-    /// The same as JSON.
+    /// Like `done`, but requests and parses JSON output.
     pub fn json(&self, arguments: &[&str]) -> Value {
         serde_json::from_str(&self.done(&[&["-o", "json"], arguments].concat())).unwrap()
     }
 
-    /// What a command says that must be refused.
+    /// Runs a command that must be rejected, and returns its stderr.
     pub fn refused(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
         assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}\n{}", self.last_log());
@@ -344,7 +345,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended by itself.
+            // The process may already have exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -352,7 +353,7 @@ impl Drop for Node {
     }
 }
 
-/// After a panic the directory of the nodes stays, so that its cause can be found.
+/// Keeps the directory of the nodes after a panic, so that the cause can be investigated.
 pub(crate) fn keep_after_panic(own: &mut Option<TempDir>) {
     if std::thread::panicking()
         && let Some(own) = own.take()
@@ -361,7 +362,7 @@ pub(crate) fn keep_after_panic(own: &mut Option<TempDir>) {
     }
 }
 
-/// A client of the first of these endpoints that answers.
+/// Returns a client connected to the first of these endpoints that responds.
 pub(crate) async fn connect(endpoints: Vec<String>) -> GridClient {
     let options = SessionOptions { connect_timeout: Some(DEADLINE), ..SessionOptions::client(endpoints) };
     let session = ZenohSession::open(&options, "test").await.unwrap();

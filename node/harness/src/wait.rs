@@ -1,42 +1,42 @@
-//! Waiting for a state, instead of for a time.
+//! Waits for a condition instead of a fixed time.
 
 use std::time::{Duration, Instant};
 
-/// How long anything may take on a machine that is busy with something else.
+/// The general timeout, long enough for a heavily loaded machine.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-/// The pause between two checks: more of them would slow down what is waited for.
+/// Poll interval. More frequent checks would slow down the awaited work.
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
-/// Blocks until something holds, for [`DEADLINE`] at most.
+/// Blocks until `holds` returns true, for at most [`DEADLINE`].
 ///
 /// # Panics
-/// When it does not hold by then; `what` says what never was.
+/// Panics on timeout; `what` describes the awaited condition.
 #[track_caller]
 pub fn until(what: &str, holds: impl FnMut() -> bool) {
     within(DEADLINE, what, holds);
 }
 
-/// As [`until`], with a limit of its own.
+/// Like [`until`], with a custom timeout.
 ///
 /// # Panics
-/// As [`until`].
+/// See [`until`].
 #[track_caller]
 pub fn within(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
-        assert!(start.elapsed() < limit, "never within {limit:?}: {what}");
+        assert!(start.elapsed() < limit, "timed out after {limit:?} waiting until: {what}");
         std::thread::park_timeout(PAUSE);
     }
 }
 
-/// As [`until`], for what is asked without blocking.
+/// Like [`until`], for an asynchronous condition.
 ///
 /// # Panics
-/// As [`until`].
+/// See [`until`].
 pub async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let start = Instant::now();
     while !holds().await {
-        assert!(start.elapsed() < DEADLINE, "never within {DEADLINE:?}: {what}");
+        assert!(start.elapsed() < DEADLINE, "timed out after {DEADLINE:?} waiting until: {what}");
         tokio::time::sleep(PAUSE).await;
     }
 }

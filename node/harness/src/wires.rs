@@ -1,7 +1,7 @@
-//! The TCP connections between the nodes of a cluster, through this process.
+//! Proxies the TCP connections between the nodes of a cluster through this process.
 //!
-//! Nodes have two kinds: their own links, and the sessions for clients, which form a mesh of their own. Clients connect to a
-//! node directly.
+//! Nodes have two kinds of connections: their cluster links, and their client sessions, which form a separate
+//! mesh. Clients connect to a node directly.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,17 @@ use odgm_transport::tcp_proxy::{TcpProxy, Way};
 
 use crate::Cluster;
 
-/// A kind of connections between nodes.
+/// A kind of connection between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plane {
-    /// Of the nodes' sessions for clients.
+    /// Connections between the nodes' client sessions.
     Clients,
-    /// Of the nodes among themselves.
+    /// The cluster links between the nodes.
     Cluster,
 }
 
-/// The wires between all nodes of a cluster. Those from a node to another one are one [`Way`], whatever their plane.
+/// The wires between all nodes of a cluster. All wires from one node to another form one [`Way`], regardless
+/// of their plane.
 #[derive(Debug)]
 pub struct Wires {
     ways: BTreeMap<(usize, usize), Way>,
@@ -26,10 +27,10 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Lets nodes that do not run yet reach each other through these wires only.
+    /// Configures nodes that are not yet running to reach each other only through these wires.
     ///
     /// # Panics
-    /// Outside of a runtime, which carries them.
+    /// Panics outside a runtime, which is needed to run the proxies.
     pub fn between(cluster: &mut Cluster, planes: &[Plane]) -> Self {
         let count = cluster.len();
         let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
@@ -53,7 +54,7 @@ impl Wires {
                 Plane::Cluster => cluster[from].set(&format!("cluster.peers=[{endpoints}]")),
                 Plane::Clients => {
                     cluster[from].set(&format!("zenoh.connect=[{endpoints}]"));
-                    // Gossip would tell of a way around them.
+                    // Gossip would reveal a direct route that bypasses the proxies.
                     cluster[from].set("zenoh.config={scouting: {gossip: {enabled: false}}}");
                 }
             }
@@ -61,28 +62,28 @@ impl Wires {
         Wires { ways, proxies }
     }
 
-    /// All pairs of a node and another one.
+    /// Returns all ordered pairs of distinct nodes.
     pub fn pairs(&self) -> Vec<(usize, usize)> {
         self.ways.keys().copied().collect()
     }
 
-    /// What leads from a node to another one.
+    /// Returns the path from one node to another.
     pub fn way(&self, pair: (usize, usize)) -> &Way {
         &self.ways[&pair]
     }
 
-    /// Cuts these nodes off from all others: closes what is open, and refuses what is new.
+    /// Cuts these nodes off from all others: closes open connections and refuses new ones.
     pub fn cut_off(&self, nodes: &[usize]) {
         let is_cut = |(from, to): &(usize, usize)| nodes.contains(from) != nodes.contains(to);
         self.ways.iter().filter(|(pair, _)| is_cut(pair)).for_each(|(_, way)| way.close());
     }
 
-    /// Lets everything pass again.
+    /// Lets all traffic pass again.
     pub fn restore(&self) {
         self.ways.values().for_each(Way::restore);
     }
 
-    /// Bytes that passed on a plane, in both directions.
+    /// Returns the bytes transferred on a plane, in both directions.
     pub fn bytes(&self, plane: Plane) -> u64 {
         self.proxies.iter().filter(|(of, _)| *of == plane).map(|(_, proxy)| proxy.bytes()).sum()
     }

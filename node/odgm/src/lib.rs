@@ -1,6 +1,6 @@
 //! odgm for Rust programs.
 //!
-//! A client that repeats what has no answer, until the outcome is known:
+//! A client that retries unanswered requests until the outcome is known:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -17,7 +17,7 @@
 //! }
 //! ```
 //!
-//! A node inside the program:
+//! A node embedded in the program:
 //!
 //! ```no_run
 //! # #[cfg(feature = "node")]
@@ -38,18 +38,19 @@
 //! ```
 
 pub use odgm_shard::client::{
-    Acknowledged, Change, ClientError, ClientOptions, Collection, Event, Found, GridClient, Listed, Lister, Page, Result,
-    Watch,
+    Acknowledged, Change, ClientError, ClientOptions, Collection, Event, Found, GridClient, Listed, Lister,
+    Page, Result, Watch,
 };
 pub use odgm_shard::object;
 pub use odgm_shard::protocol::Code;
 pub use odgm_transport::Session;
 pub use odgm_transport::login::Login;
 
-/// All of the client, with what the short way leaves out: partitions, transactions, indexes, watches that go on by themselves.
+/// The full client API, including what the simple API omits: partitions, transactions, indexes, and watches
+/// that resume automatically.
 pub use odgm_shard::client;
 
-/// A node inside a program.
+/// A node embedded in a program.
 #[cfg(feature = "node")]
 pub mod node {
     pub use odgm_node::config::NodeConfig;

@@ -1,5 +1,5 @@
-//! The file from which zenoh reads names and passwords. It is in memory: no password is written to a disk, and a data
-//! directory that is copied has none.
+//! The file from which zenoh reads user names and passwords. It exists only in memory, so no password is
+//! written to disk or included in a copy of the data directory.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,10 +9,10 @@ use rustix::fs::MemfdFlags;
 
 use crate::config::Password;
 
-/// A name and its password.
+/// A user name and its password.
 pub(super) type Login = (String, Password);
 
-/// Exists as long as this does.
+/// The in-memory file, which exists until this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Dictionary {
     file: File,
@@ -27,7 +27,7 @@ impl Dictionary {
         Ok(Dictionary { file })
     }
 
-    /// Where this process reads it, from its beginning.
+    /// Returns the path at which this process can read the file from its start.
     pub(super) fn path(&self) -> String {
         format!("/proc/self/fd/{}", self.file.as_raw_fd())
     }

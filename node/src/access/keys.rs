@@ -1,7 +1,8 @@
-//! The keys that a grant is for, by what zenoh does with them.
+//! The keys that a grant covers, grouped by zenoh operation.
 //!
-//! A rule holds for a message whose key it includes as a whole: who may read `users` may ask for `odgm/users/**`, and not for
-//! `odgm/**`. No wildcard includes a chunk that begins with `@`, so each plane needs keys of its own.
+//! A rule applies to a message only if it includes the message's entire key: a client that may read `users`
+//! may query `odgm/users/**`, but not `odgm/**`. No wildcard matches a chunk that starts with `@`, so each
+//! plane needs its own keys.
 
 use crate::config::access::ALL;
 use crate::config::{Grant, Permission};
@@ -9,16 +10,17 @@ use crate::config::{Grant, Permission};
 /// Key expressions of a grant.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Keys {
-    /// May be asked.
+    /// Keys that may be queried.
     pub(super) asked: Vec<String>,
-    /// May be put and deleted plainly.
+    /// Keys that allow plain puts and deletes.
     pub(super) put: Vec<String>,
-    /// May be subscribed to.
+    /// Keys that may be subscribed to.
     pub(super) watched: Vec<String>,
-    /// Whose liveliness tokens may be seen.
+    /// Keys whose liveliness tokens are visible.
     pub(super) seen: Vec<String>,
-    /// Which servers and subscribers among the nodes a client may hear of: a declared querier or publisher sends nothing
-    /// before. Nodes declare whole partitions, whatever part of them the grant is for.
+    /// Keys for which a client may learn of the nodes' queryables and subscribers. A declared querier or
+    /// publisher sends nothing until it does. Nodes declare entire partitions, even if the grant covers only
+    /// part of them.
     pub(super) served: Vec<String>,
 }
 
@@ -33,7 +35,7 @@ impl Keys {
 
     fn add(&mut self, root: &str, collection: &str, grant: &Grant) {
         let plane = |chunk: &str| format!("{root}/{chunk}");
-        // All of a collection, or of all collections.
+        // An entire collection, or all collections.
         let whole = |head: &str| match collection {
             ALL => format!("{head}/**"),
             name => format!("{head}/{name}/**"),
@@ -61,7 +63,8 @@ impl Keys {
                 }
                 Permission::Events => {
                     let events = objects(&plane("@ev"));
-                    // Where zenoh-ext's advanced subscribers ask for history, and look for publishers.
+                    // The keys on which zenoh-ext's advanced subscribers query history and discover
+                    // publishers.
                     let history: Vec<_> = events.iter().map(|key| format!("{key}/@adv/**")).collect();
                     self.asked.extend(events.iter().chain(&history).cloned());
                     self.watched.extend(events.into_iter().chain(history.iter().cloned()));
@@ -75,7 +78,8 @@ impl Keys {
                 }
             }
         }
-        // Who may do anything in a collection may know how it is split, and who is there.
+        // Any permission on a collection also allows reading its partitioning and seeing which nodes and
+        // shards are live.
         self.served.extend([plane("@meta/*"), plane("@admin/**")]);
         if collection == ALL {
             self.asked.push(plane("@meta/**"));
@@ -87,7 +91,7 @@ impl Keys {
     }
 }
 
-/// All keys under the root that nodes and clients use.
+/// Returns all keys under the root that nodes and clients use.
 pub(super) fn of_nodes(root: &str) -> Vec<String> {
     let planes = [
         "**",

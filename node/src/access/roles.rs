@@ -1,5 +1,5 @@
-//! `ROOT/@access/*`: tells a client its roles. The node replies with all roles, and zenoh's rules drop the replies for those
-//! that the client does not have.
+//! `ROOT/@access/*`: reports a client's roles to it. The node replies with all roles, and zenoh's rules drop
+//! the replies for roles that the client does not have.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use super::keys;
 use crate::config::AccessOptions;
 
-/// Queries that may wait.
+/// Maximum number of queued queries.
 const QUEUE: usize = 1024;
-/// Queries that are answered at once.
+/// Maximum number of queries answered concurrently.
 const SENDERS: usize = 8;
 
-/// Serves the roles on one session, until the declaration is dropped.
+/// Serves the roles on one session until the declaration is dropped.
 pub(super) fn serve(
     session: &dyn Session,
     keys: &Keys,
@@ -42,7 +42,7 @@ pub(super) fn serve(
     let replies: Arc<[Sample]> = replies.into();
     let (queue, queries) = mpsc::channel(QUEUE);
     tokio::spawn(answer(queries, replies));
-    // A client without an answer sends its requests unchecked.
+    // If the queue is full, drop the query: a client that gets no reply sends its requests unchecked.
     session.serve(&keys.roles(), true, Arc::new(move |query| drop(queue.try_send(query))))
 }
 
@@ -50,7 +50,7 @@ pub(super) fn serve(
 async fn answer(mut queries: mpsc::Receiver<Query>, replies: Arc<[Sample]>) {
     let reply = |query: Query| {
         let replies = replies.clone();
-        // A stream may wait for its client.
+        // Sending on a stream may block on the client.
         let sending = tokio::task::spawn_blocking(move || {
             let (asked, stream) = (query.key.clone(), query.stream());
             let mut matching = replies.iter().filter(|reply| asked.intersects(&reply.key));

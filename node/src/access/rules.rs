@@ -1,14 +1,15 @@
-//! zenoh's rules, made of the roles.
+//! Generates zenoh's access control rules from the roles.
 //!
-//! What is not allowed is denied. A node applies the rules to the connection of each client, for what comes from it (ingress)
-//! and for what goes to it (egress). So a client needs both: to ask for a key, and to get the answers on it.
+//! Anything not allowed is denied. A node applies the rules to each client connection, to both incoming
+//! (ingress) and outgoing (egress) messages. A client therefore needs permission both to query a key and to
+//! receive the replies on it.
 //!
 //! | message | from a client | to a client |
 //! |---|---|---|
-//! | query, reply | asks | is answered |
-//! | put, delete | writes plainly | gets events |
-//! | declare_subscriber | watches | learns who takes its puts |
-//! | declare_queryable | never | learns who answers it |
+//! | query, reply | sends queries | receives replies |
+//! | put, delete | sends plain writes | receives events |
+//! | declare_subscriber | watches | learns who receives its puts |
+//! | declare_queryable | never | learns who answers its queries |
 //! | liveliness tokens | never its own | sees those of the nodes |
 
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use super::aliases::Classes;
 use super::keys::{self, Keys};
 use crate::config::AccessOptions;
 
-/// zenoh's name of what a message does.
+/// A message type, as named by zenoh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Message {
@@ -36,7 +37,7 @@ pub(super) enum Message {
     LivelinessQuery,
 }
 
-/// Where a message goes, as the node sees it.
+/// The direction of a message, from the node's point of view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Flow {
@@ -46,7 +47,7 @@ pub(super) enum Flow {
     Egress,
 }
 
-/// What is allowed.
+/// A rule that allows messages.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Rule {
     id: String,
@@ -58,7 +59,7 @@ pub(super) struct Rule {
 }
 
 impl Rule {
-    /// The key expression by which it allows a message on a key.
+    /// Returns the key expression by which this rule allows a message on a key, if any.
     pub(super) fn allows(&self, flow: Flow, message: Message, key: &odgm_transport::keyexpr) -> Option<&str> {
         let includes = |granted: &&String| {
             odgm_transport::keyexpr::new(granted.as_str()).is_ok_and(|granted| granted.includes(key))
@@ -68,7 +69,7 @@ impl Rule {
     }
 }
 
-/// The rules of one grant of a role.
+/// Returns the rules for one grant of a role.
 pub(super) fn of_grant(root: &str, role: &str, number: usize, grant: &crate::config::Grant) -> Vec<Rule> {
     use Flow::{Egress, Ingress};
     use Message::{
@@ -122,7 +123,8 @@ fn of_nodes(root: &str) -> Rule {
     }
 }
 
-/// Lets the holders of a role see its description, or every login ask for its roles: see [`super::roles`].
+/// Returns the rules that let the holders of a role see its description or, without a role, let every login
+/// query its roles. See [`super::roles`].
 fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
     let rule = |part: &str, flow, message, chunk: String| Rule {
         id: format!("@access/{part}"),
@@ -143,7 +145,7 @@ fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
     }
 }
 
-/// zenoh's `access_control`. `nodes` are the names with which nodes log in.
+/// Returns zenoh's `access_control` configuration. `nodes` are the user names with which nodes log in.
 pub(super) fn access_control(
     root: &str,
     options: &AccessOptions,
@@ -173,7 +175,8 @@ pub(super) fn access_control(
     }
     let anonymous = vec![CERTIFICATE_USER.to_owned()];
     allow("no user".to_owned(), "usernames", anonymous, of_access_plane(root, None));
-    // Behind the relay a certificate shows in the name of the user; on zenoh's own links zenoh sees it.
+    // Behind the relay, a certificate is identified by the suffix of the user name. On zenoh's own links,
+    // zenoh sees the certificate directly.
     for (number, (roles, suffix)) in classes.iter().enumerate() {
         let logins = options.users.keys().map(String::as_str).chain([CERTIFICATE_USER]);
         let names = logins.map(|login| format!("{login}{suffix}")).collect();

@@ -1,4 +1,4 @@
-//! The clients' session of a node with access control.
+//! The client session of a node with access control.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,17 +18,17 @@ use tokio::sync::watch;
 use super::Access;
 use crate::config::NodeConfig;
 
-/// One session of two.
+/// A session composed of two sessions.
 ///
-/// Clients of this node, and the other nodes, connect to `clients`, which lets in who logs in, and follows the rules. With
-/// `others` this node logs in at the other nodes, to serve their clients too.
+/// This node's clients and the other nodes connect to `clients`, which requires a login and enforces the
+/// rules. This node uses `others` to log in to the other nodes, so that it can also serve their clients.
 #[derive(Debug)]
 pub(crate) struct GuardedSession {
     clients: Arc<dyn Session>,
     others: Option<Arc<ZenohSession>>,
 }
 
-/// The same, declared on both sessions.
+/// One declaration made on both sessions.
 #[derive(Debug)]
 struct Declared {
     _everywhere: Vec<Box<dyn Declaration>>,
@@ -50,7 +50,7 @@ impl Publisher for Publishers {
 }
 
 impl GuardedSession {
-    /// Opens the one to the other nodes beside that of the clients; `nodes` is the session between the nodes.
+    /// Opens the session to the other nodes alongside `clients`. `nodes` is the session between the nodes.
     pub(crate) async fn open(
         access: &Access,
         config: &NodeConfig,
@@ -69,15 +69,19 @@ impl GuardedSession {
         options.set("id", nodes.dialer_id().into());
         let login = json!({"user": own.user(), "password": own.password()});
         options.set("transport/auth/usrpwd", login);
-        let others =
-            ZenohSession::open(&options, "others").await.context("opening the session to other nodes")?;
-        anyhow::ensure!(others.locators().is_empty(), "the session to other nodes listens, without rules");
+        let others = ZenohSession::open(&options, "others")
+            .await
+            .context("failed to open the session to other nodes")?;
+        anyhow::ensure!(
+            others.locators().is_empty(),
+            "the session to other nodes must not listen because it has no access rules"
+        );
         nodes.lead(&others);
         Ok(Arc::new(GuardedSession { clients, others: Some(others) }))
     }
 
-    /// Connects to the nodes that appear on the session between the nodes, as far as `zenoh.connect` has a pattern for them.
-    /// Those with lower numbers are dialed from the beginning.
+    /// Connects to the nodes that appear on the session between the nodes, if `zenoh.connect` has a pattern
+    /// for them. Nodes with lower numbers are dialed from startup.
     pub(crate) async fn dial_new_nodes(
         self: Arc<Self>,
         config: NodeConfig,
@@ -98,7 +102,7 @@ impl GuardedSession {
         }
     }
 
-    /// The session with which this node logs in at the others.
+    /// Returns the session with which this node logs in to the other nodes.
     pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
         self.others.clone().map(|others| others as Arc<dyn Session>)
     }
@@ -156,7 +160,7 @@ impl Session for GuardedSession {
         self.everywhere(|session| session.announce(key))
     }
 
-    /// What clients of this node see.
+    /// Watches the liveliness that this node's clients see.
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
         self.clients.watch(key, handler)
     }

@@ -1,26 +1,27 @@
-//! What the rules say of a request, without a node: by the same rules that zenoh gets.
+//! Evaluates a request without a running node, using the same rules that zenoh is given.
 
 use odgm_transport::KeyExpr;
 
 use super::rules::{self, Flow, Message};
 use crate::config::{AccessOptions, Permission};
 
-/// Whether somebody may do something.
+/// The result of an access check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// By one of the grants of a role, counted from 0, which is for these keys.
+    /// Allowed by a grant of a role (counted from 0) that covers these keys.
     Allowed { role: String, grant: usize, keys: String },
-    /// By none of these roles.
+    /// Not allowed by any of these roles.
     Denied { roles: Vec<String> },
-    /// Nobody of this name can log in.
+    /// No user or certificate has this name.
     Unknown,
 }
 
-/// Judges what `name`, a user or the common name of a certificate, wants to do with objects of a collection. `objects` are
-/// the chunks behind the partition; `None` is the whole collection, or a transaction.
+/// Checks whether `name`, a user or the common name of a certificate, has a permission on objects of a
+/// collection. `objects` are the chunks after the partition; `None` means the entire collection or a
+/// transaction.
 ///
 /// # Errors
-/// When the chunks are no key.
+/// Fails if the chunks do not form a valid key.
 pub(crate) fn judge(
     root: &str,
     options: &AccessOptions,

@@ -1,7 +1,7 @@
-//! The data of a simulated replica: the store in memory, with a model of what a crash leaves of it.
+//! Data of a simulated replica: an in-memory store with a model of what survives a crash.
 //!
-//! A batch that was not synced may be lost in a crash, but never one without all that came after it: a prefix
-//! stays, as of a journal. Every state has a hash that does not depend on how it was reached.
+//! An unsynced batch may be lost in a crash, but only together with all later batches: a prefix survives, as
+//! in a journal. Every state has a hash that is independent of how the state was reached.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -19,10 +19,10 @@ use xxhash_rust::xxh3::Xxh3;
 use super::world;
 use crate::state::layout;
 
-/// States behind the last that are remembered, for a crash to choose from.
+/// Number of recent states that are kept for a crash to choose from.
 const REMEMBERED: usize = 32;
 
-/// Called after each change with the hash of the new state and the counters in it.
+/// Called after each change with the hash and the counters of the new state.
 pub(crate) type StateSink = Arc<dyn Fn(u64, layout::Counters) + Send + Sync>;
 
 /// The data of one replica.
@@ -37,7 +37,7 @@ struct Kept {
 }
 
 struct State {
-    /// The first is durable, the others follow it in order.
+    /// Recent states in order; the first is durable.
     views: VecDeque<Box<dyn DataView>>,
     hash: u64,
 }
@@ -48,11 +48,11 @@ impl std::fmt::Debug for CrashingData {
     }
 }
 
-/// What is left of the data of a process that has ended.
+/// The data that survives the exit of a process.
 pub(crate) struct Remains(Vec<u8>);
 
 impl CrashingData {
-    /// Opens what a process left, or nothing.
+    /// Opens the data that a previous process left, or an empty store.
     pub(crate) fn open(remains: Option<&Remains>, sink: StateSink) -> Result<Arc<Self>> {
         let inner = Arc::new(MemoryData::new(1 << 30));
         if let Some(Remains(bytes)) = remains {
@@ -64,19 +64,19 @@ impl CrashingData {
         Ok(Arc::new(CrashingData { inner, kept: Arc::new(Kept { state: Mutex::new(state), sink }) }))
     }
 
-    /// What a loss of power leaves: the durable state, or any later one.
+    /// Returns the data that survives a power loss: the durable state or any later one.
     pub(crate) fn after_power_loss(&self) -> Result<Remains> {
         let state = self.kept.lock();
         let chosen = usize::try_from(world::below(state.views.len() as u64)).unwrap_or(0);
         export(&*state.views[chosen])
     }
 
-    /// What the death of the process leaves: everything.
+    /// Returns the data that survives a process kill, which is all of it.
     pub(crate) fn after_death(&self) -> Result<Remains> {
         export(&*self.inner.view())
     }
 
-    /// The hash of the present state and its counters.
+    /// Returns the hash and the counters of the current state.
     pub(crate) fn fingerprint(&self) -> Result<(u64, layout::Counters)> {
         Ok((self.kept.lock().hash, counters(&*self.inner.view())?))
     }
@@ -121,7 +121,7 @@ impl Kept {
         self.state.lock().unpoisoned()
     }
 
-    /// Everything up to now is durable.
+    /// Marks all states so far as durable.
     fn synced(&self) {
         let mut state = self.lock();
         let last = state.views.len() - 1;
@@ -134,7 +134,7 @@ impl Kept {
         state.hash = hash;
         state.views.push_back(view);
         if state.views.len() > REMEMBERED {
-            // Not the first, which is durable.
+            // Keep the first state, which is durable.
             state.views.remove(1);
         }
         drop(state);

@@ -24,7 +24,7 @@ const SCALE: u64 = 1024;
 pub(super) struct DiskWatch(BTreeMap<u64, DiskReport>);
 
 impl DiskWatch {
-    /// Lets every running node measure its disk and apply the policy.
+    /// Measures the disk of every running node and applies the policy.
     pub(super) fn check(&mut self, nodes: &BTreeMap<u64, Node>) {
         let reports = self.0.clone();
         for node in nodes.values() {
@@ -71,7 +71,7 @@ fn apply(mut policy: DiskPolicy, process: &Process, factory: &Factory) {
         let successors = status.voters.iter().filter(|(_, node)| policy.successors.contains(node));
         let successors: Vec<_> = successors.map(|(replica, _)| *replica).collect();
         if serves && !successors.is_empty() {
-            // One that fails is tried again at the next check.
+            // A failed transfer is retried at the next check.
             drop(SimulatedRuntime::spawn(
                 async move { drop(raft.transfer_leader_to_any(&successors).await) },
             ));

@@ -1,4 +1,4 @@
-//! What the simulation knows of every replica: what was seen at each, and the facts that follow.
+//! The simulation's knowledge of every replica: the observations and the facts derived from them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use super::history::{Answer, Operation};
 use crate::replication::raft::Vote;
 use crate::state::Change;
 
-/// A replica by its place.
+/// The location of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Spot {
     pub(crate) node: u64,
@@ -23,24 +23,24 @@ impl fmt::Display for Spot {
     }
 }
 
-/// A log entry as invariants compare it.
+/// A log entry, reduced to what the invariants compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) term: u64,
     pub(crate) hash: u64,
 }
 
-/// Something that happened at a replica.
+/// An observation at a replica.
 #[derive(Debug)]
 pub(crate) enum Seen {
-    /// A replica found this on its disk.
+    /// A replica started with this state on its disk.
     Started {
         replica: u64,
         vote: Option<Vote>,
         purged: Option<LogPosition>,
         entries: BTreeMap<u64, Stored>,
     },
-    /// The replica was rebuilt: its disk is empty, by order.
+    /// The replica was rebuilt: its disk was wiped deliberately.
     Wiped,
     Voted {
         vote: Vote,
@@ -62,7 +62,7 @@ pub(crate) enum Seen {
         /// The newest position that is stored in a snapshot.
         restorable: Option<u64>,
     },
-    /// The data layer holds the effect of all entries up to here.
+    /// The data layer has applied all entries up to this position.
     Applied {
         position: LogPosition,
         state: u64,
@@ -72,18 +72,19 @@ pub(crate) enum Seen {
     Changed {
         changes: Vec<Change>,
     },
-    /// A replica without a log opens what its disk holds.
+    /// A replica without a log opened the data on its disk.
     Opened,
-    /// The changes of a batch of a divergent replica, own or merged, in its order.
+    /// The changes of a batch of a divergent replica, local or merged, in the replica's order.
     Diverged {
         changes: Vec<Change>,
     },
-    /// A client's operation on a divergent group ended; the stamp is that of the write, or of what was read.
+    /// A client operation on a divergent group finished. The stamp is that of the write or of the value read.
     Stamped {
         operation: Operation,
         time: u64,
     },
-    /// A read barrier passed: what some replica had applied when it began, and what this one has now.
+    /// A read barrier passed. Holds the highest index applied by any replica when the barrier began, and the
+    /// index that this replica has applied now.
     BarrierPassed {
         committed: Option<u64>,
         applied: Option<u64>,
@@ -94,7 +95,7 @@ pub(crate) enum Seen {
         object: String,
         value: Option<String>,
     },
-    /// A client's operation ended.
+    /// A client operation finished.
     Answered {
         operation: Operation,
     },
@@ -102,29 +103,31 @@ pub(crate) enum Seen {
     ReadLocally {
         operation: Operation,
     },
-    /// A client has had no answer for this long; says whether the serving replica was in reach all the time.
+    /// A client has had no reply for `waited`. `reachable` says whether the serving replica was reachable
+    /// throughout.
     Unanswered {
         object: String,
         waited: Duration,
         reachable: bool,
     },
-    /// All is healed and the clocks are right. A client wrote a key for a second, and read it five seconds later.
+    /// After all faults healed and the clocks were corrected, a client wrote a key with a TTL of one second
+    /// and read it five seconds later.
     Lasted {
         written: Answer,
         read: Answer,
     },
-    /// The process ended though nothing was done to it.
+    /// The process exited although no fault was injected into it.
     Failed {
         reason: String,
     },
-    /// All is healed and has had its time: the state that a replica is in.
+    /// The state of a replica after all faults healed and the cluster had time to settle.
     Settled {
         applied: Option<u64>,
         state: u64,
     },
 }
 
-/// What is known of a replica.
+/// The known state of a replica.
 #[derive(Debug, Default)]
 pub(crate) struct Replica {
     pub(crate) replica: u64,
@@ -136,23 +139,23 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    /// Whether it durably holds the entry, or a snapshot that covers it.
+    /// Returns whether the replica durably holds the entry or a snapshot that covers it.
     pub(crate) fn holds_durably(&self, index: u64, term: u64) -> bool {
         self.purged.is_some_and(|purged| index <= purged) || self.durable.get(&index) == Some(&term)
     }
 }
 
-/// What is known of the whole cluster.
+/// The known state of the whole cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// How many replicas a group has.
+    /// Number of replicas per group.
     pub(crate) copies: usize,
     pub(crate) replicas: BTreeMap<Spot, Replica>,
     /// By group and index: the term of each entry that some replica applied.
     pub(crate) committed: BTreeMap<u64, BTreeMap<u64, u64>>,
-    /// By group and revision.
+    /// Committed changes by group and revision.
     pub(crate) ledger: BTreeMap<u64, BTreeMap<u64, Change>>,
-    /// Changes that were committed, or that divergent replicas took in.
+    /// Number of changes that were committed, or accepted by divergent replicas.
     pub(crate) changes: u64,
 }
 
@@ -161,7 +164,7 @@ impl Facts {
         self.committed.get(&group).and_then(|terms| terms.keys().next_back().copied())
     }
 
-    /// Adds what was seen at a replica.
+    /// Records an observation at a replica.
     pub(super) fn learn(&mut self, at: Spot, seen: Seen) {
         let replica = self.replicas.entry(at).or_default();
         match seen {
@@ -176,7 +179,7 @@ impl Facts {
             Seen::Appended { entries } => replica.entries.extend(entries),
             Seen::Durable { entries } => {
                 for (index, entry) in entries {
-                    // It may have been truncated since.
+                    // The entry may have been truncated in the meantime.
                     if replica.entries.get(&index) == Some(&entry) {
                         replica.durable.insert(index, entry.term);
                     }

@@ -1,25 +1,25 @@
-//! The kinds of faults that a run can meet.
+//! The kinds of faults that a run can inject.
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// Messages take long.
+    /// Messages are delayed.
     Latency,
     /// Messages between nodes are lost.
     Loss,
     /// Messages between nodes arrive twice.
     Duplication,
-    /// Messages between nodes overtake each other.
+    /// Messages between nodes are reordered.
     Reordering,
-    /// Two sides do not hear each other.
+    /// Two sets of nodes cannot reach each other.
     Partition,
-    /// One hears the other, and not the other way.
+    /// Messages are blocked in one direction only.
     AsymmetricPartition,
-    /// Two nodes do not hear each other, and everybody else does.
+    /// Two nodes cannot reach each other, but all other nodes can reach both.
     PartialPartition,
-    /// The power goes: what was not synced is lost.
+    /// Power fails and unsynced data is lost.
     PowerLoss,
-    /// The power goes in the midst of a call of the disk: a part of what it writes may stay.
+    /// Power fails during a disk operation, so part of the write may persist.
     TornWrite,
     /// The process is killed.
     Kill,
@@ -31,25 +31,25 @@ pub enum Kind {
     ClockJump,
     /// The clocks of a process run fast or slow.
     ClockDrift,
-    /// A call of the disk fails.
+    /// A disk operation fails.
     DiskError,
     /// No file can grow for a while.
     DiskFull,
-    /// Each fsync takes long.
+    /// Each fsync is slow.
     SlowDisk,
     /// The leader transfers its leadership.
     Transfer,
-    /// A snapshot is taken, and the log purged behind it.
+    /// A snapshot is taken and the log is purged up to it.
     Snapshot,
-    /// A node loses its disk and is rebuilt as another replica.
+    /// A node loses its disk and is rebuilt as a new replica.
     Rebuild,
-    /// A leader loses sight of one follower, and later of all, while the others restart.
+    /// A leader loses contact with one follower and later with all, while the other followers restart.
     LeaderCutOff,
-    /// Wall clocks are an hour off for a while, and are set right: of one node, or of all.
+    /// The wall clocks of one node or of all nodes are off by an hour for a while, then are corrected.
     ClockSet,
-    /// Nobody asks for anything for a while: the groups hibernate.
+    /// No requests are sent for a while, so the groups hibernate.
     Idle,
-    /// The answers to a leader are held back, and arrive after it was cut off.
+    /// The replies to a leader are delayed and arrive after it was cut off.
     HeldAnswers,
     /// The process is frozen, and its monotonic clock stops meanwhile.
     Suspend,

@@ -1,4 +1,4 @@
-//! The faults: what goes wrong in a run, one after the other and on top of each other.
+//! Fault injection. The faults of a run start one after another and may overlap.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use super::{lease_faults, life, restore, world};
 use crate::object::{NodeId, ReplicaId};
 use crate::replication::Role;
 
-/// Nanoseconds.
+/// One hour in nanoseconds.
 const HOUR: i64 = 3_600_000_000_000;
 
 fn ms(low: u64, high: u64) -> Duration {
     Duration::from_millis(world::between(low, high))
 }
 
-/// Lets things go wrong until the moment.
+/// Injects faults until `until`.
 pub(crate) async fn run(cluster: Arc<Cluster>, until: Duration) {
     let kinds = cluster.around.plan.faults.clone();
     set_network(&cluster, &kinds);
@@ -39,7 +39,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, until: Duration) {
     }
 }
 
-/// Lets something run beside, and end what it did before the faults end.
+/// Spawns a background task, which must undo its fault before the fault phase ends.
 fn beside(task: impl Future<Output = ()> + Send + 'static) {
     life::spawn(None, Box::pin(task));
 }
@@ -61,11 +61,11 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
         Kind::TornWrite => cluster.arm(node, kind, Fault::PowerLoss),
         Kind::DiskError => cluster.arm(node, kind, Fault::Io),
         Kind::Kill => {
-            // A supervisor restarts it at once, or somebody does later.
+            // A supervisor restarts the process at once, or an operator does so later.
             let away = if world::one_in(2) { ms(1, 50) } else { ms(50, 2_000) };
             kill(cluster, node, kind, away);
         }
-        // A rate is that of a life: it takes a restart to have another.
+        // The clock rate is fixed for the life of a process, so changing it takes a restart.
         Kind::ClockDrift => kill(cluster, node, kind, ms(1, 100)),
         Kind::KillAll => kill_all(cluster),
         Kind::Pause => pause(cluster, node, until),
@@ -90,7 +90,8 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
     }
 }
 
-/// Cuts the nodes in two, one of them off in one direction, or two of them off from each other.
+/// Splits the nodes into two sides, cuts one node off in one direction, or cuts two nodes off from each
+/// other.
 fn cut(cluster: &Arc<Cluster>, kind: Kind, node: u64, until: Duration) {
     let ways = match kind {
         Kind::AsymmetricPartition => {
@@ -110,9 +111,10 @@ fn cut(cluster: &Arc<Cluster>, kind: Kind, node: u64, until: Duration) {
     block(cluster, kind, ways, until);
 }
 
-/// What a lease must outlast: one follower campaigns since it does not hear the leader, and those that granted the
-/// lease come back from a restart when the leader can no longer be asked. Nothing is written until then, and the upkeep
-/// has noted what was published: whoever lacks an entry is not elected.
+/// Injects a scenario that a lease must withstand: one follower campaigns because it cannot hear the leader,
+/// and the followers that granted the lease come back from a restart when the leader is no longer reachable.
+/// Until then nothing is written, and maintenance has recorded what was published, because a replica that
+/// lacks an entry cannot be elected.
 fn cut_off_leader(cluster: &Arc<Cluster>, until: Duration) {
     let group = world::between(1, cluster.around.plan.shards);
     let (Some((leader, _)), other) = (cluster.serving(group), cluster.any_node()) else { return };
@@ -156,7 +158,7 @@ fn kill_all(cluster: &Arc<Cluster>) {
     cluster.fired(Kind::KillAll);
 }
 
-/// Of any node: they may even come to agree on a wrong time.
+/// Makes the wall clock of any node jump. The nodes may even end up agreeing on a wrong time.
 fn clock_jump(cluster: &Arc<Cluster>, node: u64) {
     let jump = i64::try_from(world::between(1, 120_000)).unwrap_or(0) * 1_000_000;
     let offset = if world::one_in(2) { jump } else { -jump };
@@ -169,7 +171,7 @@ fn clock_jump(cluster: &Arc<Cluster>, node: u64) {
     }
 }
 
-/// Other faults strike meanwhile.
+/// Holds back all requests for a while. Other faults are still injected meanwhile.
 fn idle(cluster: &Arc<Cluster>, until: Duration) {
     if !cluster.hold_requests(true) {
         return;
@@ -184,7 +186,7 @@ fn idle(cluster: &Arc<Cluster>, until: Duration) {
     });
 }
 
-/// What NTP does to a machine whose hardware clock shows another time zone.
+/// Simulates what NTP does to a machine whose hardware clock is set to another time zone.
 fn clock_set(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     let nodes: Vec<u64> =
         if world::one_in(2) { vec![node] } else { (1..=cluster.around.plan.nodes).collect() };
@@ -211,7 +213,7 @@ fn slow_disk(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     let (cluster, span) = (cluster.clone(), ms(50, 2_000));
     beside(async move {
         wait_at_most(span, until).await;
-        // None when the process has ended: the next one has a disk that is not slow.
+        // `None` if the process has exited; the next process starts with a disk of normal speed.
         let _ = set(&cluster, 0);
     });
 }
@@ -228,7 +230,7 @@ fn snapshot(cluster: &Arc<Cluster>, node: u64) {
     });
 }
 
-/// How messages travel from now on.
+/// Chooses the network faults that apply from now on.
 fn set_network(cluster: &Arc<Cluster>, kinds: &[Kind]) {
     let mut faults = Faults { scope: Scope::Publications, ..Faults::default() };
     let has = |kind: Kind| {
@@ -274,11 +276,12 @@ fn block(cluster: &Arc<Cluster>, kind: Kind, ways: Vec<(u64, u64)>, until: Durat
     });
 }
 
-/// The power of a node goes: now, or shortly after it has queued a vote, which is when it matters most.
+/// Cuts the power of a node, either now or shortly after it has queued a vote, which is the most critical
+/// moment.
 async fn power_loss(cluster: &Arc<Cluster>, node: u64) {
     if world::one_in(2) {
         let voted = cluster.around.oracle.next_vote(node);
-        // Nobody may vote in time: then now.
+        // If the node does not vote in time, cut the power anyway.
         let _ = SimulatedRuntime::timeout(ms(10, 1_000), voted).await;
         SimulatedRuntime::sleep(Duration::from_micros(world::between(1, 1_500))).await;
     }
@@ -295,7 +298,7 @@ fn pause(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     });
     let Some(Some(life)) = frozen else { return };
     cluster.fired(Kind::Pause);
-    // What is sent waits in its kernel until the links are given up.
+    // Messages sent to the node wait in its kernel until the links time out.
     let ways = ways(cluster, |from, to| from == node || to == node);
     ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
     let (cluster, span) = (cluster.clone(), ms(50, 3_000));
@@ -331,7 +334,8 @@ async fn transfer(cluster: &Arc<Cluster>) {
     }
 }
 
-/// What an operator does about a node without a disk: another replica, added as a learner, takes the place.
+/// Repairs a node that lost its disk as an operator would: a new replica is added as a learner and replaces
+/// the old one.
 async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
     for group in 1..=cluster.around.plan.shards {
         loop {
@@ -346,10 +350,10 @@ async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
             if votes(new) && !votes(old) && status.role == Role::Serving {
                 break;
             }
-            // Each step may be repeated; what fails now is tried again.
+            // Each step is idempotent; a failed step is retried.
             let _ = running.in_process(raft.add_learner(ReplicaId(new), NodeId(node))).await;
             let progress = raft.progress();
-            // With a vote it may lead itself, in the middle of the change.
+            // Once the new replica is a voter, it may become the leader in the middle of the change.
             let learned = votes(new)
                 || progress.iter().any(|progress| progress.replica == ReplicaId(new) && progress.lag < 50);
             if learned {

@@ -1,10 +1,10 @@
-//! The oracle's record: what clients did to objects and what they were told, as lines of JSON.
+//! The oracle's history: client operations on objects and their results, as JSON lines.
 
 use std::io::{BufRead, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// What a client does.
+/// A client action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
@@ -12,48 +12,48 @@ pub enum Action {
     Put {
         /// The value.
         value: String,
-        /// What must hold.
+        /// The precondition.
         condition: Wanted,
     },
     /// Deletes the object.
     Delete {
-        /// The revision that must hold.
+        /// The required revision.
         if_revision: Option<u64>,
     },
     /// Adds to a number.
     Increment {
-        /// What to add.
+        /// The amount to add.
         by: i64,
     },
     /// Reads, linearizably.
     Read,
 }
 
-/// What must hold for a put.
+/// The precondition of a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Wanted {
-    /// Nothing.
+    /// No precondition.
     Nothing,
     /// The object has this revision.
     Revision(u64),
-    /// It does not exist.
+    /// The object does not exist.
     Absent,
-    /// It exists.
+    /// The object exists.
     Present,
 }
 
-/// What a client was told.
+/// The result that a client received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Answer {
-    /// Nobody could say: it may take effect at any time after its call, or never.
+    /// The outcome is unknown: the operation may take effect at any time after its call, or never.
     Unknown,
-    /// Refused before it was tried: it never takes effect.
+    /// The operation was rejected before execution and never takes effect.
     Refused,
-    /// It took effect.
+    /// The operation took effect.
     Done {
-        /// The object's revision after it.
+        /// The object's revision after the operation.
         revision: u64,
         /// The new value of an increment.
         value: Option<String>,
@@ -65,22 +65,22 @@ pub enum Answer {
         /// The object's revision.
         revision: u64,
     },
-    /// `NOT_FOUND`: of a read, or of a condition.
+    /// `NOT_FOUND`, from a read or a precondition.
     Absent,
     /// `CONFLICT`: the object has this revision, 0 when it does not exist.
     Conflict {
-        /// The present revision.
+        /// The current revision.
         revision: u64,
     },
     /// `EXISTS`.
     Exists {
-        /// The present revision.
+        /// The current revision.
         revision: u64,
     },
 }
 
 impl Answer {
-    /// Whether it says that nothing was changed.
+    /// Returns whether the result guarantees that nothing was changed.
     pub fn refuses(&self) -> bool {
         match self {
             Answer::Refused | Answer::Absent | Answer::Conflict { .. } | Answer::Exists { .. } => true,
@@ -92,24 +92,24 @@ impl Answer {
 /// An operation of a client on one object.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Which client.
+    /// The client's id.
     pub client: u64,
-    /// On what.
+    /// The name of the object.
     pub object: String,
-    /// What it did.
+    /// The requested action.
     pub action: Action,
-    /// When it was called, nanoseconds from the start of the history.
+    /// Time of the call, in nanoseconds since the start of the history.
     pub called: u64,
-    /// When the answer was there; of no meaning for [`Answer::Unknown`].
+    /// Time of the reply; meaningless for [`Answer::Unknown`].
     pub answered: u64,
-    /// What it was told.
+    /// The result.
     pub answer: Answer,
 }
 
-/// Writes a history, an operation a line.
+/// Writes a history, one operation per line.
 ///
 /// # Errors
-/// What the writer answers.
+/// Returns any error of the writer.
 pub fn write(history: &[Operation], into: &mut dyn Write) -> std::io::Result<()> {
     for operation in history {
         serde_json::to_writer(&mut *into, operation)?;
@@ -121,7 +121,7 @@ pub fn write(history: &[Operation], into: &mut dyn Write) -> std::io::Result<()>
 /// Reads a history that [`write()`] wrote; empty lines are skipped.
 ///
 /// # Errors
-/// What the reader answers, and a line that is no operation, with its number.
+/// Returns any error of the reader, or an error with the line number if a line is not a valid operation.
 pub fn read(from: &mut dyn BufRead) -> std::io::Result<Vec<Operation>> {
     let mut history = Vec::new();
     for (number, line) in (1..).zip(from.lines()) {
@@ -137,7 +137,7 @@ pub fn read(from: &mut dyn BufRead) -> std::io::Result<Vec<Operation>> {
     Ok(history)
 }
 
-/// A payload as the history writes it.
+/// Returns a payload as it is written in the history.
 pub(crate) fn text_of(payload: &[u8]) -> String {
     String::from_utf8_lossy(payload).into_owned()
 }

@@ -1,4 +1,4 @@
-//! The invariants: one file a property, each with where it comes from.
+//! The invariants. Each file holds one property and names its source.
 
 mod acknowledged;
 mod availability;
@@ -28,7 +28,7 @@ mod votes;
 
 pub(crate) use self::property::Invariant;
 
-/// All of them.
+/// Returns all invariants.
 pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
     vec![
         Box::<votes::Votes>::default(),

@@ -1,4 +1,4 @@
-//! Faults that a leader's lease must withstand: answers that arrive late, a machine whose clocks stop, and nodes with
+//! Faults that a leader's lease must withstand: late replies, a machine whose clocks stop, and nodes with
 //! different timeouts.
 
 use std::sync::Arc;
@@ -17,13 +17,13 @@ use crate::replication::raft::ReadMode;
 
 type Ways = Vec<(u64, u64)>;
 
-/// Sleeps for a drawn number of milliseconds, but not past `until`.
+/// Sleeps for a random number of milliseconds, but not past `until`.
 async fn pass(low: u64, high: u64, until: Duration) {
     let span = Duration::from_millis(world::between(low, high));
     SimulatedRuntime::sleep(span.min(until.saturating_sub(world::now()))).await;
 }
 
-/// The node that serves some group, with the ways that lead to it and those that lead from it.
+/// Returns the node that serves a random group, with its inbound and outbound links.
 fn leader(cluster: &Cluster) -> Option<(u64, Ways, Ways)> {
     let (leader, _) = cluster.serving(world::between(1, cluster.around.plan.shards))?;
     let others = (1..=cluster.around.plan.nodes).filter(|node| *node != leader);
@@ -35,8 +35,8 @@ fn block(cluster: &Cluster, ways: &[(u64, u64)]) {
     ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
 }
 
-/// The answers to a leader are held back, and soon its own messages too. Shortly before the others elect a new leader, the
-/// held answers of one follower after the other arrive.
+/// Delays the replies to a leader, and soon afterwards its outgoing messages. Shortly before the others elect
+/// a new leader, delivers the delayed replies, one follower at a time.
 pub(super) async fn hold_answers(cluster: &Arc<Cluster>, until: Duration) {
     let Some((_, inbound, outbound)) = leader(cluster) else { return };
     cluster.fired(Kind::HeldAnswers);
@@ -55,12 +55,12 @@ pub(super) async fn hold_answers(cluster: &Arc<Cluster>, until: Duration) {
     cluster.unblock(&outbound);
 }
 
-/// A leader's machine is suspended, and its network comes back some time after it has resumed. Where reads must not depend
-/// on any clock, it is paused like a virtual machine instead: its uptime stops too.
+/// Suspends a leader's machine and restores its network some time after it resumes. If reads must not depend
+/// on any clock, the machine is instead paused like a virtual machine, so its uptime stops as well.
 pub(super) async fn suspend(cluster: &Arc<Cluster>, until: Duration) {
     let Some((leader, inbound, outbound)) = leader(cluster) else { return };
     block(cluster, &inbound);
-    // Some answers are in flight when it stops.
+    // Some replies are in flight when the machine stops.
     pass(0, 30, until).await;
     let life = cluster.with_node(leader, |node| node.process.as_ref().map(|process| process.life.clone()));
     let Some(life) = life.flatten() else { return cluster.unblock(&inbound) };
@@ -81,7 +81,8 @@ pub(super) async fn suspend(cluster: &Arc<Cluster>, until: Duration) {
     life::spawn(None, Box::pin(resume));
 }
 
-/// A leader is cut off from followers that have other timeouts. In half of the cases they restart, and so draw new ones.
+/// Cuts a leader off from followers that have different timeouts. In half of the cases the followers restart
+/// and choose new timeouts.
 pub(super) async fn mix_timing(cluster: &Arc<Cluster>, until: Duration) {
     let Some((_, inbound, outbound)) = leader(cluster) else { return };
     cluster.fired(Kind::MixedTiming);

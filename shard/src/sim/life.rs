@@ -1,8 +1,8 @@
-//! The life of a simulated process: its tasks, its clocks, and how it is frozen and killed.
+//! The lifetime of a simulated process: its tasks, its clocks, and how it is frozen and killed.
 //!
-//! Whatever a task of a life spawns belongs to the same life. Killed, its tasks are dropped where they stand
-//! and none runs again, as a process that was sent SIGKILL; frozen, none is polled until it is thawed.
-//! Tasks without a life are the world's: the network, the clients, the faults.
+//! A task inherits the life of the task that spawns it. When a life is killed, its tasks are dropped
+//! immediately and never run again, as after SIGKILL. While it is frozen, none of its tasks is polled. Tasks
+//! without a life belong to the world: the network, the clients and the faults.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -24,10 +24,10 @@ thread_local! {
     static CURRENT: RefCell<Option<Arc<Life>>> = const { RefCell::new(None) };
 }
 
-/// A process from its start to its end.
+/// A process from start to exit.
 #[derive(Debug)]
 pub(crate) struct Life {
-    /// How fast its clocks run, in millionths of the true rate.
+    /// Clock rate, in millionths of the true rate.
     rate: u64,
     state: Mutex<State>,
     stops: Mutex<Stops>,
@@ -38,7 +38,7 @@ pub(crate) struct Life {
 pub(crate) enum Stopped {
     /// As when a machine sleeps.
     MonotonicClock,
-    /// The uptime too, as when a virtual machine is paused.
+    /// The uptime stops as well, as when a virtual machine is paused.
     AllClocks,
 }
 
@@ -47,12 +47,12 @@ pub(crate) enum Stopped {
 struct Stops {
     monotonic: Duration,
     uptime: Duration,
-    /// The suspension that is in progress, and since when.
+    /// The suspension in progress and its start time.
     present: Option<(Stopped, Duration)>,
 }
 
 impl Stops {
-    /// With the present suspension counted up to now.
+    /// Returns the totals including the current suspension up to now.
     fn until_now(mut self) -> Stops {
         if let Some((stopped, since)) = self.present.take() {
             let span = world::now() - since;
@@ -69,11 +69,11 @@ impl Stops {
 struct State {
     ended: bool,
     frozen: bool,
-    /// How far its wall clock is off, nanoseconds.
+    /// Wall clock offset, in nanoseconds.
     wall_offset: i64,
     next: u64,
     tasks: BTreeMap<u64, Arc<Mutex<Slot>>>,
-    /// Who was to run while it was frozen.
+    /// Wakers of the tasks that became ready while the process was frozen.
     held: Vec<Waker>,
     panics: Vec<String>,
 }
@@ -91,7 +91,8 @@ struct Slot {
 }
 
 impl Life {
-    /// A process whose clocks run at `rate` millionths of the true rate and whose wall clock is off.
+    /// Creates a process whose clocks run at `rate` millionths of the true rate, with the given wall clock
+    /// offset.
     pub(crate) fn new(rate: u64, wall_offset: i64) -> Arc<Self> {
         Arc::new(Life {
             rate,
@@ -100,12 +101,12 @@ impl Life {
         })
     }
 
-    /// The life of the task that runs; `None` in the world's.
+    /// Returns the life of the running task, or `None` in a task of the world.
     pub(crate) fn current() -> Option<Arc<Life>> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Runs a call as one of this life.
+    /// Runs `call` in the context of this life.
     pub(crate) fn enter<T>(self: &Arc<Self>, call: impl FnOnce() -> T) -> T {
         within(Some(self.clone()), call)
     }
@@ -118,7 +119,7 @@ impl Life {
         self.state.lock().unpoisoned().wall_offset
     }
 
-    /// Sets the wall clock.
+    /// Sets the wall clock offset.
     pub(crate) fn set_wall_offset(&self, offset: i64) {
         self.state.lock().unpoisoned().wall_offset = offset;
     }
@@ -127,28 +128,29 @@ impl Life {
         self.state.lock().unpoisoned().frozen
     }
 
-    /// The panics of its tasks so far.
+    /// Takes the panic messages of the tasks so far.
     pub(crate) fn take_panics(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().unpoisoned().panics)
     }
 
-    /// Nothing runs until [`Life::thaw`].
+    /// Stops all tasks until [`Life::thaw`].
     pub(crate) fn freeze(&self) {
         self.state.lock().unpoisoned().frozen = true;
     }
 
-    /// As [`Life::freeze`], and clocks stop. Timers keep the true time, so they may fire early by the process' clock.
+    /// Like [`Life::freeze`], but also stops clocks. Timers follow the true time, so they may fire early by
+    /// the clock of the process.
     pub(crate) fn suspend(&self, stopped: Stopped) {
         self.freeze();
         self.stops.lock().unpoisoned().present.get_or_insert_with(|| (stopped, world::now()));
     }
 
-    /// The true time that its monotonic clock has not counted.
+    /// Returns the true time that the monotonic clock has not counted.
     pub(crate) fn lost_monotonic_time(&self) -> Duration {
         self.stops.lock().unpoisoned().until_now().monotonic
     }
 
-    /// The true time that its uptime has not counted.
+    /// Returns the true time that the uptime has not counted.
     pub(crate) fn lost_uptime(&self) -> Duration {
         self.stops.lock().unpoisoned().until_now().uptime
     }
@@ -166,7 +168,7 @@ impl Life {
         held.into_iter().for_each(Waker::wake);
     }
 
-    /// Drops all tasks. Not called from one of them.
+    /// Drops all tasks. Must not be called from one of them.
     pub(crate) fn kill(self: &Arc<Self>) {
         let tasks = {
             let mut state = self.state.lock().unpoisoned();
@@ -179,7 +181,7 @@ impl Life {
                 let mut slot = slot.lock().unpoisoned();
                 (slot.future.take(), slot.waker.take())
             };
-            // As of this life: what is dropped may spawn, and that must not outlive it.
+            // Drop within this life: a destructor may spawn a task, which must not outlive the process.
             self.enter(|| drop(future));
             if let Some(waker) = waker {
                 waker.wake();
@@ -188,8 +190,8 @@ impl Life {
     }
 }
 
-/// Runs a call with the clocks of a life. The network and the faults call into a process this way: an instant of the world
-/// means nothing to a process whose clock has another rate.
+/// Runs `call` with the clocks of a life. The network and the faults call into a process this way, because an
+/// instant of the world is meaningless to a process whose clock has a different rate.
 pub(crate) fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T {
     let before = CURRENT.replace(life);
     let result = call();
@@ -197,7 +199,7 @@ pub(crate) fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T 
     result
 }
 
-/// Runs a task as one of `life`.
+/// Spawns a task that belongs to `life`.
 pub(crate) fn spawn(life: Option<Arc<Life>>, future: BoxFuture<'static, ()>) {
     let number = world::next_task();
     let slot = Arc::new(Mutex::new(Slot { future: Some(future), waker: None }));
@@ -252,7 +254,7 @@ impl Future for Task {
             Err(panic) => {
                 let words = panic.downcast_ref::<String>().cloned();
                 let words = words.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-                let words = words.unwrap_or_else(|| "a panic without words".to_owned());
+                let words = words.unwrap_or_else(|| "panic without a message".to_owned());
                 match &self.life {
                     Some(life) => life.state.lock().unpoisoned().panics.push(words),
                     None => std::panic::resume_unwind(panic),

@@ -1,41 +1,41 @@
-//! Whether the history of one object is linearizable: the search of Wing and Gong (1993) with Lowe's memory of
-//! configurations that have failed (2017), for a register with conditions, deletes and increments.
+//! Checks whether the history of one object is linearizable. Implements the search of Wing and Gong (1993)
+//! with Lowe's cache of failed configurations (2017), for a register with conditions, deletes and increments.
 //!
-//! Why not a crate: `stateright`'s tester has neither that memory nor operations that may never have happened,
-//! and `todc-utils`' takes complete histories only; in ours a crash leaves operations of unknown outcome, and
-//! a revision in an answer prunes nearly all orders.
+//! Existing crates do not fit: the tester of `stateright` supports neither that cache nor operations that may
+//! never have happened, and that of `todc-utils` accepts only complete histories. Here a crash leaves
+//! operations of unknown outcome, and a revision in a reply prunes nearly all orders.
 
 use std::collections::HashSet;
 
 use super::history::{Action, Answer, Operation, Wanted};
 
-/// Steps after which the search gives up.
+/// Maximum number of search steps.
 const MOST_STEPS: u64 = 3_000_000;
 
-/// What came of it.
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order that explains every answer.
+    /// An order exists that explains every reply.
     Linearizable,
-    /// There is none; where the search came furthest.
+    /// No such order exists. Describes the furthest point that the search reached.
     Violated(String),
-    /// The search gave up.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// The object between two operations.
+/// The state of the object between two operations.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Object {
     value: Option<String>,
-    /// That of the last change; `None` after one whose answer is not known.
+    /// Revision of the last change; `None` after a change whose reply is unknown.
     revision: Option<u64>,
-    /// The greatest revision that is known to have passed.
+    /// The greatest revision known to have been reached.
     floor: u64,
 }
 
-/// Checks the operations of one object, in any order.
+/// Checks the operations of one object, which may be given in any order.
 ///
-/// An operation that was [`Answer::Refused`] is left out: others see to it that it has no effect.
+/// Operations that were [`Answer::Refused`] are skipped; other invariants check that they have no effect.
 pub fn check(history: &[Operation]) -> Verdict {
     let reads_nothing = |operation: &&Operation| {
         let unknown = operation.answer == Answer::Unknown;
@@ -55,11 +55,11 @@ struct Search<'a> {
     taken: Vec<u64>,
     failed: HashSet<(Vec<u64>, Object)>,
     steps: u64,
-    /// The most answered operations that could be ordered, and the state then.
+    /// The greatest number of answered operations that could be ordered, and the state at that point.
     furthest: (usize, String),
 }
 
-/// An operation that was put next, and what to go back to.
+/// An operation chosen as the next one, and the state to restore when backtracking.
 struct Choice {
     index: usize,
     before: Object,
@@ -119,8 +119,8 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// The first operation at or behind `from` that may come next: it was called before any that is left had
-    /// its answer, and its answer fits.
+    /// Returns the first operation at or after `from` that may come next: it was called before any remaining
+    /// operation received its reply, and its own reply is consistent with the object.
     fn next(&mut self, object: &Object, from: usize) -> Option<(usize, Object)> {
         let left = (0..self.operations.len()).filter(|index| !self.is_taken(*index));
         let limit = left.clone().map(|index| end_of(self.operations[index])).min()?;
@@ -141,11 +141,11 @@ impl<'a> Search<'a> {
 
     fn explain(&self, answered: usize) -> String {
         let (done, state) = &self.furthest;
-        format!("no order explains more than {done} of {answered} answers; the state there: {state}")
+        format!("no order explains more than {done} of {answered} replies; state at that point: {state}")
     }
 }
 
-/// The object after an operation; `None` when its answer does not fit.
+/// Returns the object after an operation, or `None` if the reply is inconsistent with it.
 fn step(object: &Object, operation: &Operation) -> Option<Object> {
     let same = || Some(object.clone());
     let present = object.value.is_some();
@@ -210,7 +210,7 @@ fn step(object: &Object, operation: &Operation) -> Option<Object> {
     }
 }
 
-/// The object, when it has this revision or its revision is not known.
+/// Returns the object if it has this revision, or if its revision is unknown and may be this one.
 fn bound(object: &Object, revision: u64) -> Option<Object> {
     match object.revision {
         Some(known) => (known == revision).then(|| object.clone()),
@@ -219,7 +219,7 @@ fn bound(object: &Object, revision: u64) -> Option<Object> {
     }
 }
 
-/// The object, when a condition holds or may hold.
+/// Returns the object if the condition holds or may hold.
 fn allowed(object: &Object, condition: Wanted) -> Option<Object> {
     let present = object.value.is_some();
     match condition {

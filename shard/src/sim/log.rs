@@ -1,4 +1,5 @@
-//! The log of a simulated replica: the real one, stepped, with every call told to the [`Oracle`].
+//! The log of a simulated replica: the real log, driven step by step, with every call reported to the
+//! [`Oracle`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ pub(crate) struct WatchedLog {
     /// Wakes the committer.
     pub(crate) wake: Arc<Notify>,
     pub(crate) oracle: Arc<Oracle>,
-    /// What a purge must leave alone is told by them.
+    /// The snapshots, which determine how far the log may be purged.
     pub(crate) snapshots: Arc<dyn RaftSnapshotStorage>,
 }
 
@@ -36,7 +37,7 @@ fn stored(entry: &LogEntry) -> (u64, Stored) {
 }
 
 impl WatchedLog {
-    /// Tells what the log holds at a start.
+    /// Reports the contents of the log at startup.
     pub(crate) fn tell_start(&self, replica: u64) -> Result<()> {
         let state = self.inner.state();
         let mut entries = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! A simulated node: what outlives its process, and the process that runs, if one does.
+//! A simulated node: the state that outlives its process, and the running process, if any.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,10 +34,10 @@ use crate::replication::raft::{RaftRouter, RaftShardOptions};
 use crate::replication::volume::VolumeGuard;
 use crate::shard::Budget;
 
-/// How long the committer rests when nothing is queued.
+/// How long the committer sleeps when nothing is queued.
 const IDLE: Duration = Duration::from_millis(100);
 
-/// A process.
+/// A simulated process.
 pub(crate) struct Process {
     pub(crate) life: Arc<Life>,
     pub(crate) log: Option<Arc<AppendLog>>,
@@ -45,12 +45,12 @@ pub(crate) struct Process {
     pub(super) factory: Option<Arc<Factory>>,
     pub(super) budget: Arc<Budget>,
     pub(crate) volume: Option<Arc<VolumeGuard>>,
-    /// By group; filled as they start.
+    /// Replicas by group, added as they start.
     shards: Arc<Mutex<BTreeMap<u64, Running>>>,
-    /// The data layers, which are there before their shards.
+    /// The data layers, which exist before their shards.
     pub(crate) data: Arc<Mutex<BTreeMap<u64, Arc<CrashingData>>>>,
     failure: Arc<Mutex<Option<String>>>,
-    /// How much longer an fsync takes, microseconds.
+    /// Additional fsync latency, in microseconds.
     pub(crate) disk_delay: Arc<AtomicU64>,
 }
 
@@ -59,7 +59,7 @@ impl Process {
         self.shards.lock().unpoisoned().clone()
     }
 
-    /// Why the process must end, if it must.
+    /// Returns the reason why the process must exit, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         if let Some(panic) = self.life.take_panics().pop() {
             return Some(format!("a task panicked: {panic}"));
@@ -75,7 +75,8 @@ impl Process {
         stopped.map(|(group, running)| format!("group {group} stopped: {:?}", running.status().failure))
     }
 
-    /// Lets every replica that believes it serves read: whoever is cut off has no client that would.
+    /// Issues a read on every replica that believes it is serving, because no client reaches a replica that
+    /// is cut off.
     pub(crate) fn probe(&self) {
         if !self.life.is_frozen() {
             let shards = self.shards();
@@ -84,7 +85,7 @@ impl Process {
     }
 }
 
-/// A node.
+/// A simulated node.
 pub(crate) struct Node {
     pub(crate) id: u64,
     pub(crate) disk: SimDisk,
@@ -93,11 +94,11 @@ pub(crate) struct Node {
     pub(crate) remains: BTreeMap<u64, Remains>,
     pub(crate) process: Option<Process>,
     pub(crate) wall_offset: i64,
-    /// Something was done to the disk that may end the process.
+    /// Whether a disk fault was injected that may make the process exit.
     pub(crate) tainted: bool,
-    /// Its disk cannot grow.
+    /// Whether the disk is full.
     pub(crate) full: bool,
-    /// The longest election timeout that it has run with, which a node keeps in its data directory.
+    /// The longest election timeout that the node has run with. A real node stores it in its data directory.
     longest_election: Duration,
 }
 
@@ -117,10 +118,10 @@ impl Node {
         }
     }
 
-    /// Starts a process on what the last one left.
+    /// Starts a process on the state that the previous one left.
     pub(crate) fn start(&mut self, around: &Surroundings) {
-        assert!(self.process.is_none(), "a node runs one process");
-        // A clock is at most a twentieth off: leases allow for a tenth between two.
+        assert!(self.process.is_none(), "node already has a running process");
+        // A clock drifts by at most 5%, because leases tolerate 10% between two clocks.
         let drifts = around.plan.faults.contains(&Kind::ClockDrift);
         let rate = if drifts { world::between(950_000, 1_050_000) } else { 1_000_000 };
         let life = Life::new(rate, self.wall_offset);
@@ -139,7 +140,7 @@ impl Node {
         self.tainted = self.full;
         let started = life.enter(|| self.open(&mut process, around));
         if let Err(error) = started {
-            *process.failure.lock().unpoisoned() = Some(format!("the process did not start: {error}"));
+            *process.failure.lock().unpoisoned() = Some(format!("process failed to start: {error}"));
         }
         self.process = Some(process);
     }
@@ -222,7 +223,7 @@ impl Node {
                         shards.lock().unpoisoned().insert(group, running);
                     }
                     Err(error) => {
-                        *failure.lock().unpoisoned() = Some(format!("group {group} did not start: {error}"))
+                        *failure.lock().unpoisoned() = Some(format!("group {group} failed to start: {error}"))
                     }
                 }
             };
@@ -231,12 +232,12 @@ impl Node {
         Ok(())
     }
 
-    /// The options of a process that starts.
+    /// Returns the Raft options for a new process.
     fn raft_options(&mut self, plan: &Plan) -> RaftShardOptions {
         let mut options =
             RaftShardOptions { earlier_election_max: self.longest_election, ..plan.raft.clone() };
         if plan.faults.contains(&Kind::MixedTiming) {
-            // A node with long timeouts seldom wins an election, so the first leader has them.
+            // A node with long timeouts rarely wins an election, so give them to the first leader.
             let is_first_leader = self.id == 1 && self.longest_election.is_zero();
             let timing = match if is_first_leader { 2 } else { world::below(3) } {
                 0 => [50, 200, 300],
@@ -250,14 +251,14 @@ impl Node {
         options
     }
 
-    /// Lets the disk grow by this much from now on, or by anything.
+    /// Limits further growth of the disk to `bytes`; `None` removes the limit.
     pub(crate) fn set_room(&mut self, bytes: Option<u64>) {
         self.full = bytes.is_some();
         self.tainted |= self.full;
         self.disk.set_capacity(bytes.map_or(u64::MAX, |bytes| self.disk.used_bytes() + bytes));
     }
 
-    /// Ends the process; what it had not synced is lost when the power goes, and is not when it is killed.
+    /// Stops the process. Unsynced data is lost on power loss, but survives a kill.
     pub(crate) fn stop(&mut self, around: &Surroundings, power: Power) {
         let Some(process) = self.process.take() else { return };
         around.network.crash(&name(self.id));
@@ -276,7 +277,8 @@ impl Node {
         }
         match power {
             Power::Lost => self.disk.crash(),
-            // Another disk with the same pages: open files and locks of the dead process are not on it.
+            // Fork the disk: the copy has the same pages, but not the open files and locks of the dead
+            // process.
             Power::Kept => self.disk = self.disk.fork(),
         }
         let life = process.life.clone();
@@ -284,10 +286,10 @@ impl Node {
         life.enter(|| drop(process));
     }
 
-    /// Empties the disk; the replicas that come back are others.
+    /// Wipes the disk. The replicas that start afterwards use the id `replica`.
     pub(crate) fn wipe(&mut self, around: &Surroundings, replica: u64) {
         let lost = std::mem::replace(&mut self.disk, SimDisk::new(world::random()));
-        volume::keep_ledger(&lost, &self.disk).expect("a new disk does not fail");
+        volume::keep_ledger(&lost, &self.disk).expect("a new disk has no faults");
         self.full = false;
         self.remains.clear();
         self.replica = replica;
@@ -297,17 +299,17 @@ impl Node {
     }
 }
 
-/// Whether the power goes with the process.
+/// Whether power is lost when the process stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Power {
     Lost,
     Kept,
 }
 
-/// The committer of a log: each fsync takes its time, and what is queued meanwhile shares the next.
+/// Runs the committer of a log. Each fsync takes time, and writes queued meanwhile share the next one.
 async fn commit(log: Arc<AppendLog>, wake: Arc<Notify>, delay: Arc<AtomicU64>) {
     while log.poisoned().is_none() {
-        // Either is a reason to look.
+        // Check the log after either a wakeup or a timeout.
         let _ = SimulatedRuntime::timeout(IDLE, wake.notified()).await;
         loop {
             let micros = world::between(100, 900) + delay.load(Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! The oracle: checks every invariant at every step. The first violation stops the run.
 //!
-//! The simulated logs, data layers and clients tell it what happens.
+//! The simulated logs, data layers and clients report their observations to the oracle.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -14,19 +14,19 @@ use super::facts::{Facts, Seen, Spot};
 use super::invariant::{self, Invariant};
 use super::world;
 
-/// Lines of the trace that are kept.
+/// Maximum number of trace lines kept.
 const TRACE_LINES: usize = 20_000;
 
-/// A property that did not hold.
+/// A violation of an invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant's name.
     pub invariant: &'static str,
-    /// Where it comes from.
+    /// The source of the invariant.
     pub source: &'static str,
-    /// What was seen.
+    /// What was observed.
     pub what: String,
-    /// Virtual time.
+    /// Virtual time of the violation.
     pub after: Duration,
 }
 
@@ -36,7 +36,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Checks the invariants, and keeps the trace.
+/// Checks the invariants and records the trace.
 pub(crate) struct Oracle {
     inner: Mutex<Inner>,
     verbose: bool,
@@ -75,7 +75,7 @@ impl Oracle {
         self.inner.lock().unpoisoned()
     }
 
-    /// Checks every invariant, then adds what was seen to the facts.
+    /// Checks every invariant, then adds the observation to the facts.
     pub(crate) fn see(&self, at: Spot, seen: Seen) {
         let mut inner = self.lock();
         if self.verbose {
@@ -97,7 +97,7 @@ impl Oracle {
         if matches!(seen, Seen::Voted { .. })
             && let Some(waiting) = inner.awaited_votes.remove(&at.node)
         {
-            // The fault may have given up waiting.
+            // The fault may have stopped waiting.
             let _ = waiting.send(());
         }
         inner.facts.learn(at, seen);
@@ -110,7 +110,7 @@ impl Oracle {
         voted
     }
 
-    /// A line of the trace.
+    /// Adds a line to the trace.
     pub(crate) fn note(&self, line: impl FnOnce() -> String) {
         if self.verbose {
             let line = line();
@@ -118,7 +118,7 @@ impl Oracle {
         }
     }
 
-    /// Checks the invariants that need the end of the run.
+    /// Runs the invariant checks for the end of the run.
     pub(crate) fn end(&self) {
         let mut inner = self.lock();
         let Inner { facts, invariants, violation, .. } = &mut *inner;

@@ -1,4 +1,4 @@
-//! What a run does, all of it from its seed.
+//! The plan of a run, derived entirely from its seed.
 
 use std::time::Duration;
 
@@ -10,40 +10,40 @@ use rand::{Rng, SeedableRng};
 
 use super::fault_kind::Kind;
 
-/// A run.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// Everything else follows from it.
+    /// The seed that determines everything else.
     pub seed: u64,
-    /// How many nodes; each group has a replica on each of them.
+    /// Number of nodes; each group has a replica on every node.
     pub nodes: u64,
-    /// The kind of all groups.
+    /// The replication kind of all groups.
     pub kind: Replication,
-    /// How many groups.
+    /// Number of groups.
     pub shards: u64,
-    /// How long faults go on.
+    /// Duration of the fault phase.
     pub unsafe_for: Duration,
-    /// The faults of this run: a part of all, so that each has runs in which it meets few others.
+    /// The fault kinds of this run. It is a subset, so that each kind has runs with few other faults.
     pub faults: Vec<Kind>,
-    /// The mean pause between two faults.
+    /// Mean interval between two faults.
     pub pace: Duration,
-    /// Clients of each group.
+    /// Number of clients per group.
     pub clients: u64,
-    /// Objects of each group, as many counters beside.
+    /// Number of objects per group; there are as many counters in addition.
     pub objects: u64,
-    /// Whether the data outlive the process, as on disk, or not, as in memory.
+    /// Whether the data outlives the process (as on disk) or not (as in memory).
     pub data_outlives: bool,
-    /// How the replicas behave.
+    /// The options of the replicas.
     pub raft: RaftShardOptions,
-    /// A bug to be found.
+    /// A planted bug that the run should detect.
     pub bug: Option<Bug>,
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Returns the plan for a seed.
     pub fn of(seed: u64, bug: Option<Bug>) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x0051_4d00);
-        // Some kinds came later, and leave the seeds as they were that others are recorded by.
+        // These kinds are not drawn from the generator, so that recorded seeds keep their plans.
         let late = |kind: &Kind| {
             matches!(
                 kind,
@@ -59,7 +59,7 @@ impl Plan {
         let early = Kind::ALL.into_iter().filter(|kind| !late(kind));
         let mut faults: Vec<Kind> = early.filter(|_| random.random_bool(0.5)).collect();
         match seed % 8 {
-            // As often as all others together: it takes some luck for a lease to be broken.
+            // As frequent as all other kinds together, because breaking a lease needs rare timing.
             7 => faults.extend(vec![Kind::LeaderCutOff; faults.len() + 1]),
             5 => faults.push(Kind::ClockSet),
             3 | 6 => faults.push(Kind::Idle),
@@ -78,7 +78,7 @@ impl Plan {
         let idles = faults.contains(&Kind::Idle);
         let raft = RaftShardOptions {
             hibernate_after: if idles { Duration::from_millis(20) } else { defaults.hibernate_after },
-            // Where a node has several groups they look for leaders one after the other.
+            // The groups of a node then search for leaders one at a time.
             seekers: if seed.is_multiple_of(4) { 1 } else { defaults.seekers },
             deadline: Duration::from_millis(1_500),
             request_deadline: Duration::from_millis(1_500),
@@ -91,7 +91,7 @@ impl Plan {
             reads: if random.random_bool(0.7) { ReadMode::Lease } else { ReadMode::Index },
             ..defaults
         };
-        // Each takes some three seconds.
+        // Each of these faults takes about three seconds.
         let is_slow = |kind: &Kind| matches!(kind, Kind::LeaderCutOff | Kind::RestoredVolume);
         let longer = Duration::from_secs(if faults.iter().any(is_slow) { 8 } else { 0 });
         Plan {
@@ -110,7 +110,7 @@ impl Plan {
         }
     }
 
-    /// The plan of a seed for groups of another kind: what goes wrong is what they can meet.
+    /// Returns the plan for a seed and a replication kind, with only the faults that apply to that kind.
     pub fn of_kind(kind: Replication, seed: u64) -> Self {
         if kind == Replication::Raft {
             return Plan::of(seed, None);
@@ -131,7 +131,7 @@ impl Plan {
             | Kind::Partition
             | Kind::AsymmetricPartition
             | Kind::PartialPartition => !alone,
-            // What concerns a log, which these kinds have not; its disk is the only one that is simulated.
+            // Faults that need a log, which these kinds lack. Only the disk of the log is simulated.
             Kind::TornWrite
             | Kind::DiskError
             | Kind::DiskFull
@@ -143,7 +143,7 @@ impl Plan {
             | Kind::HeldAnswers
             | Kind::MixedTiming
             | Kind::RestoredVolume
-            // Not drawn, as above.
+            // Not drawn at random, as in `Plan::of`.
             | Kind::ClockSet
             | Kind::Suspend
             | Kind::Idle => false,
@@ -157,7 +157,8 @@ impl Plan {
             faults.push(Kind::Suspend);
         }
         let nodes = if alone { 1 } else { random.random_range(2..=4) };
-        // One group: those who wait for a change of the same links are woken in an order of tokio's own.
+        // Use one group: tokio decides the order in which tasks waiting for a change of the same links are
+        // woken.
         Plan { kind, nodes, shards: 1, faults, data_outlives: true, ..Plan::of(seed, None) }
     }
 }

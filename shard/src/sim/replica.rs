@@ -1,4 +1,4 @@
-//! One replica of a simulated node: how it is started, and what runs of it.
+//! One replica of a simulated node: its startup and its running parts.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,29 +31,31 @@ use crate::{Error, Result};
 
 pub(crate) type Factory = ShardFactory<SimulatedRuntime>;
 
-/// How long a server works on a request: less than a client waits, so that silence means that nobody serves.
+/// Server-side request timeout. It is shorter than the client's, so no reply means that no replica is
+/// serving.
 pub(crate) const SERVER_PATIENCE: Duration = Duration::from_millis(900);
 
-/// How a simulated replica without a log writes.
+/// Returns the write options of a simulated replica without a log.
 pub(crate) fn write_options() -> WriteOptions {
     WriteOptions { deadline: Duration::from_millis(1_500), batch_commands: 16, ..WriteOptions::default() }
 }
 
-/// One replica that runs.
+/// A running replica.
 #[derive(Clone)]
 pub(crate) struct Running {
     replica: Arc<Opened<SimulatedRuntime>>,
-    /// Answers clients for as long as it is held.
+    /// Serves clients until it is dropped.
     pub(super) object: Arc<ObjectShard<SimulatedRuntime>>,
     data: Arc<CrashingData>,
     life: Option<Arc<Life>>,
 }
 
-/// What replicas are equal in when they are: the last index applied, of a group with a log, and a hash.
+/// The state by which replicas are compared: the last applied index (for a group with a log) and a hash.
 pub(crate) type Standing = (Option<u64>, u64);
 
 impl Running {
-    /// Reads from within the process, if it believes that it serves: what is refused is fine.
+    /// Issues a read from within the process if the replica believes it is serving. A rejected read is
+    /// ignored.
     pub(crate) fn probe(&self) {
         if self.status().role == Role::Serving {
             let barrier = self.replica.state.read_barrier();
@@ -73,7 +75,7 @@ impl Running {
         self.replica.state.status().borrow().clone()
     }
 
-    /// What only a replica with a log can do.
+    /// Returns the Raft shard if the replica has a log.
     pub(crate) fn raft(&self) -> Option<&Arc<Shard>> {
         self.replica.raft.as_ref()
     }
@@ -82,7 +84,7 @@ impl Running {
         self.raft().is_some_and(|raft| raft.hibernates())
     }
 
-    /// What it holds; `None` when it cannot be read.
+    /// Returns the replica's state, or `None` if it cannot be read.
     pub(crate) fn standing(&self) -> Option<Standing> {
         match &self.replica.mst {
             Some(mst) => Some((None, xxh3_64(mst.digest().root.as_bytes()))),

@@ -1,4 +1,4 @@
-//! What a run was like, and many of them together.
+//! Reports of single runs, and totals over many runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,44 +7,44 @@ use std::time::Duration;
 use super::fault_kind::Kind;
 use super::oracle::Violation;
 
-/// One run.
+/// The report of one run.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// Its seed.
+    /// The seed of the run.
     pub seed: u64,
-    /// What did not hold.
+    /// The violated invariant, if any.
     pub violation: Option<Violation>,
-    /// How much virtual time passed.
+    /// Elapsed virtual time.
     pub virtual_time: Duration,
-    /// The hash of all that ran, in order: the same for the same seed and binary.
+    /// Hash of the execution order; identical for the same seed and binary.
     pub trace_hash: u64,
-    /// How many steps tasks made.
+    /// Number of task polls.
     pub steps: u64,
-    /// How often each kind of fault struck.
+    /// Number of injected faults by kind.
     pub fired: BTreeMap<Kind, u64>,
-    /// Changes that were committed.
+    /// Number of committed changes.
     pub commits: u64,
-    /// The last lines of the trace, when it was asked for.
+    /// The last lines of the trace, if requested.
     pub trace: Vec<String>,
 }
 
-/// Many runs.
+/// Totals over many runs.
 #[derive(Debug, Clone, Default)]
 pub struct Totals {
-    /// How many.
+    /// Number of runs.
     pub seeds: u64,
-    /// Their virtual time.
+    /// Total virtual time.
     pub virtual_time: Duration,
-    /// How often each kind of fault struck.
+    /// Number of injected faults by kind.
     pub fired: BTreeMap<Kind, u64>,
-    /// Changes that were committed.
+    /// Number of committed changes.
     pub commits: u64,
-    /// The runs in which something did not hold.
+    /// The seed and violation of each failed run.
     pub failures: Vec<(u64, Violation)>,
 }
 
 impl Totals {
-    /// Takes a run in.
+    /// Adds a run.
     pub fn add(&mut self, report: &Report) {
         self.seeds += 1;
         self.virtual_time += report.virtual_time;
@@ -55,7 +55,7 @@ impl Totals {
         self.failures.extend(report.violation.clone().map(|violation| (report.seed, violation)));
     }
 
-    /// Takes other runs in.
+    /// Adds the totals of other runs.
     pub fn merge(&mut self, other: Totals) {
         self.seeds += other.seeds;
         self.virtual_time += other.virtual_time;
@@ -66,7 +66,7 @@ impl Totals {
         self.failures.extend(other.failures);
     }
 
-    /// The kinds of faults that never struck: they prove nothing.
+    /// Returns the fault kinds that were never injected and thus remain untested.
     pub fn silent_kinds(&self) -> Vec<Kind> {
         Kind::ALL.into_iter().filter(|kind| self.fired.get(kind).is_none_or(|count| *count == 0)).collect()
     }

@@ -1,8 +1,9 @@
-//! The fault "a volume is put back": a node starts on an earlier copy of its disk.
+//! The restored-volume fault: a node starts on an earlier copy of its disk.
 //!
-//! The copy is taken while the node runs or is down, and is put back once every other node has stored a later generation
-//! of it. So the restore can be detected, and no acknowledged write may be lost. Most restores come at the worst
-//! moment: only the restored node and the leader had the last writes, and the leader is down.
+//! The copy is taken while the node runs or is down, and is restored once every other node has stored a later
+//! generation of the node. The restore is therefore detectable, and no acknowledged write may be lost. Most
+//! restores happen at the worst moment: only the restored node and the leader had the last writes, and the
+//! leader is down.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,7 +36,7 @@ fn ms(low: u64, high: u64) -> Duration {
     Duration::from_millis(world::between(low, high))
 }
 
-/// Copies the volume of a node, puts the copy back later, and waits until the node has recovered.
+/// Copies the volume of a node, restores the copy later, and waits until the node has recovered.
 pub(super) async fn restore_volume(cluster: Arc<Cluster>, node: u64, until: Duration) {
     if !cluster.begin_restore() {
         return;
@@ -43,7 +44,7 @@ pub(super) async fn restore_volume(cluster: Arc<Cluster>, node: u64, until: Dura
     let outlives = cluster.around.plan.data_outlives;
     if let Some(Some(copy)) = cluster.with_node(node, |node| take_copy(node, outlives)) {
         if world::one_in(2) {
-            // The copy is of an earlier start.
+            // Restart the node, so that the copy dates from an earlier process.
             cluster.crash(node, Power::Kept, ms(1, 100));
         }
         if await_witnesses(&cluster, node, copy.sequence, until).await {
@@ -70,7 +71,7 @@ fn guard(cluster: &Cluster, node: u64) -> Option<Arc<VolumeGuard>> {
     cluster.with_node(node, |node| node.process.as_ref()?.volume.clone())?
 }
 
-/// Waits until every other node has stored a later generation; `false` when the faults end first.
+/// Waits until every other node has stored a later generation. Returns `false` if the fault phase ends first.
 async fn await_witnesses(cluster: &Cluster, node: u64, copied: u64, until: Duration) -> bool {
     let mut unaware: Vec<u64> = (1..=cluster.around.plan.nodes).filter(|other| *other != node).collect();
     while !unaware.is_empty() && world::now() < until {
@@ -81,7 +82,7 @@ async fn await_witnesses(cluster: &Cluster, node: u64, copied: u64, until: Durat
     unaware.is_empty()
 }
 
-/// Cuts off a minority while writes go on, then stops the rest of the majority. Returns the ways that are blocked.
+/// Cuts off a minority while writes continue, then stops the rest of the majority. Returns the blocked links.
 async fn isolate_bystanders(cluster: &Cluster, node: u64, until: Duration) -> Vec<(u64, u64)> {
     let (nodes, leader) = (cluster.around.plan.nodes, cluster.serving(1).map(|(leader, _)| leader));
     let mut others: Vec<u64> = (1..=nodes).filter(|other| *other != node).collect();
@@ -118,7 +119,8 @@ async fn await_recovery(cluster: &Cluster, node: u64) {
         let running = cluster.running(Spot { node, group });
         running.is_some_and(|running| running.raft().is_some_and(|raft| raft.has_caught_up()))
     };
-    // A node that is killed before its ledger says so recovers again. With the next victim it would be a majority.
+    // A node that is killed before its ledger records the recovery recovers again. Together with the next
+    // restored node it would form a majority.
     let is_saved = || guard(cluster, node).is_some_and(|guard| guard.has_saved_recovery());
     while !((1..=cluster.around.plan.shards).all(has_caught_up) && is_saved()) {
         SimulatedRuntime::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! The runtime of a simulated process: openraft's simulated runtime, with the clocks and the end of a
+//! The runtime of a simulated process: openraft's simulated runtime, with the clocks and lifetime of a
 //! [`Life`].
 
 use std::fmt;
@@ -20,18 +20,18 @@ use super::life::{self, Life};
 use super::world;
 use crate::runtime::{Runtime, ntp64};
 
-/// 2026-01-01, seconds since the Unix epoch: when every simulation begins.
+/// Start time of every simulation: 2026-01-01, in seconds since the Unix epoch.
 const BEGINNING: u64 = 1_767_225_600;
 const MILLION: u64 = 1_000_000;
-/// So that a timeout may be taken off an early instant.
+/// Offset of the clocks, so that a timeout can be subtracted from an early instant.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Runs on virtual time, in one thread.
+/// A single-threaded runtime on virtual time.
 #[derive(Debug)]
 pub struct SimulatedRuntime(SimRuntime);
 
 impl SimulatedRuntime {
-    /// A runtime whose world follows from a seed.
+    /// Creates a runtime whose world is determined by `seed`.
     pub fn with_seed(seed: u64) -> Self {
         world::begin(seed);
         SimulatedRuntime(SimRuntime::with_seed(seed))
@@ -47,7 +47,7 @@ fn scaled(duration: Duration, by: u64, of: u64) -> Duration {
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
 }
 
-/// How long a span of this process' clock truly takes; never shorter than it.
+/// Converts a span on the clock of the current process to true time, rounding up.
 fn truly(span: Duration) -> Duration {
     match rate() {
         MILLION => span,
@@ -55,7 +55,7 @@ fn truly(span: Duration) -> Duration {
     }
 }
 
-/// A moment of the monotone clock of a process.
+/// An instant of the monotonic clock of a process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LifeInstant(Duration);
 
@@ -105,7 +105,7 @@ impl Sub for LifeInstant {
     }
 }
 
-/// Waits for a task.
+/// A handle that waits for a task.
 #[derive(Debug)]
 pub struct JoinHandle<T>(oneshot::Receiver<T>);
 
@@ -113,7 +113,7 @@ impl<T> Future for JoinHandle<T> {
     type Output = Result<T, SimJoinError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        // A task that panicked is told by its life.
+        // A panic of the task is reported by its life.
         Pin::new(&mut self.0).poll(context).map_err(|_| SimJoinError::Cancelled)
     }
 }
@@ -134,7 +134,7 @@ impl AsyncRuntime for SimulatedRuntime {
     {
         let (done, result) = oneshot::channel();
         let task = async move {
-            // Whoever let go of the handle does not want it.
+            // If the handle was dropped, the result is not needed.
             let _ = done.send(future.await);
         };
         life::spawn(Life::current(), Box::pin(task));
@@ -210,7 +210,7 @@ impl Runtime for SimulatedRuntime {
         world::random()
     }
 
-    /// Runs to its end even when nobody waits any more, as a thread does.
+    /// Runs to completion even if the caller stops waiting, like a thread.
     async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
         let pause = Duration::from_micros(world::between(1, 200));
         let handle = Self::spawn(async move {
@@ -219,7 +219,8 @@ impl Runtime for SimulatedRuntime {
         });
         match handle.await {
             Ok(value) => value,
-            // It panicked, which its life has noted, or its life is over: then this is never polled again.
+            // Either the call panicked, which its life has recorded, or the life has ended and this future is
+            // never polled again.
             Err(_) => std::future::pending().await,
         }
     }

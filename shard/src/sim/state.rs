@@ -1,4 +1,4 @@
-//! A replica as its object shard sees it, with every read barrier told to the [`Oracle`].
+//! A replica as seen by its object shard, with every read barrier reported to the [`Oracle`].
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::state::{Command, ObjectView, Outcome};
 
 pub(crate) type Shard = RaftShard<SimulatedRuntime>;
 
-/// One replica, watched.
+/// A replica observed by the oracle.
 #[derive(Debug, Clone)]
 pub(crate) struct WatchedState {
     pub(crate) at: Spot,

@@ -1,4 +1,4 @@
-//! What all nodes of a run share.
+//! State shared by all nodes of a run.
 
 use std::sync::Arc;
 
@@ -8,19 +8,19 @@ use super::oracle::Oracle;
 use super::plan::Plan;
 use crate::object::CollectionName;
 
-/// The plan, the networks between the nodes, and who watches them.
+/// The plan, the networks and the oracle.
 #[derive(Clone)]
 pub(crate) struct Surroundings {
     pub(crate) plan: Arc<Plan>,
     pub(crate) oracle: Arc<Oracle>,
-    /// Node to node.
+    /// The network between nodes.
     pub(crate) network: Arc<SimNetwork>,
-    /// Clients to nodes.
+    /// The network between clients and nodes.
     pub(crate) front: Arc<SimNetwork>,
     pub(crate) collection: CollectionName,
 }
 
-/// A node's name on both networks.
+/// Returns the name of a node on both networks.
 pub(crate) fn name(node: u64) -> String {
     format!("n{node}")
 }

@@ -1,4 +1,4 @@
-//! What a simulated node does about restored data directories: the part of the node around its [`VolumeGuard`].
+//! Handling of restored data directories in a simulated node: the node logic around its [`VolumeGuard`].
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::object::GroupId;
 use crate::replication::mst::MstShard;
 use crate::replication::volume::{VolumeGuard, VolumeHost};
 
-/// Where a node keeps its ledger.
+/// The directory of a node's ledger.
 pub(super) const DIR: &str = "/volume";
 /// How often a process checks whether its replicas have started.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,8 +45,8 @@ impl VolumeHost<SimulatedRuntime> for Host {
     }
 }
 
-/// Copies the ledger of a lost disk to the new one. A real node with a new disk gets a new id, so nobody takes it for restored.
-/// A simulated node keeps its id, and would be.
+/// Copies the ledger of a lost disk to the new one. A real node with a new disk gets a new id, so it is not
+/// mistaken for a restored node. A simulated node keeps its id and would be.
 pub(super) fn keep_ledger(lost: &SimDisk, new: &SimDisk) -> odgm_storage::Result<()> {
     let dir = Path::new(DIR);
     new.create_dir_all(dir)?;
@@ -60,8 +60,8 @@ pub(super) fn keep_ledger(lost: &SimDisk, new: &SimDisk) -> odgm_storage::Result
     new.sync_dir(dir)
 }
 
-/// Starts the tasks in the current process, which has the groups 1 to `groups`. Every simulated restore can be detected in
-/// time, so a fork is a failure.
+/// Starts the tasks in the current process, which hosts groups 1 to `groups`. Every simulated restore can be
+/// detected in time, so a fork is a failure.
 pub(super) fn spawn(guard: Arc<VolumeGuard>, host: Host, groups: u64, failure: Arc<Mutex<Option<String>>>) {
     let host = Arc::new(host);
     let (running, node) = (guard.clone(), host.clone());
@@ -102,7 +102,8 @@ async fn recover(guard: &VolumeGuard, replicas: &[Arc<Shard>]) {
             guard.finish_restore(replicas.iter().map(|raft| raft.group()));
             std::future::pending().await
         };
-        // As in a real node: a second restore may be detected during the recovery, and admits no peer until it is handled.
+        // As in a real node, a second restore may be detected during recovery, and no peer is admitted until
+        // it is handled.
         tokio::select! {
             biased;
             () = recovering => {}

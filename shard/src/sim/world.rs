@@ -1,4 +1,4 @@
-//! What one simulated world shares on its thread: its randomness and the hash of all that ran.
+//! Thread-local state of a simulated world: its random generator and the hash of the execution.
 
 use std::cell::Cell;
 
@@ -11,7 +11,7 @@ thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Begins a new world on this thread.
+/// Starts a new world on this thread.
 pub(crate) fn begin(seed: u64) {
     RANDOM.set(seed ^ 0x0D6E_8FEB_8665_9FD9);
     TASKS.set(0);
@@ -19,7 +19,7 @@ pub(crate) fn begin(seed: u64) {
     POLLS.set(0);
 }
 
-/// The next number of the world's own stream (splitmix64).
+/// Returns the next number of the world's random stream (splitmix64).
 pub(crate) fn random() -> u64 {
     let state = RANDOM.get().wrapping_add(0x9E37_79B9_7F4A_7C15);
     RANDOM.set(state);
@@ -29,39 +29,39 @@ pub(crate) fn random() -> u64 {
     x ^ (x >> 31)
 }
 
-/// Below `limit`; 0 when that is 0.
+/// Returns a random number below `limit`, or 0 if `limit` is 0.
 pub(crate) fn below(limit: u64) -> u64 {
     random() % limit.max(1)
 }
 
-/// Within a range.
+/// Returns a random number in `low..=high`.
 pub(crate) fn between(low: u64, high: u64) -> u64 {
     low + below(high.saturating_sub(low) + 1)
 }
 
-/// True once in `n`.
+/// Returns `true` with probability 1/`n`.
 pub(crate) fn one_in(n: u64) -> bool {
     below(n) == 0
 }
 
-/// Numbers the tasks.
+/// Returns the next task number.
 pub(crate) fn next_task() -> u64 {
     TASKS.set(TASKS.get() + 1);
     TASKS.get()
 }
 
-/// True time since the start.
+/// Returns the true time since the start.
 pub(crate) fn now() -> std::time::Duration {
     SimInstant::try_now().map(SimInstant::elapsed_since_start).unwrap_or_default()
 }
 
-/// Notes that a task ran.
+/// Records that a task was polled.
 pub(crate) fn polled(task: u64) {
     POLLS.set(POLLS.get() + 1);
     note(task);
 }
 
-/// Takes something into the hash of the run, with the time.
+/// Mixes a value and the current time into the hash of the run.
 pub(crate) fn note(what: u64) {
     let now = u64::try_from(now().as_nanos()).unwrap_or(u64::MAX);
     let mut hash = HASH.get();
@@ -71,7 +71,7 @@ pub(crate) fn note(what: u64) {
     HASH.set(hash);
 }
 
-/// The hash of all that ran, and how many steps that was.
+/// Returns the hash of the execution and the number of polls.
 pub(crate) fn trace() -> (u64, u64) {
     (HASH.get(), POLLS.get())
 }

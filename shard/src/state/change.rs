@@ -1,4 +1,4 @@
-//! A committed change of one key, as events tell it.
+//! A committed change of one key, as reported by events.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,24 +7,24 @@ use crate::object::{ObjectKey, Value};
 /// What happened to a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
-    /// It has this value now.
+    /// The key was set to this value.
     Put(Value),
-    /// It is gone.
+    /// The key was deleted.
     Delete,
 }
 
-/// One change, with the partition's next revision.
+/// One change, which has the partition's next revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The key that changed.
     pub key: ObjectKey,
-    /// The change's own revision.
+    /// The revision of the change.
     pub revision: u64,
     /// The object's first revision.
     pub created_revision: u64,
-    /// The number of changes of the object, this one included.
+    /// The number of changes to the object, including this one.
     pub version: u64,
-    /// When the key expires, Unix milliseconds; 0 is never.
+    /// Expiry time of the key in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
     /// The commit time, NTP64; unique and increasing within the partition.
     pub time: u64,

@@ -1,4 +1,4 @@
-//! Commands: the only things that change state. And what becomes of them.
+//! Commands, which are the only way to change state, and their outcomes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::state::{Due, Exceeded, Settings, Share};
 
-/// What must hold for a put.
+/// The precondition of a put.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Condition {
-    /// Nothing.
+    /// No precondition.
     #[default]
     None,
-    /// The object's revision is this one.
+    /// The object has this revision.
     Revision(u64),
     /// The key has no value.
     Absent,
@@ -23,9 +23,9 @@ pub enum Condition {
 /// One check of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// The key looked at.
+    /// The key to check.
     pub key: ObjectKey,
-    /// What must hold.
+    /// The required condition.
     pub kind: CheckKind,
 }
 
@@ -49,9 +49,9 @@ pub enum Step {
     Put {
         /// The key.
         key: ObjectKey,
-        /// Its value.
+        /// The value.
         value: Value,
-        /// Its time to live, milliseconds.
+        /// The time to live, in milliseconds.
         ttl_ms: Option<u64>,
     },
     /// Deletes an object with its entries, or one entry.
@@ -63,7 +63,7 @@ pub enum Step {
     Increment {
         /// The key.
         key: ObjectKey,
-        /// What to add.
+        /// The amount to add.
         by: i64,
     },
 }
@@ -75,113 +75,114 @@ pub enum Operation {
     Put {
         /// The key.
         key: ObjectKey,
-        /// Its value.
+        /// The value.
         value: Value,
-        /// Its time to live, milliseconds.
+        /// The time to live, in milliseconds.
         ttl_ms: Option<u64>,
-        /// What must hold.
+        /// The precondition.
         condition: Condition,
     },
-    /// Deletes an object with its entries, or one entry; absent is fine.
+    /// Deletes an object with its entries, or one entry. Succeeds if the key is absent.
     Delete {
         /// The key.
         key: ObjectKey,
-        /// The object's revision that must hold.
+        /// The required revision of the object.
         if_revision: Option<u64>,
     },
-    /// Adds to a decimal integer kept as text; absent is 0.
+    /// Adds to a decimal integer stored as text. An absent key counts as 0.
     Increment {
         /// The key.
         key: ObjectKey,
-        /// What to add.
+        /// The amount to add.
         by: i64,
     },
-    /// All or nothing over objects of the partition. No key is touched twice in a branch: checked
-    /// when parsed.
+    /// An atomic transaction over objects of the partition. The parser ensures that no key appears twice in a
+    /// branch.
     Txn {
-        /// All must hold for `then`, else `otherwise` runs.
+        /// If all checks hold, `then` runs; if not, `otherwise` runs.
         checks: Vec<Check>,
-        /// The branch when all hold.
+        /// The steps to run if all checks hold.
         then: Vec<Step>,
-        /// The branch when one does not.
+        /// The steps to run if a check fails.
         otherwise: Vec<Step>,
     },
-    /// Gives a value a new time to live, or none: a put of the unchanged value.
+    /// Sets or clears the time to live of a value. Equivalent to a put of the unchanged value.
     Touch {
         /// The key.
         key: ObjectKey,
-        /// Its time to live from now on, milliseconds; `None` is for ever.
+        /// The time to live from now, in milliseconds; `None` means no expiry.
         ttl_ms: Option<u64>,
     },
-    /// What the serving replica asks for by itself; no client can.
+    /// Maintenance proposed by the serving replica. Clients cannot request it.
     Upkeep(Upkeep),
 }
 
-/// The work that time brings. It is proposed like any command, so that all replicas do it at the same
-/// place of the log, and is decided there: what is not due by log time, or changed since, stays.
+/// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
+/// position. It is evaluated there: anything that is not due by log time, or has changed since, is left
+/// alone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Upkeep {
-    /// Delete keys whose time is over.
+    /// Delete expired keys.
     Expire(Vec<Due>),
-    /// Remove history that is not retained any more, a bounded part of it.
+    /// Remove a bounded part of the history that is no longer retained.
     Sweep,
     /// Changes up to this revision were published.
     Published(u64),
-    /// The collection is described otherwise now.
+    /// The settings of the collection changed.
     Configure(Settings),
-    /// Take the next objects into an index that is being built, or out of one that is being dropped.
+    /// Add the next objects to an index that is being built, or remove them from one that is being dropped.
     IndexStep,
-    /// From now on records that are written together share a row. Only when all nodes read
+    /// From now on, records that are written together share a row. Requires that all nodes read
     /// [`COMBINED_ROWS`](crate::cluster::program::COMBINED_ROWS).
     CombineRows,
-    /// From now on a command that would exceed this share is refused, and a large object is deleted in steps. Only when all
-    /// nodes read [`BOUNDED_COMMANDS`](crate::cluster::program::BOUNDED_COMMANDS).
+    /// From now on, a command that would exceed this share is rejected, and a large object is deleted in
+    /// steps. Requires that all nodes read [`BOUNDED_COMMANDS`](crate::cluster::program::BOUNDED_COMMANDS).
     Limit(Share),
     /// Remove the next entries of deleted objects.
     RemoveEntries,
 }
 
-/// A command as a client gave it.
+/// A command as submitted by a client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The request id: a repeat gets the first answer.
+    /// The request id. A retry gets the outcome of the first attempt.
     pub rid: Option<Bytes>,
-    /// What to do.
+    /// The operation to run.
     pub operation: Operation,
 }
 
-/// Commands that travel and are applied together, in order: the payload of one log entry.
+/// Commands that are replicated and applied together, in order: the payload of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
-    /// The time when it was proposed, NTP64; 0 is not known. Log time is the greatest seen so far.
+    /// The proposal time, NTP64; 0 means unknown. Log time is the greatest such time so far.
     pub time: u64,
-    /// How long answers are remembered by request id, milliseconds.
+    /// How long outcomes are remembered by request id, in milliseconds.
     pub rid_window_ms: u64,
     /// The commands.
     pub commands: Vec<Command>,
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It was applied (a delete of what is absent too).
+    /// The command was applied. This includes the delete of an absent key.
     Done(Done),
     /// A transaction was applied.
     Txn(TxnDone),
-    /// Its condition does not hold; nothing changed.
+    /// The command was rejected; nothing changed.
     Refused(Refusal),
 }
 
-/// The numbers of an applied command.
+/// The result of an applied command.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Done {
-    /// The object's revision after it; the partition's present one when nothing changed.
+    /// The object's revision after the command, or the partition's current revision if nothing changed.
     pub revision: u64,
-    /// The object's first revision, 0 when it does not exist now and did not before.
+    /// The object's first revision; 0 if the object existed neither before nor after the command.
     pub created_revision: u64,
-    /// The object's count of changes.
+    /// The number of changes to the object.
     pub version: u64,
-    /// When the key expires, Unix milliseconds; 0 is never.
+    /// Expiry time of the key in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
     /// The commit time, NTP64.
     pub time: u64,
@@ -189,59 +190,59 @@ pub struct Done {
     pub value: Option<Bytes>,
 }
 
-/// What a transaction did.
+/// The result of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnDone {
-    /// All checks held.
+    /// Whether all checks held.
     pub then: bool,
-    /// The last revision taken, or the partition's present one.
+    /// The last revision assigned, or the partition's current revision.
     pub revision: u64,
     /// The commit time, NTP64.
     pub time: u64,
-    /// One for each step of the branch.
+    /// One result per step of the branch.
     pub results: Vec<StepDone>,
 }
 
-/// What one step did.
+/// The result of one step.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StepDone {
-    /// The object the step was for.
+    /// The object of the step.
     pub object: ObjectId,
-    /// The object's numbers after it, and an increment's value.
+    /// The object's metadata after the step, and the new value of an increment.
     pub done: Done,
 }
 
-/// Why the state machine refused; remembered by request id like a success.
+/// The reason why the state machine rejected a command. Remembered by request id, like a success.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
     /// The key has no value.
     NotFound {
-        /// How many entries the object has.
+        /// The number of entries of the object.
         entries: u64,
     },
-    /// The key has a value already.
+    /// The key already has a value.
     Exists {
         /// The object's revision.
         revision: u64,
     },
-    /// The object has another revision.
+    /// The object has a different revision.
     Conflict {
-        /// The present one; 0 when it does not exist.
+        /// The current revision; 0 if the object does not exist.
         revision: u64,
     },
-    /// An increment of what is no decimal i64, or one that would overflow.
+    /// The value to increment is not a decimal i64, or the sum would overflow.
     BadIncrement {
-        /// What is wrong, in words.
+        /// A description of the problem.
         reason: String,
     },
-    /// The request id was used for another command.
+    /// The request id was already used for a different command.
     RidReused,
-    /// The partition would exceed its share of a quota. Not remembered: a repeat may succeed.
+    /// The partition would exceed its share of a quota. Not remembered, because a retry may succeed.
     Quota(Exceeded),
 }
 
 impl Operation {
-    /// Whether it may set a value.
+    /// Returns whether the operation may set a value.
     pub fn may_add(&self) -> bool {
         match self {
             Operation::Put { .. } | Operation::Increment { .. } | Operation::Touch { .. } => true,

@@ -3,8 +3,8 @@
 //! One log entry removes a bounded number of entries. When an object has more, its delete removes the head and leaves a
 //! [`Deletion`]. The remaining entries are invisible from then on, and later commands remove them, each with its event.
 //!
-//! The object may be created again meanwhile. Commit times increase, so an entry belongs to the deleted object exactly
-//! when it is not younger than the deletion.
+//! The object may be created again meanwhile. Commit times increase, so an entry belongs to the deleted
+//! object exactly when it is not newer than the deletion.
 
 use std::ops::Bound;
 
@@ -18,51 +18,54 @@ use crate::{Error, Result};
 
 const PREFIX: &[u8] = b"deletion/";
 
-/// What is left to do of the delete of an object.
+/// The remaining work of an object's delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Deletion {
     /// The partition's last commit time before the delete, NTP64.
     pub(crate) time: u64,
-    /// No deleted entry is left up to this name.
+    /// All deleted entries up to this name have been removed.
     pub(crate) after: Option<EntryName>,
     /// The first revision of the deleted object, for its events.
     pub(crate) created_revision: u64,
-    /// Its count of changes so far.
+    /// The number of changes to the deleted object so far.
     pub(crate) version: u64,
-    /// The event for its own value is still to come. The value itself is gone.
+    /// Whether the delete event for the object's own value is still pending. The value itself is already
+    /// removed.
     pub(crate) owes_value_event: bool,
-    /// The head still counts the deleted entries, and commands find them. Divergent replicas delete in this way: there
-    /// `time` is that of the deletion's stamp, and newer entries outlive it.
+    /// Whether the head still counts the deleted entries and commands still see them. Divergent replicas
+    /// delete this way: `time` is then the time of the deletion's stamp, and newer entries survive.
     pub(crate) is_in_head: bool,
 }
 
 impl Deletion {
-    /// Whether an entry with this commit time was deleted.
+    /// Returns whether an entry with this commit time was deleted.
     pub(crate) fn covers(&self, time: u64) -> bool {
         time <= self.time
     }
 
-    /// Whether it was deleted and is no part of its object any more.
+    /// Returns whether an entry with this commit time was deleted and is no longer part of its object.
     pub(crate) fn has_detached(&self, time: u64) -> bool {
         !self.is_in_head && self.covers(time)
     }
 }
 
-/// How much the deletes of objects may still remove.
+/// The amount that object deletes may still remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RemovalBudget {
     pub(crate) entries: u64,
-    /// Bytes of values: each one is read for its size and its deadline.
+    /// Bytes of values. Each value is read for its size and deadline.
     pub(crate) bytes: u64,
 }
 
 impl RemovalBudget {
-    /// For all commands of one log entry. Replicas must agree on it: another value needs a new format.
+    /// The budget for all commands of one log entry. Replicas must agree on it, so changing it requires a new
+    /// format.
     pub(crate) const LOG_ENTRY: Self = RemovalBudget { entries: 10_000, bytes: 32 << 20 };
-    /// For one [`Upkeep::RemoveEntries`](crate::state::Upkeep::RemoveEntries); fixed in the same way.
+    /// The budget for one [`Upkeep::RemoveEntries`](crate::state::Upkeep::RemoveEntries). Changing it also
+    /// requires a new format.
     pub(crate) const STEP: Self = RemovalBudget { entries: 2_000, bytes: 8 << 20 };
 
-    /// For a partition that may not use deletions yet.
+    /// The budget of a partition that may not use deletions yet.
     pub(crate) const UNLIMITED: Self = RemovalBudget { entries: u64::MAX, bytes: u64::MAX };
 
     pub(crate) fn is_spent(&self) -> bool {
@@ -75,7 +78,7 @@ impl RemovalBudget {
     }
 }
 
-/// The key of an object's row in `Meta`.
+/// Returns the key of an object's deletion row in `Meta`.
 pub(crate) fn key(object: &ObjectId) -> Bytes {
     [PREFIX, object.as_str().as_bytes()].concat().into()
 }
@@ -85,7 +88,7 @@ pub(crate) fn read(view: &dyn DataView, object: &ObjectId) -> Result<Option<Dele
     row.map(|row| layout::decode_record("deletion", &row)).transpose()
 }
 
-/// The objects that have a [`Deletion`], lazily, by id, from behind one of them on.
+/// Iterates lazily, in id order, over the objects after `after` that have a [`Deletion`].
 pub(crate) fn objects_after<'a>(
     view: &'a dyn DataView,
     after: Option<&ObjectId>,

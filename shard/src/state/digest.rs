@@ -45,7 +45,7 @@ enum Cursor {
     End,
 }
 
-/// Computes the digest of one view. Drop it soon: the view keeps old versions on disk.
+/// Computes the digest of one view. Drop it promptly, because the view pins old versions on disk.
 pub struct Digester {
     view: Box<dyn DataView>,
     counters: Counters,
@@ -54,10 +54,10 @@ pub struct Digester {
 }
 
 impl Digester {
-    /// Begins the digest of a view.
+    /// Starts the digest of a view.
     ///
     /// # Errors
-    /// When the counters or the settings cannot be read.
+    /// Fails if the counters or the settings cannot be read.
     pub fn new(view: Box<dyn DataView>) -> Result<Self> {
         let counters = read_counters(view.as_ref())?;
         let logical = Counters {
@@ -73,20 +73,20 @@ impl Digester {
         Ok(Digester { view, counters, cursor: Cursor::Objects(Bound::Unbounded), hasher })
     }
 
-    /// The last log entry that is applied in the view.
+    /// Returns the last log position applied in the view.
     pub fn position(&self) -> Option<Position> {
         self.counters.applied
     }
 
-    /// The last revision in the view.
+    /// Returns the last revision in the view.
     pub fn revision(&self) -> u64 {
         self.counters.revision
     }
 
-    /// Reads the next few megabytes. Returns the digest when everything is read. Waits for the disk.
+    /// Reads the next few megabytes and returns the digest once everything is read. Blocks on disk I/O.
     ///
     /// # Errors
-    /// When the data layer fails, or a record is damaged.
+    /// Fails if the data layer fails or a record is damaged.
     pub fn step(&mut self) -> Result<Option<u128>> {
         self.hasher.step_bytes = 0;
         while !self.hasher.is_step_complete() {
@@ -215,7 +215,7 @@ mod tests {
         data
     }
 
-    /// The digest and the number of steps; no digest for damaged records.
+    /// Returns the digest and the number of steps. The digest is `None` if a record is damaged.
     fn digest(data: &MemoryData) -> (Option<u128>, usize) {
         let Ok(mut digester) = Digester::new(data.view()) else { return (None, 0) };
         let finished = (1..).find_map(|steps| Some((digester.step().transpose()?.ok(), steps)));

@@ -1,4 +1,5 @@
-//! The executor: runs one operation over an overlay: checks its conditions, gives revisions, and collects the changes.
+//! The executor runs one operation on an overlay: it checks the conditions, assigns revisions and collects
+//! the changes.
 
 mod removal;
 
@@ -24,19 +25,19 @@ pub(crate) struct Executor<'run, 'view> {
     pub(crate) counters: &'run mut Counters,
     pub(crate) settings: &'run mut StoredSettings,
     pub(crate) changes: &'run mut Vec<Change>,
-    /// From when on a time to live counts, Unix milliseconds.
+    /// The time from which a time to live counts, in Unix milliseconds.
     pub(crate) now_ms: u64,
 }
 
-/// Done, or refused without a change.
+/// A success, or a rejection that changed nothing.
 type Tried<T> = Result<std::result::Result<T, Refusal>>;
 
 impl Executor<'_, '_> {
-    /// Runs one command. A command that is refused changes nothing.
+    /// Runs one command. A rejected command changes nothing.
     pub(crate) fn command(&mut self, operation: Operation) -> Result<Outcome> {
         let share = self.counters.limits.map(|limits| limits.share).unwrap_or_default();
         let is_limited = share != Share::default() && operation.may_add();
-        // Any other command is refused before its first change.
+        // Other commands are rejected before their first change, so they need no rollback.
         if !is_limited && !matches!(operation, Operation::Txn { .. }) {
             return self.operation(operation);
         }
@@ -108,7 +109,8 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Whether a key has a value: an object's head says it for its own value, without reading it.
+    /// Returns whether a key has a value. For an object's own value the head suffices, so the value is not
+    /// read.
     fn has_value(&mut self, key: &ObjectKey) -> Result<bool> {
         match (self.overlay.head(&key.object)?, &key.entry) {
             (None, _) => Ok(false),
@@ -118,7 +120,7 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// The deadline of a key, 0 for none; an entry is read for it only where one of its object has one.
+    /// Returns the deadline of a key, or 0 for none. Reads an entry only if its object has expiring entries.
     fn deadline(&mut self, key: &ObjectKey) -> Result<u64> {
         Ok(match (self.overlay.head(&key.object)?, &key.entry) {
             (None, _) => 0,
@@ -128,7 +130,7 @@ impl Executor<'_, '_> {
         })
     }
 
-    /// The deadline that a time to live means now.
+    /// Converts a time to live to a deadline.
     fn expires(&self, ttl_ms: Option<u64>) -> u64 {
         ttl_ms.map_or(0, |ttl_ms| self.now_ms.saturating_add(ttl_ms))
     }
@@ -148,7 +150,7 @@ impl Executor<'_, '_> {
 
     fn upkeep(&mut self, upkeep: Upkeep) -> Result<Done> {
         match upkeep {
-            // Done by the history, as a little of it with every command.
+            // The history performs the sweep, and also does a small part of it with every command.
             Upkeep::Sweep => {}
             Upkeep::Published(revision) => {
                 let published = revision.min(self.counters.revision);
@@ -176,7 +178,8 @@ impl Executor<'_, '_> {
                     if is_due && self.deadline(&key)? == expires_unix_ms {
                         self.delete(key)?;
                     } else if is_due && key.entry.is_some() {
-                        // It may be an entry of a deleted object, whose deadline would stay first in the queue.
+                        // The key may be an entry of a deleted object, whose deadline would otherwise stay at
+                        // the front of the queue.
                         self.remove_if_deleted(&key)?;
                     }
                 }
@@ -190,7 +193,7 @@ impl Executor<'_, '_> {
         self.overlay.derived().put(Keyspace::Meta, layout::SETTINGS, row);
     }
 
-    /// Updates the indexes for a key, before its value is set. Without such an index nothing is read.
+    /// Updates the indexes for a key before its value is set. Reads nothing if no index covers the key.
     fn update_indexes(&mut self, key: &ObjectKey, after: Option<&Stored>) -> Result<()> {
         if !self.settings.indexes.iter().any(|index| index.spec.source.concerns(key)) {
             return Ok(());
@@ -261,8 +264,8 @@ impl Executor<'_, '_> {
         Ok(last.unwrap_or_else(|| self.nothing_done(before)))
     }
 
-    /// The numbers of a command that changed nothing: the object's, or the partition's revision when
-    /// there is no object.
+    /// Returns the result of a command that changed nothing: the object's metadata, or the partition's
+    /// revision if the object does not exist.
     fn nothing_done(&self, head: Option<Head>) -> Done {
         Done {
             revision: head.map_or(self.counters.revision, |head| head.revision),
@@ -274,7 +277,7 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Removes a key that has a value; the object's last one takes the object along.
+    /// Removes a key that has a value. Removing an object's last key also removes the object.
     pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
         let removed = self.overlay.summary(&key)?;
         let deadline = removed.map_or(0, |value| value.expires_unix_ms);
@@ -370,7 +373,7 @@ impl Executor<'_, '_> {
         Ok(tried.map(|done| StepDone { object, done }))
     }
 
-    /// Takes the next revision and a commit time above all before.
+    /// Assigns the next revision and a commit time greater than all earlier ones.
     fn next(&mut self) -> (u64, u64) {
         let counters = &mut *self.counters;
         counters.revision += 1;

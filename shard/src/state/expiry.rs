@@ -1,7 +1,8 @@
-//! When keys end: rows in order of their deadlines, beside the deadline in the value's own record.
+//! Key expiry: rows ordered by deadline, in addition to the deadline in each value's record.
 //!
-//! The rows are the data layer's ([`odgm_storage::data::expiry`]), over rows of `Data`. There is no clock
-//! here: a key is stored until a command that every replica applies deletes it. A reader brings a [`Horizon`] to hide it sooner.
+//! The data layer manages these rows ([`odgm_storage::data::expiry`]), which refer to rows of `Data`. No
+//! clock is used here: a key is stored until a command applied by every replica deletes it. A reader passes a
+//! [`Horizon`] to hide the key sooner.
 
 use odgm_storage::data::{DataView, Keyspace, WriteBatch, expiry};
 use serde::{Deserialize, Serialize};
@@ -10,36 +11,36 @@ use super::layout::{self, Row};
 use crate::object::ObjectKey;
 use crate::{Error, Result};
 
-/// A key whose time is over, or will be.
+/// A key that has expired or will expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Due {
     /// The key.
     pub key: ObjectKey,
-    /// Its deadline, Unix milliseconds.
+    /// The deadline, in Unix milliseconds.
     pub expires_unix_ms: u64,
 }
 
-/// A moment of log time: keys with a deadline up to it have expired.
+/// A point in log time. Keys with a deadline up to it have expired.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Horizon {
     unix_ms: u64,
-    /// The oldest first.
+    /// Earlier clocks, oldest first.
     earlier: Vec<EarlierClock>,
 }
 
-/// The clock of the keys that were written before log time stepped ahead.
+/// The clock for keys that were written before log time stepped forward.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct EarlierClock {
     /// Log time before the step, NTP64.
     pub(crate) step_from: u64,
     /// Log time after the step.
     pub(crate) step_to_unix_ms: u64,
-    /// The moment by this clock.
+    /// The time of the horizon on this clock.
     pub(crate) unix_ms: u64,
 }
 
 impl Horizon {
-    /// At a time, Unix milliseconds, of a clock that never stepped.
+    /// Creates a horizon at `unix_ms` for a clock that never stepped.
     pub fn at(unix_ms: u64) -> Self {
         Horizon::after_steps(unix_ms, Vec::new())
     }
@@ -48,7 +49,7 @@ impl Horizon {
         Horizon { unix_ms, earlier }
     }
 
-    /// The moment by the present clock: no later deadline has passed.
+    /// Returns the time of the horizon on the current clock. No later deadline has passed.
     pub fn unix_ms(&self) -> u64 {
         self.unix_ms
     }
@@ -57,7 +58,7 @@ impl Horizon {
         (1..=self.unix_ms).contains(&deadline)
     }
 
-    /// Whether a key has expired, by its commit time (NTP64) and its deadline.
+    /// Returns whether a key has expired, given its commit time (NTP64) and its deadline.
     pub(crate) fn has_passed(&self, written: u64, deadline: u64) -> bool {
         // An increment keeps the deadline of a value that was written before the step.
         let is_before =
@@ -67,14 +68,14 @@ impl Horizon {
     }
 }
 
-/// Adds to `batch` what moves the deadline of a key; 0 is never.
+/// Adds the operations that move the deadline of a key to `batch`; 0 means never.
 pub(crate) fn change(batch: &mut WriteBatch, key: &ObjectKey, before: u64, after: u64) -> Result<()> {
     let deadline = |unix_ms: u64| (unix_ms > 0).then_some(unix_ms);
     expiry::change(batch, Keyspace::Data, &layout::value_key(key), deadline(before), deadline(after))?;
     Ok(())
 }
 
-/// At most `limit` keys with a deadline from `from_unix_ms` to `now_unix_ms`, the earliest first.
+/// Returns at most `limit` keys with a deadline from `from_unix_ms` to `now_unix_ms`, earliest first.
 pub(crate) fn due(
     view: &dyn DataView,
     from_unix_ms: u64,
@@ -84,7 +85,7 @@ pub(crate) fn due(
     keys_of(expiry::expired_since(view, from_unix_ms, now_unix_ms, limit)?)
 }
 
-/// The next page of [`due`], behind the last key of the previous one.
+/// Returns the next page of [`due`], after the last key of the previous page.
 pub(crate) fn due_after(
     view: &dyn DataView,
     after: &Due,

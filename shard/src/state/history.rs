@@ -1,14 +1,15 @@
-//! The history: every change of a key, by its revision, for as long as the collection retains it.
+//! The history: every change of a key, by revision, for as long as the collection retains it.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
-//! | `History` | revision (8, big-endian) | version byte, bincode of the change without key's revision and payload, then the payload |
+//! | `History` | revision (8, big-endian) | version byte, bincode of the change without its revision and payload, then the payload |
 //! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`] |
 //!
-//! The changes are a [sequence](super::sequence), so the rows to remove are known without a read. Bytes and age are counted by blocks of
-//! consecutive changes; the youngest block is part of the counters. When a change is no longer retained, [`Bounds::start`]
-//! moves past it at once. Its row is removed later, a few with each command, so that no command is slow after a long pause
-//! or with a smaller limit. The result does not depend on how commands are split over calls.
+//! The changes form a [sequence](super::sequence), so the rows to remove are known without a read. Size and
+//! age are tracked per block of consecutive changes; the newest block is part of the counters. When a change
+//! is no longer retained, [`Bounds::start`] moves past it at once. Rows are removed later, a few with each
+//! command, so that no command is slow after a long pause or after the limit is lowered. The result does not
+//! depend on how commands are split across calls.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -25,25 +26,25 @@ use crate::object::{ObjectKey, Value};
 use crate::runtime::unix_ms;
 use crate::state::{Change, ChangeKind, Retain};
 
-/// Rows that a command removes beside twice those that it adds.
+/// Rows that a command removes, in addition to two for each row that it adds.
 const REMOVE_PER_COMMAND: u64 = 2;
-/// Rows that a command removes whose purpose it is.
+/// Rows that a sweep command removes.
 pub(crate) const REMOVE_PER_SWEEP: u64 = 5_000;
-/// What closes a block, at the latest.
+/// Upper limits at which a block is closed.
 const BLOCK_CHANGES: u64 = 256;
 const BLOCK_BYTES: u64 = 64 << 10;
 const BLOCK_AGE_MS: u64 = 1_000;
-/// A block is no larger than this part of what is retained.
+/// A block is limited to `1 / BLOCKS` of the retention limits.
 const BLOCKS: u64 = 16;
 
 const CHANGES: Sequence = Sequence { keyspace: Keyspace::History, prefix: b"" };
 const BLOCK_PREFIX: &[u8] = b"block/";
 
-/// Consecutive changes whose bytes and age are counted together, and which are dropped together.
+/// Consecutive changes whose size and age are tracked together, and which are dropped together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Block {
     first: u64,
-    /// The revision behind its last.
+    /// One past the last revision of the block.
     end: u64,
     bytes: u64,
     /// Commit times, NTP64.
@@ -51,23 +52,23 @@ pub(crate) struct Block {
     last_time: u64,
 }
 
-/// The bounds of the history; a part of the counters.
+/// The bounds of the history, stored in the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Bounds {
-    /// The oldest change that is retained; one above the last revision when none is.
+    /// The oldest retained revision; one past the last revision if none is retained.
     pub(crate) start: u64,
-    /// The oldest row that is still there, if any is.
+    /// The revision of the oldest existing row, if there is one.
     removed: u64,
-    /// The revision behind the youngest row.
+    /// One past the revision of the newest row.
     end: u64,
-    /// The block that still grows.
+    /// The block that is still growing.
     open: Option<Block>,
-    /// The last revision that a server said it has published.
+    /// The last revision that a server reported as published.
     pub(crate) published: u64,
 }
 
 impl Bounds {
-    /// Rows below this are to be removed.
+    /// Returns the revision below which rows are to be removed.
     fn gone(&self) -> u64 {
         self.start.min(self.end)
     }
@@ -83,13 +84,13 @@ impl Default for Bounds {
 #[derive(Debug)]
 pub(crate) struct History {
     rows: SequenceWriter,
-    /// The closed blocks, as their rows say.
+    /// The closed blocks, mirroring their rows.
     blocks: VecDeque<Block>,
     bytes: u64,
 }
 
 impl History {
-    /// Reads the blocks of a state.
+    /// Loads the blocks from a view.
     pub(crate) fn load(view: &dyn DataView) -> Result<Self> {
         let mut loaded = History { rows: SequenceWriter::new(CHANGES), blocks: VecDeque::new(), bytes: 0 };
         for row in blocks(view) {
@@ -100,8 +101,8 @@ impl History {
         Ok(loaded)
     }
 
-    /// Adds the changes of a command, drops those that are not retained any more, and removes up to `sweep` rows beside
-    /// those that every command removes.
+    /// Adds the changes of a command, drops changes that are no longer retained, and removes up to `sweep`
+    /// rows in addition to those that every command removes.
     pub(crate) fn update(
         &mut self,
         batch: &mut WriteBatch,
@@ -128,7 +129,7 @@ impl History {
         bounds.removed = upto.max(bounds.removed);
     }
 
-    /// Puts all changes so far into the batch.
+    /// Flushes all pending changes to the batch.
     pub(crate) fn end_row(&mut self, batch: &mut WriteBatch) {
         self.rows.end_row(batch);
     }
@@ -139,7 +140,7 @@ impl History {
         self.rows.push(batch, counters.format, revision, row);
         let bounds = &mut counters.history;
         if bounds.removed >= bounds.end {
-            // Without rows before it, as after a time without history.
+            // No earlier rows exist, for example after a period with history disabled.
             bounds.removed = revision;
         }
         bounds.end = revision + 1;
@@ -173,7 +174,7 @@ impl History {
         let mut start = bounds.start.max(end.saturating_sub(retain.count));
         while let Some(oldest) = self.blocks.front().copied() {
             let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
-            // The youngest change is kept, however large.
+            // The newest change is kept regardless of its size.
             let is_heavy = bytes > retain.bytes && (self.blocks.len() > 1 || bounds.open.is_some());
             if oldest.end > start && oldest.last_time >= cutoff && !is_heavy {
                 break;
@@ -208,18 +209,18 @@ impl History {
     }
 }
 
-/// What a view tells of its history.
+/// The bounds of the history in a view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HistoryBounds {
     /// Whether changes are retained at all.
     pub enabled: bool,
-    /// The oldest change that is retained; one above `last` when none is.
+    /// The oldest retained revision; `last + 1` if none is retained.
     pub oldest: u64,
     /// The last revision.
     pub last: u64,
-    /// The last revision that a server said it has published.
+    /// The last revision that a server reported as published.
     pub published: u64,
-    /// From when on, Unix milliseconds, a sweep has something to remove.
+    /// The time, in Unix milliseconds, from which a sweep has something to remove.
     pub sweep_unix_ms: Option<u64>,
 }
 
@@ -241,7 +242,7 @@ pub(crate) fn bounds(
     })
 }
 
-/// The changes with revisions within the bounds, lazily.
+/// Iterates lazily over the changes with revisions in `from..=to`.
 pub(crate) fn changes(
     view: &dyn DataView,
     from: u64,
@@ -261,10 +262,10 @@ fn block_key(first: u64) -> Bytes {
 fn blocks(view: &dyn DataView) -> impl Iterator<Item = Result<Block>> + '_ {
     let (from, to) = (block_key(0), block_key(u64::MAX));
     let rows = view.scan(Keyspace::Meta, Bound::Included(from), Bound::Included(to), Direction::Forward);
-    rows.map(|row| layout::decode_record("block of the history", &row?.1))
+    rows.map(|row| layout::decode_record("history block", &row?.1))
 }
 
-/// A change without what its key and the end of its row say.
+/// A change without its revision (stored in the key) and its payload (stored at the end of the row).
 #[derive(Serialize, Deserialize)]
 struct Header<K, T, A> {
     key: K,

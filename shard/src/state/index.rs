@@ -1,9 +1,9 @@
-//! Secondary indexes: from a scalar in an object's value, or of one of its entries, to the object.
+//! Secondary indexes, which map a scalar in an object's value or in one of its entries to the object.
 //!
-//! Rows and their order are the data layer's ([`odgm_storage::data::index`]): by value, then object. They are written in
-//! the same batch as the value. A new index is built in steps of bounded size, each of them a command, and so is an old
-//! one dropped. A write to any object updates a new index from the first step on. All replicas run the same steps on the
-//! same state, so the progress is the same everywhere.
+//! The data layer defines the rows and their order ([`odgm_storage::data::index`]): by value, then by object.
+//! They are written in the same batch as the value. An index is built and dropped in steps of bounded size,
+//! each of which is a command. From the first step on, a write to any object updates the new index. All
+//! replicas run the same steps on the same state, so progress is identical everywhere.
 
 use std::ops::Bound;
 
@@ -18,22 +18,22 @@ use crate::Result;
 use crate::object::{ObjectId, ObjectKey};
 use crate::state::{IndexSource, IndexSpec, Retain, Settings};
 
-/// Objects of a step.
+/// Maximum number of objects per step.
 const STEP_OBJECTS: usize = 1000;
 /// Bytes of values after which a step ends.
 const STEP_BYTES: usize = 4 << 20;
-/// Longer values, in their sortable form, are in no index.
+/// Maximum size of an indexed value in its sortable form. Longer values are not indexed.
 pub const MAX_INDEXED_BYTES: usize = 4096;
-/// Hits read at a time.
+/// Number of hits read at a time.
 const PAGE: usize = 256;
 
-/// The settings as the state stores them, with the progress of each index.
+/// The settings as stored in the state, with the progress of each index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoredSettings {
     pub(crate) history: Option<Retain>,
-    /// In the order of the settings, and behind them those that are being dropped.
+    /// The indexes in the order of the settings, followed by those being dropped.
     pub(crate) indexes: Vec<Index>,
-    /// The last id given; none is given twice.
+    /// The last id assigned. Ids are never reused.
     last_index: u32,
 }
 
@@ -44,13 +44,13 @@ impl Default for StoredSettings {
 }
 
 impl StoredSettings {
-    /// The settings that were applied last.
+    /// Returns the most recently applied settings.
     pub(crate) fn applied(&self) -> Settings {
         let kept = self.indexes.iter().filter(|index| !index.is_dropping());
         Settings { history: self.history, indexes: kept.map(|index| index.spec.clone()).collect() }
     }
 
-    /// Applies new settings: new indexes begin to be built, and old ones to be dropped.
+    /// Applies new settings: starts building new indexes and dropping old ones.
     pub(crate) fn configure(&mut self, settings: Settings) {
         self.history = settings.history;
         let mut before = std::mem::take(&mut self.indexes);
@@ -107,23 +107,23 @@ impl StoredSettings {
         Ok(())
     }
 
-    /// Whether no index is being built or dropped.
+    /// Returns whether no index is being built or dropped.
     pub(crate) fn is_settled(&self) -> bool {
         self.indexes.iter().all(|index| index.progress == Progress::Ready)
     }
 }
 
-/// An index of a state.
+/// An index as stored in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Index {
-    /// What its rows are filed under.
+    /// The id under which the rows of the index are stored.
     pub(crate) id: u32,
     pub(crate) spec: IndexSpec,
     pub(crate) progress: Progress,
 }
 
 impl Index {
-    /// Whether queries mean it by this name.
+    /// Returns whether queries for `name` refer to this index.
     pub(crate) fn is_named(&self, name: &str) -> bool {
         self.spec.name == name && !self.is_dropping()
     }
@@ -141,13 +141,13 @@ impl Index {
         after: Option<&Stored>,
     ) -> Result<()> {
         let value = |stored: Option<&Stored>| stored.and_then(|stored| self.spec.source.value(stored));
-        // Nothing is added to an index that is being dropped, and removed rows may be gone already.
+        // Nothing is added to an index that is being dropped, and the row to remove may already be gone.
         let after = if self.is_dropping() { None } else { value(after) };
         change(batch, self.id, &key.object, value(before).as_ref(), after.as_ref())
     }
 }
 
-/// How far an index is: up to an object, or all.
+/// The progress of an index: processed up to an object, or complete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Progress {
     Building(Option<ObjectId>),
@@ -156,7 +156,7 @@ pub(crate) enum Progress {
 }
 
 impl IndexSource {
-    /// Whether a write of this key may change what objects are found by.
+    /// Returns whether a write to this key may change an indexed value.
     pub(crate) fn concerns(&self, key: &ObjectKey) -> bool {
         match self {
             IndexSource::Path(_) => key.entry.is_none(),
@@ -164,7 +164,7 @@ impl IndexSource {
         }
     }
 
-    /// The key of an object that is indexed.
+    /// Returns the indexed key of an object.
     pub(crate) fn key(&self, object: &ObjectId) -> ObjectKey {
         let entry = match self {
             IndexSource::Path(_) => None,
@@ -183,7 +183,7 @@ impl IndexSource {
     }
 }
 
-/// A text as a value: the JSON scalar that it is, else the text itself.
+/// Converts text to an index value: a JSON scalar if it parses as one, otherwise the text itself.
 pub fn scalar(text: &str) -> IndexValue {
     let json = serde_json::from_str::<serde_json::Value>(text).ok();
     json.and_then(|json| IndexValue::of(&json)).unwrap_or_else(|| text.into())
@@ -199,18 +199,18 @@ fn change(
     Ok(index::change(batch, id, object.as_str().as_bytes(), before, after)?)
 }
 
-/// What an index is asked for: the objects with a value within the bounds.
+/// An index query, which selects the objects with a value within the bounds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IndexQuery {
-    /// The index.
+    /// The name of the index.
     pub name: String,
-    /// From which value on.
+    /// The lower bound.
     pub from: Bound<IndexValue>,
-    /// To which.
+    /// The upper bound.
     pub to: Bound<IndexValue>,
 }
 
-/// An object that an index has, with what it is found by.
+/// An object found in an index, with its indexed value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     /// The value.
@@ -219,7 +219,7 @@ pub struct Found {
     pub object: ObjectId,
 }
 
-/// The objects within the bounds behind one of them, lazily, by value, then object.
+/// Iterates lazily over the objects within the bounds that follow `after`, ordered by value, then by object.
 pub(crate) fn find<'a>(
     view: &'a dyn DataView,
     id: u32,
@@ -245,8 +245,7 @@ pub(crate) fn find<'a>(
 
 fn found(hit: Hit) -> Result<Found> {
     let object = std::str::from_utf8(&hit.key).ok().and_then(|id| ObjectId::parse(id).ok());
-    let object = object.ok_or_else(|| {
-        crate::Error::Internal(format!("damaged row of an index: {}", hit.key.escape_ascii()))
-    })?;
+    let object = object
+        .ok_or_else(|| crate::Error::Internal(format!("damaged index row: {}", hit.key.escape_ascii())))?;
     Ok(Found { value: hit.value, object })
 }

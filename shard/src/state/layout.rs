@@ -1,11 +1,11 @@
-//! How objects lie in the data layer: every key and record that the state machine writes, in one place.
+//! The layout of objects in the data layer. Defines every key and record that the state machine writes.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `Data` | object `00 00` | head: version byte 2, then bincode of [`Head`] |
 //! | `Data` | object `00 01` | own value: version byte 2, bincode of the record's header, then the payload |
-//! | `Data` | object `00 02` entry | an entry's value, laid out alike |
-//! | `Index` | `71` place (8, big-endian) | remembered answer: version byte 2, then bincode of [`Remembered`], in order of age |
+//! | `Data` | object `00 02` entry | an entry's value, with the same layout |
+//! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of [`Remembered`], in order of age |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Meta` | `counters` | version byte 2, then bincode of [`Counters`] |
 //! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [`Usage`] at that revision |
@@ -14,14 +14,14 @@
 //! | `History`, `Meta` | | see [`history`](super::history) |
 //! | `Meta` | `membership` | the log's last membership, opaque |
 //!
-//! With [`RowFormat::Combined`] some records share a row, which begins with the byte 3: a head with a small own value, and the
-//! records of a [sequence](super::sequence). Rows of both formats stand side by side.
+//! With [`RowFormat::Combined`], some records share a row that starts with the byte 3: a head with a small
+//! own value, and the records of a [sequence](super::sequence). Rows of both formats can coexist.
 //!
-//! Order: an id has no control characters, so no byte of it is 0 and `00` is below every byte that can
-//! follow a shorter id: objects sort by the bytes of their ids, and the rows of one object stand
-//! together. Behind the `00` the tag sorts head, own value, entries; entries sort by their bytes. That
-//! is the order of [`ObjectKey`], since UTF-8 sorts like its strings. Nothing of an object lies outside
-//! `object 00` ..= `object 00 02 …`, so `object 01` ends it.
+//! Order: an id has no control characters, so none of its bytes is 0, and `00` sorts below every byte that
+//! can follow a shorter id. Objects therefore sort by the bytes of their ids, and the rows of one object are
+//! contiguous. The tag after the `00` orders them as head, own value, entries; entries sort by their bytes.
+//! This is the order of [`ObjectKey`], since UTF-8 bytes sort like their strings. All rows of an object are
+//! within `object 00` ..= `object 00 02 …`, so `object 01` is their upper bound.
 
 use std::ops::Bound;
 
@@ -35,13 +35,14 @@ use crate::object::{EntryName, ObjectId, ObjectKey, Value};
 use crate::state::{Outcome, Position, Share, Usage};
 use crate::{Error, Result};
 
-/// The format of every record written here.
+/// The format version of every record written here.
 const VERSION: u8 = 2;
 /// The first byte of a row with several records, and of the counters of a partition that may have such rows.
 pub(super) const COMBINED: u8 = 3;
 /// The first byte of the counters of a partition that has [`Limits`].
 const LIMITED: u8 = 4;
-/// A larger value has a row of its own: each write reads its object's head.
+/// Maximum size of a value in a head row. A larger value gets its own row, because each write reads its
+/// object's head.
 const COMBINED_VALUE_BYTES: usize = 2 << 10;
 const HEAD: u8 = 0;
 const OWN: u8 = 1;
@@ -49,39 +50,39 @@ const ENTRY: u8 = 2;
 
 /// `Meta`: the counters.
 pub(crate) const COUNTERS: &[u8] = b"counters";
-/// `Meta`: what the partition holds.
+/// `Meta`: the usage of the partition.
 pub(crate) const USAGE: &[u8] = b"usage";
 /// `Meta`: the settings.
 pub(crate) const SETTINGS: &[u8] = b"settings";
 /// `Meta`: the membership.
 pub(crate) const MEMBERSHIP: &[u8] = b"membership";
 
-/// How a partition writes its records. Both formats are always read.
+/// The format in which a partition writes its records. Both formats are always readable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum RowFormat {
-    /// A row for each record: every version of the program reads that.
+    /// One row per record. Every version of the program can read this format.
     #[default]
     Separate,
     /// Records that are written together share a row.
     Combined,
 }
 
-/// What is kept of an object beside its values. It exists while the object does.
+/// The metadata of an object. It exists as long as the object does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Head {
     /// The revision of the object's last change.
     pub revision: u64,
-    /// The revision of its first.
+    /// The revision of the object's first change.
     pub created_revision: u64,
-    /// How many changes it had.
+    /// The number of changes to the object.
     pub version: u64,
-    /// How many entries it has.
+    /// The number of entries.
     pub entries: u64,
-    /// It has a value of its own.
+    /// Whether the object has a value of its own.
     pub has_value: bool,
-    /// When its own value expires, Unix milliseconds; 0 is never.
+    /// Expiry time of the object's own value in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
-    /// How many of its entries expire: where there is none, no entry is read to learn it.
+    /// The number of entries with a deadline. If 0, no entry needs to be read for its deadline.
     pub expiring_entries: u64,
 }
 
@@ -89,11 +90,11 @@ pub struct Head {
 #[derive(Debug)]
 pub(crate) struct HeadRow {
     pub(crate) head: Head,
-    /// The record of the object's own value, when that has no row of its own.
+    /// The record of the object's own value, if it has no separate row.
     pub(crate) value: Option<Bytes>,
 }
 
-/// What is kept under a key.
+/// The record stored under a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
     pub(crate) value: Value,
@@ -115,7 +116,7 @@ impl Stored {
         Summary { bytes: self.value.size() as u64, expires_unix_ms: self.expires_unix_ms, time: self.time }
     }
 
-    /// Whether it is small enough for the row of a head.
+    /// Returns whether the value is small enough to share the row of its head.
     pub(crate) fn fits_head_row(&self) -> bool {
         let Value { payload, encoding, attachment } = &self.value;
         payload.len() + encoding.len() + attachment.as_ref().map_or(0, Bytes::len) <= COMBINED_VALUE_BYTES
@@ -131,7 +132,7 @@ impl Stored {
     }
 }
 
-/// A [`Stored`] without its payload, which follows raw so that it is never copied when read.
+/// A [`Stored`] without its payload. The payload follows as raw bytes, so reads never copy it.
 #[derive(Serialize, Deserialize)]
 struct StoredHeader<T, A> {
     expires_unix_ms: u64,
@@ -140,43 +141,43 @@ struct StoredHeader<T, A> {
     attachment: Option<A>,
 }
 
-/// The answer of a command that came with a request id.
+/// The outcome of a command that had a request id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Remembered {
     pub(crate) rid: Bytes,
     /// xxh3-128 of the operation's encoding.
     pub(crate) operation: u128,
-    /// The log time at which it was applied, NTP64.
+    /// The log time at which the command was applied, NTP64.
     pub(crate) time: u64,
     pub(crate) outcome: Outcome,
 }
 
-/// What the partition counts.
+/// The counters of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Counters {
     pub(crate) applied: Option<Position>,
     pub(crate) revision: u64,
     pub(crate) log_time: u64,
     pub(crate) commit_time: u64,
-    /// The first place of the queue of remembered requests.
+    /// The first position in the queue of remembered requests.
     pub(crate) requests_start: u64,
-    /// The place behind its last.
+    /// One past the last position in that queue.
     pub(crate) requests_end: u64,
-    /// What is kept of the changes.
+    /// The bounds of the retained history.
     pub(crate) history: Bounds,
-    /// Stored as the version byte, so that a program which can't read the rows refuses the partition.
+    /// Stored as the version byte, so that a program that cannot read the rows rejects the partition.
     #[serde(skip)]
     pub(crate) format: RowFormat,
-    /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored behind the other fields.
+    /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored after the other fields.
     #[serde(skip)]
     pub(crate) limits: Option<Limits>,
-    /// Has a row of its own: only the writer of a partition loads it into this field.
+    /// Stored in a separate row. Only the writer of a partition loads it into this field.
     #[serde(skip)]
     pub(crate) usage: Usage,
 }
 
 impl Counters {
-    /// Whether entries of deleted objects are left to be removed.
+    /// Returns whether entries of deleted objects remain to be removed.
     pub(crate) fn has_deletions(&self) -> bool {
         self.limits.is_some_and(|limits| limits.deletions > 0)
     }
@@ -186,11 +187,11 @@ impl Counters {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Limits {
     pub(crate) share: Share,
-    /// How many objects have a [deletion](super::deletion).
+    /// The number of objects that have a [deletion](super::deletion).
     pub(crate) deletions: u64,
 }
 
-/// What a row of `Data` is.
+/// The parsed key of a row of `Data`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Row {
     Head(ObjectId),
@@ -208,12 +209,12 @@ pub(crate) fn value_key(key: &ObjectKey) -> Bytes {
     }
 }
 
-/// Where the entries of an object with this head of their name begin.
+/// Returns the key at which the entries of `object` with the name prefix `name_head` start.
 pub(crate) fn entries_from(object: &ObjectId, name_head: &str) -> Bytes {
     row_key(object.as_str(), ENTRY, name_head)
 }
 
-/// The first key behind all rows of an object.
+/// Returns the first key after all rows of an object.
 pub(crate) fn object_end(object: &ObjectId) -> Bytes {
     let mut key = BytesMut::with_capacity(object.as_str().len() + 1);
     key.put_slice(object.as_str().as_bytes());
@@ -229,7 +230,7 @@ fn row_key(object: &str, tag: u8, name: &str) -> Bytes {
     key.freeze()
 }
 
-/// The smallest key above all that begin with `prefix`; `None` when there is no such key.
+/// Returns the smallest key above all keys that start with `prefix`, or `None` if there is no such key.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -302,7 +303,7 @@ pub(crate) fn encode_stored(stored: &Stored) -> Bytes {
     encode_with_payload(&stored.header(), &stored.value.payload)
 }
 
-/// A record with a payload behind it, raw, so that it is never copied when read.
+/// Encodes a record followed by a raw payload, so that reads never copy the payload.
 pub(crate) fn encode_with_payload<T: Serialize>(header: &T, payload: &[u8]) -> Bytes {
     codec::encode_versioned_before(VERSION, header, payload).into()
 }
@@ -325,7 +326,7 @@ pub(crate) fn decode_stored(bytes: &Bytes) -> Result<Stored> {
     Ok(Stored { value, expires_unix_ms: header.expires_unix_ms, time: header.time })
 }
 
-/// The value of a key whose head was read.
+/// Reads the value of a key whose head row was already read.
 pub(crate) fn read_value_beside(
     view: &dyn DataView,
     row: &HeadRow,
@@ -342,7 +343,7 @@ pub(crate) fn read_value_row(view: &dyn DataView, key: &ObjectKey) -> Result<Opt
     row.map(|row| decode_stored(&row)).transpose()
 }
 
-/// The rows of values between two keys of `Data`, both excluded, lazily.
+/// Iterates lazily over the value rows between two keys of `Data`, both exclusive.
 pub(crate) fn summaries(
     view: &dyn DataView,
     after: Bytes,
@@ -353,7 +354,9 @@ pub(crate) fn summaries(
         let (key, record) = row?;
         match parse_row(&key)? {
             Row::Key(key) => Ok((key, decode_stored(&record)?.summary())),
-            Row::Head(object) => Err(Error::Internal(format!("the head of {object} lies among values"))),
+            Row::Head(object) => {
+                Err(Error::Internal(format!("unexpected head row of {object} among value rows")))
+            }
         }
     })
 }

@@ -1,7 +1,7 @@
-//! The walk behind a listing: rows in key order, with jumps over what the selection cannot match.
+//! The scan behind a listing: reads rows in key order and seeks past those that the selection cannot match.
 //!
-//! An object without a value of its own has no row for it. A list of objects shows it all the same, unless it shows
-//! entries of it.
+//! An object without a value of its own has no value row. A list of objects still includes it, unless the
+//! list includes entries of that object.
 
 use std::ops::Bound;
 
@@ -16,27 +16,27 @@ use crate::object::{ObjectId, ObjectKey};
 use crate::state::Selection;
 use crate::{Error, Result};
 
-/// Rows that are read over rather than jumped: opening a scan costs about as much.
+/// Maximum number of rows to read through instead of seeking. Opening a scan costs about as much.
 const JUMP_ROWS: u64 = 32;
 
 type Rows<'a> = Box<dyn Iterator<Item = odgm_storage::Result<DataRow>> + Send + 'a>;
 
-/// The selected keys of a view, lazily.
+/// A lazy iterator over the selected keys of a view.
 pub(crate) struct Listing<'a> {
     view: &'a dyn DataView,
     visibility: &'a Visibility,
     selection: &'a Selection,
     rows: Rows<'a>,
     end: Bound<Bytes>,
-    /// The object that the rows are in.
+    /// The object that the current rows belong to.
     object: Option<(ObjectId, Head)>,
-    /// What is left of an earlier object of its id.
+    /// The unfinished deletion of an earlier object with the same id.
     deletion: Option<Deletion>,
-    /// Its own value has expired, which hides all of it.
+    /// Whether the object's own value has expired, which hides the entire object.
     has_expired: bool,
-    /// That object, when it has no value and is to be shown unless an entry of it is.
+    /// The current object, if it has no value and must be listed unless one of its entries is.
     valueless: Option<(ObjectKey, Record)>,
-    /// The own value from the row of that head, which is looked at next.
+    /// The own value from the current head row, to be examined next.
     own: Option<(ObjectKey, Bytes)>,
     after: Option<ObjectKey>,
     done: bool,
@@ -85,13 +85,13 @@ impl<'a> Listing<'a> {
                 Bytes::copy_from_slice(head.as_bytes())
             }
         };
-        // The rows of the object of `after` are met from its head on: a reply needs its numbers.
+        // Resume at the head of the object of `after`, because a reply needs its metadata.
         let resume = after.map(|after| layout::head_key(&after.object));
         listing.seek(resume.filter(|resume| *resume > from).unwrap_or(from));
         listing
     }
 
-    /// The selected keys of one object.
+    /// Lists the selected keys of one object.
     pub(crate) fn of_object(
         view: &'a dyn DataView,
         visibility: &'a Visibility,
@@ -110,7 +110,7 @@ impl<'a> Listing<'a> {
         self.rows = self.view.scan(Keyspace::Data, from, self.end.clone(), Direction::Forward);
     }
 
-    /// Notes the object whose rows follow, and jumps over them when none or few can match.
+    /// Records the object whose rows follow, and seeks past them if none or few can match.
     fn enter(&mut self, object: ObjectId, head: Head) -> Result<()> {
         let own = !self.has_expired && self.selection.contains_own(&object);
         let entry_head = self.selection.entry_head(&object).filter(|_| !self.has_expired);
@@ -148,7 +148,7 @@ impl<'a> Listing<'a> {
         head.entries > JUMP_ROWS || self.deletion.is_some()
     }
 
-    /// Leaves the object's remaining rows when no further entry of it can match.
+    /// Skips the object's remaining rows if none of its further entries can match.
     fn pass(&mut self, key: &ObjectKey) {
         let Some((object, head)) = &self.object else { return };
         if !self.has_many_rows(head) {
@@ -171,8 +171,8 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// The head of the object whose value was met; `None` when its values are hidden. A scan begins at a head, so each
-    /// object is entered before its values, unless it was deleted.
+    /// Returns the head of the object whose value was encountered, or `None` if its values are hidden. A scan
+    /// starts at a head, so each object is entered before its values unless it was deleted.
     fn head_of(&mut self, object: &ObjectId) -> Result<Option<Head>> {
         if let Some((entered, head)) = &self.object
             && entered == object

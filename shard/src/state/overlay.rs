@@ -1,6 +1,6 @@
-//! What one apply call has changed so far, over the state before it: every read goes through here, so
-//! commands of the call see each other's effects, and each row is written at most once. Of the values that were only read,
-//! just the last is kept: a small command may name many large ones.
+//! The changes of one apply call so far, layered over the previous state. All reads go through the overlay,
+//! so the commands of a call see each other's effects, and each row is written at most once. Of the values
+//! that were only read, just the last is cached, because a small command may name many large values.
 
 mod ranges;
 
@@ -15,20 +15,20 @@ use super::view::{read_head_row, read_value};
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey};
 
-/// An object's head as it is now.
+/// The current state of an object's head.
 #[derive(Debug, Clone, Copy)]
 struct HeadCell {
     record: Option<Head>,
-    /// What the view has.
+    /// The head as stored in the view.
     stored: Option<StoredHead>,
-    /// The format in which the object was changed last; `None` when it is not to be written.
+    /// The format in effect at the object's last change; `None` if the head need not be written.
     changed: Option<RowFormat>,
 }
 
-/// What a record was before a transaction changed it.
+/// The state of a record before a transaction changed it.
 enum Undo {
     Head(ObjectId, HeadCell),
-    /// `None` when it was unchanged.
+    /// `None` if the overlay had no change for the key.
     Value(ObjectKey, Option<Option<Stored>>),
     Deletion(ObjectId, Option<Option<Deletion>>),
 }
@@ -38,32 +38,33 @@ pub(crate) struct Overlay<'a> {
     view: &'a dyn DataView,
     recent: RecentHeads,
     heads: HashMap<ObjectId, HeadCell>,
-    /// The changed values, ordered as the rows are, so that an object's entries are found.
+    /// The changed values, in row order, so that an object's entries can be found.
     values: BTreeMap<ObjectKey, Option<Stored>>,
-    /// The value that was read from the view last.
+    /// The value most recently read from the view.
     last_read: Option<(ObjectKey, Option<Stored>)>,
     /// The changed deletions.
     deletions: BTreeMap<ObjectId, Option<Deletion>>,
     view_has_deletions: bool,
-    /// What deletes may still remove; without a budget an object is deleted in one piece.
+    /// The amount that deletes may still remove. Without a budget, an object is deleted in a single step.
     pub(crate) removal_budget: Option<RemovalBudget>,
-    /// A delete leaves the entries that exceed the budget to the caller, see [`Deletion::is_in_head`].
+    /// Whether a delete leaves the entries that exceed the budget to the caller; see
+    /// [`Deletion::is_in_head`].
     pub(crate) leaves_entries: bool,
-    /// Rows that follow from the others, in the order in which they were changed.
+    /// Rows derived from the other rows, in the order in which they were changed.
     derived: WriteBatch,
     undo: Option<Undos>,
 }
 
-/// What takes a transaction back.
+/// The undo log of a transaction.
 #[derive(Default)]
 struct Undos {
     rows: Vec<Undo>,
-    /// How many derived rows there were.
+    /// The number of derived rows when the transaction began.
     derived: usize,
 }
 
 impl<'a> Overlay<'a> {
-    /// Over a view, of which `recent` knows a part.
+    /// Creates an overlay over a view. `recent` caches some of the view's heads.
     pub(crate) fn new(view: &'a dyn DataView, recent: RecentHeads) -> Self {
         Overlay {
             view,
@@ -80,7 +81,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Tells it the counters of the view.
+    /// Configures the overlay with the counters of the view.
     pub(crate) fn with_counters(self, counters: &Counters) -> Self {
         Overlay { view_has_deletions: counters.has_deletions(), ..self }
     }
@@ -92,7 +93,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// The state before the changes.
+    /// Returns the state before the changes.
     pub(crate) fn view(&self) -> &'a dyn DataView {
         self.view
     }
@@ -128,7 +129,7 @@ impl<'a> Overlay<'a> {
         Ok(())
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     pub(crate) fn value(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
         let deletion = if key.entry.is_some() { self.deletion(&key.object)? } else { None };
         Ok(self
@@ -136,7 +137,7 @@ impl<'a> Overlay<'a> {
             .filter(|stored| deletion.is_none_or(|deletion| !deletion.has_detached(stored.time))))
     }
 
-    /// The summary of [`Overlay::value`]. That of an object's own value is often known without a read.
+    /// Returns the summary of [`Overlay::value`]. For an object's own value it is often known without a read.
     pub(crate) fn summary(&mut self, key: &ObjectKey) -> Result<Option<Summary>> {
         if key.entry.is_none()
             && !self.values.contains_key(key)
@@ -147,7 +148,7 @@ impl<'a> Overlay<'a> {
         Ok(self.value(key)?.map(Stored::summary))
     }
 
-    /// What the row of a key holds, also when it is that of a deleted entry.
+    /// Returns the contents of a key's row, even if it belongs to a deleted entry.
     pub(crate) fn row(&mut self, key: &ObjectKey) -> Result<Option<&Stored>> {
         if let Some(changed) = self.values.get(key) {
             return Ok(changed.as_ref());
@@ -158,7 +159,7 @@ impl<'a> Overlay<'a> {
         Ok(self.last_read.as_ref().and_then(|(_, record)| record.as_ref()))
     }
 
-    /// An object's own value is set only together with [`Overlay::set_head`].
+    /// Sets a value. An object's own value must be set together with [`Overlay::set_head`].
     pub(crate) fn set_value(&mut self, key: &ObjectKey, record: Option<Stored>) {
         let before = self.values.insert(key.clone(), record);
         if let Some(undo) = &mut self.undo {
@@ -166,7 +167,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// The unfinished deletion of an object.
+    /// Returns the unfinished deletion of an object.
     pub(crate) fn deletion(&self, object: &ObjectId) -> Result<Option<Deletion>> {
         match self.deletions.get(object) {
             Some(changed) => Ok(changed.clone()),
@@ -182,22 +183,22 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Rows that follow from the objects'.
+    /// Returns the batch of rows derived from the object rows.
     pub(crate) fn derived(&mut self) -> &mut WriteBatch {
         &mut self.derived
     }
 
-    /// From here on changes can be taken back.
+    /// Begins a transaction: later changes can be rolled back.
     pub(crate) fn begin(&mut self) {
         self.undo = Some(Undos { rows: Vec::new(), derived: self.derived.operations.len() });
     }
 
-    /// Keeps what was changed since `begin`.
+    /// Keeps the changes made since `begin`.
     pub(crate) fn keep(&mut self) {
         self.undo = None;
     }
 
-    /// Takes back what was changed since `begin`.
+    /// Rolls back the changes made since `begin`.
     pub(crate) fn take_back(&mut self) {
         let Some(undos) = self.undo.take() else { return };
         self.derived.operations.truncate(undos.derived);
@@ -222,7 +223,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Everything that is to be written, and the heads as they are then.
+    /// Returns the batch to write and the head cache that is valid after the write.
     pub(crate) fn into_batch(mut self) -> Result<(WriteBatch, RecentHeads)> {
         for (object, cell) in std::mem::take(&mut self.heads) {
             if let Some(format) = cell.changed {
@@ -240,8 +241,8 @@ impl<'a> Overlay<'a> {
         Ok((self.derived, self.recent))
     }
 
-    /// Writes a head and the own value. They share a row only while the object has no entries: each change of an entry
-    /// writes the head.
+    /// Writes a head and the own value. They share a row only while the object has no entries, because each
+    /// change of an entry rewrites the head.
     fn write_object(&mut self, object: ObjectId, cell: HeadCell, format: RowFormat) -> Result<()> {
         let own = ObjectKey { object, entry: None };
         let may_share = format == RowFormat::Combined && cell.record.is_some_and(|head| head.entries == 0);
@@ -249,7 +250,7 @@ impl<'a> Overlay<'a> {
         let had_row = !has_shared && cell.stored.is_some_and(|stored| stored.head.has_value);
         let (value, dirty) = match self.values.remove(&own) {
             Some(value) => (value, true),
-            // It may move from one row to the other.
+            // The value may move between the head row and its own row.
             None if may_share || has_shared => (read_value(self.view, &own)?, false),
             None => (None, false),
         };

@@ -1,5 +1,5 @@
-//! The heads of the objects that were changed last, in memory: each write reads its object's head, and what is
-//! written is often written again.
+//! An in-memory cache of the heads of recently changed objects. Each write reads its object's head, and
+//! recently written objects are often written again.
 
 use quick_cache::unsync::Cache;
 
@@ -7,16 +7,16 @@ use super::layout::{self, Head, HeadRow, Summary};
 use crate::Result;
 use crate::object::ObjectId;
 
-/// How many heads a replica keeps: about 1 MiB of them.
+/// Capacity of a replica's head cache; about 1 MiB.
 const HEADS: usize = 8192;
 
-/// A head as the data layer holds it.
+/// A head as stored in the data layer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoredHead {
     pub(crate) head: Head,
-    /// Its row holds the object's own value, too.
+    /// Whether the row also holds the object's own value.
     pub(crate) holds_value: bool,
-    /// The summary of that value, if known: an overwrite needs its size.
+    /// The summary of the own value, if known. An overwrite needs its size.
     pub(crate) value: Option<Summary>,
 }
 
@@ -27,7 +27,7 @@ impl StoredHead {
     }
 }
 
-/// `None` for an object that is not there. Given up when a batch is not written.
+/// The head cache; `None` marks an absent object. Discarded if a batch is not written.
 #[derive(Debug)]
 pub(crate) struct RecentHeads(Cache<ObjectId, Option<StoredHead>>);
 

@@ -1,11 +1,12 @@
-//! Remembered answers: a repeat of a request id within the window gets the first answer.
+//! Remembered outcomes: a retry with the same request id within the window gets the first outcome.
 //!
-//! The answers are records of a queue, in order of age. Each command removes up to [`FORGET_PER_COMMAND`] answers that are out
-//! of the window from the front. So an apply is short after a pause too, and the result does not depend on how commands are
-//! split over batches or calls. An answer that is out of the window counts as forgotten even while its row exists.
+//! The outcomes are stored in a queue, oldest first. Each command removes up to [`FORGET_PER_COMMAND`]
+//! outcomes that are outside the window from the front. An apply is therefore short even after a pause, and
+//! the result does not depend on how commands are split across batches or calls. An outcome outside the
+//! window counts as forgotten even while its row exists.
 //!
-//! The place of each id is kept in memory (about 60 bytes each) and read from the rows at start: a new id, which nearly all
-//! are, costs no read.
+//! The queue position of each id is kept in memory (about 60 bytes each) and loaded from the rows at startup,
+//! so a new id, the common case, costs no read.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -18,25 +19,25 @@ use super::sequence::{Sequence, SequenceWriter};
 use crate::state::{Command, Operation, Outcome, Refusal};
 use crate::{Error, Result, codec};
 
-/// More than one, so that forgetting overtakes remembering.
+/// Outcomes removed per command. Greater than one, so that removal outpaces insertion.
 const FORGET_PER_COMMAND: usize = 2;
 
 const ANSWERS: Sequence = Sequence { keyspace: Keyspace::Index, prefix: b"q" };
 
-/// The places of the answers in the queue.
+/// The positions of the outcomes in the queue.
 #[derive(Debug)]
 pub(crate) struct Requests {
-    /// The last place of each id, by its xxh3-128.
+    /// The latest position of each id, keyed by its xxh3-128.
     places: HashMap<u128, u64>,
-    /// Log time and hashed id of every place from `Counters::requests_start` on.
+    /// Log time and hashed id of every position from `Counters::requests_start` on.
     queue: VecDeque<(u64, u128)>,
-    /// The last answers, which no view has yet.
+    /// The latest outcomes, which are not yet in any view.
     unwritten: Vec<Remembered>,
     rows: SequenceWriter,
 }
 
 impl Requests {
-    /// Reads where the answers of a state stand.
+    /// Loads the positions of the outcomes from a view.
     pub(crate) fn load(view: &dyn DataView, counters: &Counters) -> Result<Self> {
         let rows = SequenceWriter::new(ANSWERS);
         let mut loaded =
@@ -48,12 +49,12 @@ impl Requests {
         }
         let (found, wanted) = (loaded.queue.len() as u64, counters.requests_end - counters.requests_start);
         if found != wanted {
-            return Err(Error::Internal(format!("{found} remembered requests where {wanted} are counted")));
+            return Err(Error::Internal(format!("found {found} remembered requests, expected {wanted}")));
         }
         Ok(loaded)
     }
 
-    /// Runs a command, or finds its first answer.
+    /// Runs a command, or returns its remembered outcome.
     pub(crate) fn run(
         &mut self,
         executor: &mut Executor<'_, '_>,
@@ -86,12 +87,12 @@ impl Requests {
         Ok(outcome)
     }
 
-    /// Puts all answers so far into the batch.
+    /// Flushes all pending outcomes to the batch.
     pub(crate) fn end_row(&mut self, batch: &mut WriteBatch) {
         self.rows.end_row(batch);
     }
 
-    /// The next commands run over a view that has all answers so far.
+    /// Ends an apply call. The next commands run on a view that contains all outcomes so far.
     pub(crate) fn end_call(&mut self) {
         self.unwritten = Vec::new();
     }
@@ -119,7 +120,7 @@ impl Requests {
             let place = executor.counters.requests_start;
             executor.counters.requests_start += 1;
             self.rows.remove(executor.overlay.derived(), place);
-            // A later answer may have taken the id since.
+            // A later outcome may have reused the id.
             if self.places.get(&hashed) == Some(&place) {
                 self.places.remove(&hashed);
             }
@@ -147,7 +148,7 @@ fn fingerprint(operation: &Operation) -> u128 {
     hasher.0.digest128()
 }
 
-/// A span of milliseconds as NTP64.
+/// Converts a duration in milliseconds to NTP64.
 pub(crate) fn ntp64_ms(ms: u64) -> u64 {
     let seconds = (ms / 1000).min(u64::from(u32::MAX));
     (seconds << 32) | (((ms % 1000) << 32) / 1000)

@@ -1,8 +1,9 @@
-//! Which keys of a partition a read is for: key-expression wildcards over the object and entry chunks.
+//! Selects the keys of a partition for a read, using key-expression wildcards over the object and entry
+//! chunks.
 //!
-//! A key's path is its object chunk, then its entry chunk if it has one. A selection is a set of
-//! patterns over such paths with zenoh's rules: `*` is one chunk, `**` any number, `$*` any part of a
-//! chunk. That keys have no wildcards makes intersection with them a plain match.
+//! A key's path is its object chunk, followed by its entry chunk if it has one. A selection is a set of
+//! patterns over such paths, with zenoh's rules: `*` matches one chunk, `**` any number of chunks, and `$*`
+//! any part of a chunk. Keys contain no wildcards, so intersection reduces to a plain match.
 
 use crate::object::{EntryName, ObjectId, ObjectKey};
 
@@ -13,7 +14,7 @@ enum Chunk {
     Any,
     /// `*`
     One,
-    /// Parts between which anything may stand; a literal chunk is a single part.
+    /// Literal parts with any text allowed between them. A literal chunk is a single part.
     Parts(Vec<String>),
 }
 
@@ -44,7 +45,7 @@ impl Chunk {
         }
     }
 
-    /// What every name that matches begins with.
+    /// Returns the prefix of all matching names.
     fn head(&self) -> &str {
         match self {
             Chunk::Parts(parts) => parts.first().map_or("", String::as_str),
@@ -53,7 +54,7 @@ impl Chunk {
     }
 }
 
-/// Leftmost matches of the middle parts leave the most room for the rest.
+/// Matches each middle part at its leftmost position, which leaves the most text for the remaining parts.
 fn parts_match(head: &str, middle: &[String], tail: &str, name: &str) -> bool {
     let Some(mut rest) = name.strip_prefix(head) else { return false };
     for part in middle {
@@ -78,32 +79,33 @@ fn path_matches(pattern: &[Chunk], path: &[&str]) -> bool {
     }
 }
 
-/// A set of patterns over the object and entry chunks; a key is in it when one matches.
+/// A set of patterns over the object and entry chunks. A key is selected if any pattern matches it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Selection {
     patterns: Vec<Vec<Chunk>>,
 }
 
 impl Selection {
-    /// The keys whose path matches one of the patterns, each a list of chunks: `["alice", "**"]`.
+    /// Selects the keys whose path matches one of the patterns. Each pattern is a list of chunks, such as
+    /// `["alice", "**"]`.
     pub fn new<'a>(patterns: impl IntoIterator<Item = Vec<&'a str>>) -> Self {
         let parse = |pattern: Vec<&str>| pattern.into_iter().map(Chunk::parse).collect::<Vec<_>>();
         Selection { patterns: patterns.into_iter().map(parse).filter(|pattern| may_match(pattern)).collect() }
     }
 
-    /// Every key.
+    /// Selects every key.
     pub fn all() -> Self {
         Selection::new([vec!["**"]])
     }
 
-    /// The one key.
+    /// Selects a single key.
     pub fn key(key: &ObjectKey) -> Self {
         let mut path = vec![key.object.as_str()];
         path.extend(key.entry.as_ref().map(EntryName::as_str));
         Selection::new([path])
     }
 
-    /// Whether a key is in it.
+    /// Returns whether a key is selected.
     pub fn contains(&self, key: &ObjectKey) -> bool {
         match &key.entry {
             None => self.contains_own(&key.object),
@@ -114,29 +116,30 @@ impl Selection {
         }
     }
 
-    /// Whether an object's own value is in it.
+    /// Returns whether an object's own value is selected.
     pub(crate) fn contains_own(&self, object: &ObjectId) -> bool {
         self.patterns.iter().any(|pattern| path_matches(pattern, &[object.as_str()]))
     }
 
-    /// Whether it is about one key, and so asks for a value and not for a list.
+    /// Returns whether the selection names a single key, and thus requests a value instead of a list.
     pub(crate) fn is_one_key(&self) -> bool {
         let [pattern] = self.patterns.as_slice() else { return false };
         pattern.iter().all(|chunk| chunk.literal().is_some())
     }
 
-    /// What the name of every entry of this object that is in it begins with; `None` when none is.
+    /// Returns the common name prefix of the selected entries of this object, or `None` if no entry is
+    /// selected.
     pub(crate) fn entry_head(&self, object: &ObjectId) -> Option<&str> {
         let heads = self.patterns.iter().flat_map(|pattern| entry_heads(pattern, object.as_str()));
         heads.reduce(common_head)
     }
 
-    /// What the id of every object in it begins with; `None` when it is empty.
+    /// Returns the common id prefix of the selected objects, or `None` if the selection is empty.
     pub(crate) fn object_head(&self) -> Option<&str> {
         self.patterns.iter().map(|pattern| pattern.first().map_or("", Chunk::head)).reduce(common_head)
     }
 
-    /// The one object that it is about, if its patterns name it.
+    /// Returns the object id if all patterns name the same object literally.
     pub(crate) fn object(&self) -> Option<&str> {
         let mut ids = self.patterns.iter().map(|pattern| pattern.first().and_then(Chunk::literal));
         let first = ids.next()??;
@@ -144,19 +147,19 @@ impl Selection {
     }
 }
 
-/// Paths have one or two chunks: a pattern that asks for none or for more matches nothing.
+/// Paths have one or two chunks, so a pattern that requires none or more than two matches nothing.
 fn may_match(pattern: &[Chunk]) -> bool {
     let least = pattern.iter().filter(|chunk| **chunk != Chunk::Any).count();
     !pattern.is_empty() && least <= 2
 }
 
-/// The heads of the entry names that one pattern may match under an object.
+/// Returns the prefixes of the entry names that one pattern may match under an object.
 fn entry_heads<'a>(pattern: &'a [Chunk], object: &str) -> Vec<&'a str> {
     let mut heads = Vec::new();
     for split in 0..=pattern.len() {
         let (objects, entries) = pattern.split_at(split);
         if path_matches(objects, &[object]) {
-            // Behind a leading `**` the next chunk may match instead, and it ends the path or not.
+            // After a leading `**`, the next chunk may match instead, whether or not it ends the path.
             match entries {
                 [Chunk::Any, ..] => heads.push(""),
                 [chunk, rest @ ..] if rest.iter().all(|chunk| *chunk == Chunk::Any) => {
@@ -164,7 +167,7 @@ fn entry_heads<'a>(pattern: &'a [Chunk], object: &str) -> Vec<&'a str> {
                 }
                 _ => {}
             }
-            // `**` at the end of the object part may go on over the entry.
+            // A `**` at the end of the object part may also match the entry.
             if objects.last() == Some(&Chunk::Any) && entries.is_empty() {
                 heads.push("");
             }

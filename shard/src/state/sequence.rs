@@ -1,8 +1,9 @@
-//! Numbered records that are added at one end and removed at the other: the changes of the history, and the remembered
-//! answers.
+//! Numbered records that are appended at one end and removed at the other: the changes of the history and the
+//! remembered outcomes.
 //!
-//! A row costs the data layer about the same whatever it holds. So with [`RowFormat::Combined`] the records of one log entry
-//! share a row, under the number of the last one. The row is removed with that record.
+//! A row costs the data layer about the same regardless of its size. With [`RowFormat::Combined`], the
+//! records of one log entry therefore share a row, keyed by the number of the last record. The row is removed
+//! together with that record.
 
 use std::collections::VecDeque;
 use std::ops::{Bound, Range, RangeInclusive};
@@ -13,12 +14,12 @@ use odgm_storage::data::{DataView, Direction, Keyspace, Row, WriteBatch};
 use super::layout::{COMBINED, RowFormat};
 use crate::{Error, Result};
 
-/// The records of one row have no more bytes together: to read one of them, all are read.
+/// Maximum total size of the records that share a row. Reading one of them reads all of them.
 const ROW_BYTES: usize = 16 << 10;
-/// Of how many rows a writer knows which records they hold: 1 MiB of memory.
+/// Maximum number of combined rows whose record range a writer tracks: 1 MiB of memory.
 const KNOWN_ROWS: usize = 1 << 16;
 
-/// Where a sequence lies: its keys are the prefix and a number (8 bytes, big-endian).
+/// The location of a sequence. Its keys are the prefix followed by a number (8 bytes, big-endian).
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Sequence {
     pub(super) keyspace: Keyspace,
@@ -26,7 +27,8 @@ pub(super) struct Sequence {
 }
 
 impl Sequence {
-    /// The records with these numbers, lazily. Removed ones are there for as long as their row is.
+    /// Iterates lazily over the records with these numbers. Removed records remain readable as long as their
+    /// row exists.
     pub(super) fn read(
         self,
         view: &dyn DataView,
@@ -37,7 +39,7 @@ impl Sequence {
             view.scan(self.keyspace, Bound::Included(self.key(from)), to, direction)
         };
         let (first, last) = (*numbers.start(), *numbers.end());
-        // The key of the row that holds the last record may be a higher number.
+        // The row that holds the last record may be keyed by a higher number.
         let last_row = std::iter::once_with(move || {
             scan(last, Bound::Included(self.key(u64::MAX)), Direction::Forward).next()
         })
@@ -77,16 +79,17 @@ impl Sequence {
     }
 }
 
-/// Adds to a sequence and removes from it, without a read.
+/// Appends to and removes from a sequence without reading it.
 #[derive(Debug)]
 pub(super) struct SequenceWriter {
     sequence: Sequence,
-    /// The records of the row that still grows.
+    /// The records of the open row.
     open: Vec<Bytes>,
     open_bytes: usize,
     /// The number of the last record.
     last: u64,
-    /// Numbers that are the key of no row, oldest first. Any other is deleted: that does no harm where there is no row.
+    /// Numbers that are not the key of any row, oldest first. A delete is issued for every other number,
+    /// which is harmless if no row exists.
     without_row: VecDeque<Range<u64>>,
 }
 
@@ -95,7 +98,8 @@ impl SequenceWriter {
         SequenceWriter { sequence, open: Vec::new(), open_bytes: 0, last: 0, without_row: VecDeque::new() }
     }
 
-    /// Adds a record above all others. It is in the batch after [`SequenceWriter::end_row`] at the latest.
+    /// Appends a record whose number is above all others. It reaches the batch at the latest in
+    /// [`SequenceWriter::end_row`].
     pub(super) fn push(&mut self, batch: &mut WriteBatch, format: RowFormat, number: u64, record: Bytes) {
         let fits = number == self.last + 1 && self.open_bytes + record.len() <= ROW_BYTES;
         if format == RowFormat::Separate || !fits {
@@ -106,7 +110,7 @@ impl SequenceWriter {
         self.open.push(record);
     }
 
-    /// Writes the row that still grows.
+    /// Writes the open row.
     pub(super) fn end_row(&mut self, batch: &mut WriteBatch) {
         let row = match self.open.as_slice() {
             [] => return,

@@ -1,20 +1,20 @@
-//! The settings of a collection that its state depends on: how much history is kept, and the indexes.
+//! The settings of a collection that affect its state: history retention and indexes.
 //!
-//! The state machine has a copy of them that is changed by a command, so that every replica changes it at the same position
-//! of the log.
+//! The state machine keeps a copy that is changed by a command, so that every replica changes it at the same
+//! log position.
 
 use serde::{Deserialize, Serialize};
 
 use crate::object::EntryName;
 
-/// How much of its history a partition keeps: the newest changes that are within all three.
+/// History retention of a partition: the newest changes within all three limits are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retain {
-    /// Changes.
+    /// Maximum number of changes.
     pub count: u64,
-    /// Bytes of their rows. Kept within a sixteenth of it, or 64 KiB.
+    /// Maximum size of their rows in bytes. Enforced to within a sixteenth of the limit, or 64 KiB.
     pub bytes: u64,
-    /// Age by log time, milliseconds. Kept within a sixteenth of it, or a second.
+    /// Maximum age by log time, in milliseconds. Enforced to within a sixteenth of the limit, or one second.
     pub age_ms: u64,
 }
 
@@ -24,12 +24,12 @@ impl Default for Retain {
     }
 }
 
-/// The settings of a collection that its state depends on.
+/// The settings of a collection that affect its state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// How much history is kept; `None` is none.
+    /// History retention; `None` disables the history.
     pub history: Option<Retain>,
-    /// Secondary indexes; no two of the same name.
+    /// Secondary indexes, with unique names.
     pub indexes: Vec<IndexSpec>,
 }
 
@@ -39,20 +39,20 @@ impl Default for Settings {
     }
 }
 
-/// A secondary index as it is asked for.
+/// The definition of a secondary index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexSpec {
-    /// What queries call it.
+    /// The name used in queries.
     pub name: String,
-    /// What objects are found by.
+    /// The source of the indexed value.
     pub source: IndexSource,
 }
 
-/// What of an object is indexed.
+/// The part of an object that is indexed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IndexSource {
-    /// The scalar at a JSON pointer (RFC 6901) of its own value.
+    /// The scalar at a JSON pointer (RFC 6901) in the object's own value.
     Path(String),
-    /// The value of an entry: a JSON scalar, else the text as it is.
+    /// The value of an entry: a JSON scalar if it parses as one, otherwise the raw text.
     Entry(EntryName),
 }

@@ -1,8 +1,8 @@
 //! The object table: applies commands to the data layer.
 //!
-//! Deterministic: the same inputs at the same positions give the same rows, outcomes and changes,
-//! however they are split over calls. One data-layer batch a call holds the rows, the remembered
-//! answers, the counters and the applied position, so a crash keeps all of a call or nothing.
+//! Deterministic: the same inputs at the same positions produce the same rows, outcomes and changes, however
+//! they are split across calls. Each call writes one data-layer batch with the rows, the remembered outcomes,
+//! the counters and the applied position, so a crash preserves either all of a call or none of it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,44 +23,44 @@ use crate::runtime::unix_ms;
 use crate::state::{Batch, Change, Operation, Outcome, Upkeep};
 use crate::{Error, Result};
 
-/// The number of changes after which [`ObjectTable::apply_some`] takes no further input.
+/// The number of changes after which [`ObjectTable::apply_some`] stops consuming inputs.
 const BATCH_CHANGES: usize = 10_000;
 
-/// Where a batch stands: the log's position for `raft`, a counter for kinds without a log.
+/// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
 pub type Position = odgm_storage::log::LogPosition;
 
-/// What the log hands to the state machine.
+/// An input from the log to the state machine.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// Commands to apply.
     Batch(Batch),
-    /// A membership, opaque here, to be kept with the position.
+    /// A membership, opaque to the table, to be stored with the position.
     Membership(Bytes),
-    /// Nothing but the position.
+    /// Only advances the position.
     Blank,
 }
 
-/// What one call of [`ObjectTable::apply`] did.
+/// The result of one call of [`ObjectTable::apply`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
-    /// For each input, what became of each of its commands; empty for what is no batch.
+    /// The outcomes of the commands of each input; empty for an input that is not a batch.
     pub outcomes: Vec<Vec<Outcome>>,
-    /// The changes of all inputs, by revision.
+    /// The changes of all inputs, in revision order.
     pub changes: Vec<Change>,
 }
 
-/// The objects of one partition: the one writer of its data layer.
+/// The objects of one partition. The table is the only writer of its data layer.
 #[derive(Debug)]
 pub struct ObjectTable {
     storage: Arc<dyn ApplicationDataStorage>,
     counters: Counters,
     membership: Option<Bytes>,
     settings: StoredSettings,
-    /// `None` after a call that failed half-way: read anew by the next one.
+    /// `None` after a call failed partway; the next call reloads it.
     derived: Option<Derived>,
 }
 
-/// What is kept in memory of the rows.
+/// In-memory state derived from the rows.
 #[derive(Debug)]
 pub(crate) struct Derived {
     pub(crate) requests: Requests,
@@ -78,8 +78,8 @@ impl Derived {
     }
 }
 
-/// Reads the counters for the writer of a partition. When an earlier version made the last change, this reads all objects
-/// to count them, and stores the result.
+/// Reads the counters for the writer of a partition. If an earlier version made the last change, scans all
+/// objects to compute the usage and stores the result.
 pub(crate) fn load_counters(storage: &dyn ApplicationDataStorage) -> Result<Counters> {
     let view = storage.view();
     let counters = read_counters(view.as_ref())?;
@@ -93,7 +93,7 @@ pub(crate) fn load_counters(storage: &dyn ApplicationDataStorage) -> Result<Coun
     tracing::info!(
         objects = usage.objects,
         bytes = usage.bytes,
-        "counted a partition written by an earlier version"
+        "computed usage of a partition written by an earlier version"
     );
     Ok(Counters { usage, ..counters })
 }
@@ -107,10 +107,11 @@ pub(crate) fn store_counters(batch: &mut WriteBatch, before: &Counters, after: &
 }
 
 impl ObjectTable {
-    /// Opens what the data layer holds. The first open after an earlier version reads all objects.
+    /// Opens the table on a data layer. The first open after an earlier version has written to it scans all
+    /// objects.
     ///
     /// # Errors
-    /// When the data layer fails, or holds records of a format that this build does not read.
+    /// Fails if the data layer fails or holds records in a format that this build cannot read.
     pub fn open(storage: Arc<dyn ApplicationDataStorage>) -> Result<Self> {
         let counters = load_counters(storage.as_ref())?;
         let view = storage.view();
@@ -121,59 +122,61 @@ impl ObjectTable {
         Ok(ObjectTable { storage, counters, membership, settings, derived })
     }
 
-    /// The last position applied.
+    /// Returns the last applied position.
     pub fn applied(&self) -> Option<Position> {
         self.counters.applied
     }
 
-    /// The last membership applied.
+    /// Returns the last applied membership.
     pub fn membership(&self) -> Option<Bytes> {
         self.membership.clone()
     }
 
-    /// The greatest time that a command brought, NTP64.
+    /// Returns the greatest time carried by any applied command, NTP64.
     pub fn log_time(&self) -> u64 {
         self.counters.log_time
     }
 
-    /// The last revision taken.
+    /// Returns the last assigned revision.
     pub fn revision(&self) -> u64 {
         self.counters.revision
     }
 
-    /// The present state.
+    /// Returns a view of the current state.
     pub fn view(&self) -> ObjectView {
         self.views().view()
     }
 
-    /// A source of views that needs no access to the table.
+    /// Returns a source of views that needs no access to the table.
     pub fn views(&self) -> ViewSource {
         ViewSource::new(self.storage.clone())
     }
 
-    /// Applies inputs in order, each above the last position applied, in one batch of the data layer
-    /// that is visible when this returns and durable later, in order.
+    /// Applies inputs in order; each must be above the last applied position. They are written in one batch
+    /// of the data layer, which is visible when this returns and becomes durable later, in order.
     ///
     /// # Errors
-    /// Nothing was applied. After a failure of the data layer the shard must stop; an input at or
-    /// below the applied position is a broken invariant of the caller.
+    /// On error, nothing was applied. After a failure of the data layer the shard must stop. An input at or
+    /// below the applied position is a bug in the caller.
     pub fn apply(&mut self, inputs: Vec<(Position, Input)>) -> Result<Applied> {
         self.apply_as(inputs, Durability::Later)
     }
 
-    /// [`ObjectTable::apply`], durable as the caller says: before it is visible, when that is now.
+    /// Like [`ObjectTable::apply`], with the given durability. With `Durability::Now` the batch is durable
+    /// before it is visible.
     ///
     /// # Errors
-    /// As there.
+    /// See [`ObjectTable::apply`].
     pub fn apply_as(&mut self, inputs: Vec<(Position, Input)>, durability: Durability) -> Result<Applied> {
         self.apply_until(&mut inputs.into(), usize::MAX, durability)
     }
 
-    /// [`ObjectTable::apply`] for the first inputs, at least one, which it takes from the queue. It stops when they have made
-    /// many changes: a small input may remove thousands of entries, and a replica that catches up has many such inputs.
+    /// Like [`ObjectTable::apply`], but takes only the first inputs from the queue, at least one. Stops once
+    /// they have produced many changes, because a small input may remove thousands of entries, and a replica
+    /// that is catching up has many such inputs.
     ///
     /// # Errors
-    /// As there.
+    /// See [`ObjectTable::apply`].
     pub fn apply_some(&mut self, inputs: &mut VecDeque<(Position, Input)>) -> Result<Applied> {
         self.apply_until(inputs, BATCH_CHANGES, Durability::Later)
     }
@@ -218,7 +221,7 @@ impl ObjectTable {
     }
 }
 
-/// Runs inputs; gives the last membership among them, and what became of them.
+/// Runs inputs and returns the last membership among them, along with their results.
 fn run(
     overlay: &mut Overlay<'_>,
     counters: &mut Counters,
@@ -262,7 +265,7 @@ fn run(
                     let (batch, retain) = (overlay.derived(), settings.history.as_ref());
                     history.update(batch, counters, &applied.changes[before..], retain, sweep);
                 }
-                // Entry by entry, so that all replicas have the same rows.
+                // End the rows after each log entry, so that all replicas have the same rows.
                 requests.end_row(overlay.derived());
                 history.end_row(overlay.derived());
                 outcomes

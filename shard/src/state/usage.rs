@@ -1,10 +1,11 @@
-//! How many objects, keys and bytes a partition holds.
+//! Usage counters: the number of objects, keys and bytes in a partition.
 //!
 //! The executor updates the counters with each change, and they are written in the batch of that change. They are a function
 //! of the objects alone, so all replicas agree on them.
 //!
-//! Their row names the revision that it describes. Earlier versions ignore the row and leave it behind when they write, so
-//! a row of another revision is outdated: the objects are then counted once, when the partition is opened.
+//! Their row records the revision that it describes. Earlier versions ignore the row and do not update it
+//! when they write, so a row with a different revision is outdated. In that case the objects are counted
+//! once, when the partition is opened.
 
 use std::ops::Bound;
 
@@ -15,25 +16,25 @@ use super::layout::{self, HeadRow, Row};
 use crate::Result;
 use crate::object::ObjectKey;
 
-/// The bytes that each key is charged in addition to its names and its value: about what its record takes beside them.
+/// Bytes charged per key in addition to its names and value; roughly the overhead of its record.
 pub const KEY_OVERHEAD_BYTES: u64 = 16;
 
-/// What a partition holds.
+/// The usage of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Usage {
-    /// Objects.
+    /// Number of objects.
     pub objects: u64,
-    /// Keys that have a value: the objects' own values and their entries.
+    /// Number of keys that have a value: the objects' own values and their entries.
     pub keys: u64,
-    /// For each key the object id, entry name, payload, encoding and attachment, and [`KEY_OVERHEAD_BYTES`]. The entries of
-    /// a deleted object count until they are removed.
+    /// Total over all keys of the object id, entry name, payload, encoding, attachment and
+    /// [`KEY_OVERHEAD_BYTES`]. The entries of a deleted object count until they are removed.
     pub bytes: u64,
 }
 
 /// The part of [`Usage`] that quotas limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Held {
-    /// Objects.
+    /// Number of objects.
     pub objects: u64,
     /// Bytes of keys and values.
     pub bytes: u64,
@@ -42,13 +43,13 @@ pub struct Held {
 /// One partition's share of the quotas of its collection; `None` is unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Share {
-    /// Objects.
+    /// Maximum number of objects.
     pub objects: Option<u64>,
-    /// Bytes, as [`Usage::bytes`] counts them.
+    /// Maximum number of bytes, counted as in [`Usage::bytes`].
     pub bytes: Option<u64>,
 }
 
-/// What a quota limits.
+/// A resource that a quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resource {
     /// `limits.objects`.
@@ -60,16 +61,17 @@ pub enum Resource {
 /// A share that a command would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exceeded {
-    /// Which quota.
+    /// The limited resource.
     pub resource: Resource,
-    /// The partition's share of it.
+    /// The partition's share of the quota.
     pub share: u64,
-    /// What the partition holds without the command.
+    /// The partition's usage before the command.
     pub used: u64,
 }
 
 impl Share {
-    /// The share that a change of the usage exceeds. A partition that is over its share may still shrink or stay as it is.
+    /// Returns the share that a change in usage exceeds, if any. A partition that is over its share may still
+    /// shrink or stay the same size.
     pub(crate) fn exceeded(&self, before: Usage, after: Usage) -> Option<Exceeded> {
         let check = |resource, share: Option<u64>, used: u64, wanted: u64| {
             share.filter(|share| wanted > used.max(*share)).map(|share| Exceeded { resource, share, used })
@@ -79,7 +81,7 @@ impl Share {
     }
 }
 
-/// What a key is charged with a value of this size.
+/// Returns the bytes charged for a key with a value of this size.
 pub(crate) fn key_bytes(key: &ObjectKey, value_bytes: u64) -> u64 {
     let names = key.object.as_str().len() + key.entry.as_ref().map_or(0, |entry| entry.as_str().len());
     KEY_OVERHEAD_BYTES + names as u64 + value_bytes
@@ -90,7 +92,8 @@ pub(crate) fn write(batch: &mut WriteBatch, revision: u64, usage: Usage) {
     batch.put(Keyspace::Meta, layout::USAGE, layout::encode_record(&(revision, usage)));
 }
 
-/// The stored counters of a view that is at `revision`; `None` when an earlier version made its last change.
+/// Reads the stored counters of a view at `revision`. Returns `None` if an earlier version made the last
+/// change.
 pub(crate) fn read(view: &dyn DataView, revision: u64) -> Result<Option<Usage>> {
     let (described, usage) = match view.get(Keyspace::Meta, layout::USAGE)? {
         Some(row) => layout::decode_record("usage", &row)?,
@@ -99,7 +102,7 @@ pub(crate) fn read(view: &dyn DataView, revision: u64) -> Result<Option<Usage>> 
     Ok((described == revision).then_some(usage))
 }
 
-/// Counts by reading all objects, in bounded memory.
+/// Computes the usage by scanning all objects, in bounded memory.
 pub(crate) fn count(view: &dyn DataView) -> Result<Usage> {
     let mut usage = Usage::default();
     for row in view.scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {

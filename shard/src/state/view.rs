@@ -18,10 +18,10 @@ use crate::{Error, Result};
 
 pub use super::layout::Head;
 
-/// How many entries are read at most to learn whether all entries of an object have expired.
+/// Maximum number of entries read to determine whether all entries of an object have expired.
 const EXPIRED_ENTRIES: usize = 1000;
 
-/// A key's value with the numbers of its object.
+/// A key's value with the metadata of its object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// The stored value.
@@ -30,9 +30,9 @@ pub struct Record {
     pub revision: u64,
     /// The revision of the object's first change.
     pub created_revision: u64,
-    /// The object's count of changes.
+    /// The number of changes to the object.
     pub version: u64,
-    /// When the key expires, Unix milliseconds; 0 is never.
+    /// Expiry time of the key in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
     /// The key's commit time, NTP64.
     pub time: u64,
@@ -50,14 +50,15 @@ impl Record {
         }
     }
 
-    /// What a list shows of an object that has entries and no value. Its time is that of the entries met.
+    /// Returns the record listed for an object that has entries but no value. The listing sets its time from
+    /// the entries that it scans.
     pub(crate) fn of_none(head: &Head) -> Self {
         let stored = Stored { value: Value::none(), expires_unix_ms: 0, time: 0 };
         Record::new(head, stored)
     }
 }
 
-/// Takes views without a lock on the table; cheap to clone.
+/// Creates views without locking the table. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ViewSource {
     storage: Arc<dyn ApplicationDataStorage>,
@@ -68,22 +69,22 @@ impl ViewSource {
         ViewSource { storage }
     }
 
-    /// The present state: what was applied before this call, whole.
+    /// Returns a view of the current state, which includes everything applied before this call.
     pub fn view(&self) -> ObjectView {
         ObjectView::new(self.storage.view())
     }
 }
 
-/// The objects of a partition at one moment. Drop it soon: it keeps old versions on disk.
+/// The objects of a partition at one point in time. Drop it promptly, because it pins old versions on disk.
 pub struct ObjectView {
     view: Box<dyn DataView>,
-    /// Read at once, so that a failure is told by every read and not taken for revision 0.
+    /// Read eagerly, so that every read reports a failure instead of treating it as revision 0.
     revision: Result<u64>,
     visibility: Visibility,
 }
 
 impl ObjectView {
-    /// A view over a view of the data layer, such as that of a checkpoint.
+    /// Wraps a view of the data layer, such as that of a checkpoint.
     pub fn new(view: Box<dyn DataView>) -> Self {
         let counters = read_counters(view.as_ref());
         let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
@@ -91,43 +92,44 @@ impl ObjectView {
         ObjectView { view, revision, visibility: Visibility { has_deletions, horizon: None } }
     }
 
-    /// The same view without the keys that have expired at `horizon`, although their deletes are still to come.
+    /// Returns this view with the keys hidden that have expired at `horizon` but are not yet deleted.
     #[must_use]
     pub fn hiding_expired(mut self, horizon: Option<Horizon>) -> Self {
         self.visibility.horizon = horizon;
         self
     }
 
-    /// How many objects, keys and bytes the partition holds in this view; expired keys count until they are deleted. It
-    /// reads one row, except in a checkpoint of an earlier version, whose objects are counted.
+    /// Returns the number of objects, keys and bytes in this view. Expired keys count until they are deleted.
+    /// Reads one row, except in a checkpoint of an earlier version, where all objects are scanned.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn usage(&self) -> Result<Usage> {
         let view = self.healthy()?;
         usage::read(view, self.revision())?.map_or_else(|| usage::count(view), Ok)
     }
 
-    /// The objects and bytes of [`ObjectView::usage`]; `None` when it fails.
+    /// Returns the objects and bytes of [`ObjectView::usage`], or `None` if that fails.
     pub fn held(&self) -> Option<Held> {
         self.usage().ok().map(|Usage { objects, bytes, .. }| Held { objects, bytes })
     }
 
-    /// Whether entries of deleted objects wait for [`Upkeep::RemoveEntries`](crate::state::Upkeep::RemoveEntries).
+    /// Returns whether entries of deleted objects are waiting for
+    /// [`Upkeep::RemoveEntries`](crate::state::Upkeep::RemoveEntries).
     pub fn has_deletions(&self) -> bool {
         self.visibility.has_deletions
     }
 
-    /// Whether [`Upkeep::Limit`](crate::state::Upkeep::Limit) was applied.
+    /// Returns whether [`Upkeep::Limit`](crate::state::Upkeep::Limit) was applied.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn is_limited(&self) -> Result<bool> {
         Ok(read_counters(self.healthy()?)?.limits.is_some())
     }
 
-    /// The last revision taken in this view; 0 when nothing was ever changed, and when the data layer
-    /// fails, which every other call then says.
+    /// Returns the last revision in this view. Returns 0 if nothing was ever changed, or if the data layer
+    /// failed, which every other call then reports.
     pub fn revision(&self) -> u64 {
         self.revision.as_ref().copied().unwrap_or(0)
     }
@@ -137,10 +139,10 @@ impl ObjectView {
         Ok(self.view.as_ref())
     }
 
-    /// The value of a key.
+    /// Returns the value of a key.
     ///
     /// # Errors
-    /// When the data layer fails, or holds a record that this build cannot read.
+    /// Fails if the data layer fails or holds a record that this build cannot read.
     pub fn get(&self, key: &ObjectKey) -> Result<Option<Record>> {
         let view = self.healthy()?;
         let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
@@ -155,10 +157,10 @@ impl ObjectView {
         Ok((!is_hidden).then(|| Record::new(&row.head, stored)))
     }
 
-    /// What is known of an object beside its values; `None` when it does not exist.
+    /// Returns the metadata of an object, or `None` if it does not exist.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn head(&self, object: &ObjectId) -> Result<Option<Head>> {
         let view = self.healthy()?;
         let Some(row) = read_head_row(view, object)? else { return Ok(None) };
@@ -168,10 +170,11 @@ impl ObjectView {
         Ok((!is_hidden).then_some(row.head))
     }
 
-    /// What must be deleted so that a command finds `key` as this view shows it: the key, or its object's own value.
+    /// Returns the expired key that must be deleted so that a command sees `key` as this view does: `key`
+    /// itself, or its object's own value.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub(crate) fn expired(&self, key: &ObjectKey) -> Result<Option<Due>> {
         let view = self.healthy()?;
         let Some(row) = read_head_row(view, &key.object)? else { return Ok(None) };
@@ -187,10 +190,11 @@ impl ObjectView {
         Ok(stored.map(|stored| Due { key: key.clone(), expires_unix_ms: stored.expires_unix_ms }))
     }
 
-    /// The entries of an object that exists by expired entries alone; none of any other object.
+    /// Returns the entries of an object that consists only of expired entries, and an empty list for any
+    /// other object.
     ///
     /// # Errors
-    /// As [`ObjectView::get`]; [`Error::Busy`] when they are too many for one command.
+    /// See [`ObjectView::get`]. Returns [`Error::Busy`] if there are too many entries for one command.
     pub(crate) fn expired_entries(&self, object: &ObjectId) -> Result<Vec<Due>> {
         let (view, mut due) = (self.healthy()?, Vec::new());
         let Some(head) = read_head(view, object)? else { return Ok(due) };
@@ -201,61 +205,62 @@ impl ObjectView {
         }
     }
 
-    /// At most `limit` keys with a deadline from `from_unix_ms` to `now_unix_ms`, the earliest first.
+    /// Returns at most `limit` keys with a deadline from `from_unix_ms` to `now_unix_ms`, earliest first.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn due(&self, from_unix_ms: u64, now_unix_ms: u64, limit: usize) -> Result<Vec<Due>> {
         expiry::due(self.healthy()?, from_unix_ms, now_unix_ms, limit)
     }
 
-    /// The next page of [`ObjectView::due`], behind the last key of the previous one.
+    /// Returns the next page of [`ObjectView::due`], after the last key of the previous page.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn due_after(&self, after: &Due, now_unix_ms: u64, limit: usize) -> Result<Vec<Due>> {
         expiry::due_after(self.healthy()?, after, now_unix_ms, limit)
     }
 
-    /// The settings of the collection that were applied last.
+    /// Returns the most recently applied settings of the collection.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn settings(&self) -> Result<Settings> {
         Ok(read_settings(self.healthy()?)?.applied())
     }
 
-    /// Whether [`Upkeep::CombineRows`](crate::state::Upkeep::CombineRows) was applied.
+    /// Returns whether [`Upkeep::CombineRows`](crate::state::Upkeep::CombineRows) was applied.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn combines_rows(&self) -> Result<bool> {
         Ok(read_counters(self.healthy()?)?.format == RowFormat::Combined)
     }
 
-    /// Whether an index is ready; `None` when there is none of the name.
+    /// Returns whether an index is ready, or `None` if no index has this name.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn index_ready(&self, name: &str) -> Result<Option<bool>> {
         let settings = read_settings(self.healthy()?)?;
         let known = settings.indexes.iter().find(|index| index.is_named(name));
         Ok(known.map(|index| index.progress == Progress::Ready))
     }
 
-    /// Whether no index is being built or dropped.
+    /// Returns whether no index is being built or dropped.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn indexes_settled(&self) -> Result<bool> {
         Ok(read_settings(self.healthy()?)?.is_settled())
     }
 
-    /// The selected keys of the objects that an index finds behind `after`, lazily: by value, then
-    /// object, then key. Ends after an error.
+    /// Iterates lazily over the selected keys of the objects that an index finds after `after`, ordered by
+    /// value, object and key. Stops after an error.
     ///
     /// # Errors
-    /// As [`ObjectView::get`]; [`Error::Busy`] for an index that is not ready, [`Error::Invalid`] without it.
+    /// See [`ObjectView::get`]. Returns [`Error::Busy`] if the index is not ready, and [`Error::Invalid`] if
+    /// it does not exist.
     pub fn find<'a>(
         &'a self,
         query: &'a IndexQuery,
@@ -271,11 +276,11 @@ impl ObjectView {
         }
         let found =
             after.as_ref().map(|(value, key)| Found { value: value.clone(), object: key.object.clone() });
-        // The object that a page ended in goes on first, if it has more keys.
+        // Resume with the object in which the previous page ended, in case it has more keys.
         let first = found.clone().map(Ok);
         let (source, visibility) = (index.spec.source.clone(), &self.visibility);
         let hits = first.into_iter().chain(index::find(view, index.id, query, found));
-        // An expired entry stays in the index until it is deleted, and must not find its object.
+        // An expired entry stays in the index until it is deleted, but must not match its object.
         let hits = hits.filter_map(move |hit| match hit {
             Ok(hit) if visibility.horizon.is_some() && matches!(source, IndexSource::Entry(_)) => {
                 let expired = self.expired(&source.key(&hit.object));
@@ -299,17 +304,17 @@ impl ObjectView {
         Ok(rows)
     }
 
-    /// Which part of the history is retained.
+    /// Returns the bounds of the retained history.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn history(&self) -> Result<HistoryBounds> {
         let view = self.healthy()?;
         history::bounds(view, &read_counters(view)?, read_settings(view)?.history.as_ref())
     }
 
-    /// The retained changes from revision `from` to `to`, lazily, by rising or falling revision. What is
-    /// older than [`HistoryBounds::oldest`] may be there or not.
+    /// Iterates lazily over the retained changes from revision `from` to `to`, in ascending or descending
+    /// order. Changes older than [`HistoryBounds::oldest`] may or may not be present.
     pub fn changes(
         &self,
         from: u64,
@@ -319,9 +324,9 @@ impl ObjectView {
         history::changes(self.view.as_ref(), from, to, direction)
     }
 
-    /// The selected keys above `after`, lazily, in key order: objects by id, each with its own value
-    /// first and then its entries by name. An object that has entries and no value is there, with
-    /// [`Value::NONE_ENCODING`], when a wildcard selects it and none of its entries. Ends after an error.
+    /// Iterates lazily over the selected keys after `after`, in key order: objects by id, each with its own
+    /// value first and then its entries by name. An object that has entries but no value is listed with
+    /// [`Value::NONE_ENCODING`] if a wildcard selects it but none of its entries. Stops after an error.
     pub fn list<'a>(
         &'a self,
         selection: &'a Selection,
@@ -335,10 +340,10 @@ impl ObjectView {
         failed.into_iter().chain(listing.into_iter().flatten())
     }
 
-    /// How many selected keys stand above `after`.
+    /// Returns the number of selected keys after `after`.
     ///
     /// # Errors
-    /// As [`ObjectView::get`].
+    /// See [`ObjectView::get`].
     pub fn count(&self, selection: &Selection, after: Option<&ObjectKey>) -> Result<u64> {
         self.list(selection, after).try_fold(0, |count, row| row.map(|_| count + 1))
     }
@@ -359,7 +364,7 @@ pub(crate) fn read_head_row(view: &dyn DataView, object: &ObjectId) -> Result<Op
     row.map(|row| layout::decode_head_row(&row)).transpose()
 }
 
-/// The value of a key, whichever row holds it.
+/// Reads the value of a key from whichever row holds it.
 pub(crate) fn read_value(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
     if key.entry.is_some() {
         return read_value_row(view, key);

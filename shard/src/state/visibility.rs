@@ -1,5 +1,6 @@
-//! Which stored keys a reader sees. Removing rows takes time, so two kinds of rows are hidden until they are removed: the
-//! entries of a [deleted](super::deletion) object, and keys that expired before a [`Horizon`].
+//! Determines which stored keys a reader sees. Removing rows takes time, so two kinds of rows are hidden
+//! until they are removed: the entries of a [deleted](super::deletion) object, and keys that expired before a
+//! [`Horizon`].
 
 use odgm_storage::data::DataView;
 
@@ -9,15 +10,15 @@ use super::layout::{self, Head, HeadRow, Summary};
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey};
 
-/// What a view hides.
+/// The rules by which a view hides rows.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Visibility {
-    /// Whether any object has a [`Deletion`]; otherwise none is looked up.
+    /// Whether any object has a [`Deletion`]. If not, deletions are never looked up.
     pub(crate) has_deletions: bool,
     pub(crate) horizon: Option<Horizon>,
 }
 
-/// Whether any entry of an object is left when the expired ones are taken away.
+/// Whether an object has any entries other than expired ones.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Remaining {
     Some,
@@ -35,12 +36,12 @@ impl Visibility {
         self.horizon.as_ref().is_some_and(|horizon| horizon.has_passed(value.time, value.expires_unix_ms))
     }
 
-    /// Whether a value of an object with this deletion is hidden.
+    /// Returns whether a value of an object with this deletion is hidden.
     pub(crate) fn hides(&self, deletion: Option<&Deletion>, value: Summary) -> bool {
         self.has_expired(value) || deletion.is_some_and(|deletion| deletion.covers(value.time))
     }
 
-    /// Whether the object's own value has expired, which deletes the entries too.
+    /// Returns whether the object's own value has expired, which also deletes its entries.
     pub(crate) fn object_has_expired(
         &self,
         view: &dyn DataView,
@@ -55,8 +56,9 @@ impl Visibility {
         Ok(own.is_some_and(|own| self.has_expired(own.summary())))
     }
 
-    /// Whether an object exists by its entries. Reads them up to the first that is visible, at most `limit`, and only
-    /// when all of them may be hidden. `expired` gets those that were read before it.
+    /// Determines whether an object has a visible value or entry. Entries are read only if all of them may be
+    /// hidden, up to the first visible one and at most `limit`. `expired` receives the expired entries read
+    /// before that.
     pub(crate) fn remaining(
         &self,
         view: &dyn DataView,

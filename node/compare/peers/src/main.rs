@@ -1,7 +1,8 @@
-//! Acknowledged puts and reads at odgm, etcd and NATS KV: the same closed loop at each, in turns.
+//! Benchmarks acknowledged puts and reads on odgm, etcd and NATS KV. The systems take turns running the same
+//! closed loop.
 //!
-//! `run.sh` starts three nodes of each and this. Every system has one replicated group, eight connections that are spread
-//! over its nodes, and its own client library.
+//! `run.sh` starts three nodes of each system and then this program. Every system has one replicated group,
+//! eight connections spread over its nodes, and its own client library.
 
 mod system;
 
@@ -15,7 +16,8 @@ use tokio::task::JoinSet;
 
 use crate::system::{Client, System};
 
-/// A lone client asks at each of the three nodes twice: it matters whether that one leads.
+/// Six rounds let a single client use each of the three nodes twice, because it matters whether that node is
+/// the leader.
 const ROUNDS: usize = 6;
 const TURN: Duration = Duration::from_millis(1500);
 const CLIENTS: [usize; 2] = [1, 64];
@@ -29,7 +31,7 @@ enum Operation {
     Get,
 }
 
-/// What all turns of one kind came to.
+/// The combined results of all turns of one kind.
 struct Measured {
     latencies: Histogram<u64>,
     rates: Vec<f64>,
@@ -108,7 +110,7 @@ async fn main() -> anyhow::Result<()> {
         for n in 0..CONNECTIONS {
             clients.push(system.connect(n).await.with_context(|| format!("connecting to {system:?}"))?);
         }
-        // Every object is there before anybody reads.
+        // Create all objects before any reads.
         fill(&clients).await.with_context(|| format!("{system:?}"))?;
         systems.push((system, clients));
     }

@@ -1,4 +1,4 @@
-//! The clients of the three systems, as their own users have them.
+//! Clients for the three systems, set up as their users normally would.
 
 use std::fmt;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ pub(crate) enum System {
     Nats,
 }
 
-/// The ports of their nodes; `run.sh` gives them.
+/// The ports of the nodes, as assigned by `run.sh`.
 const ODGM: [u16; 3] = [7447, 7457, 7467];
 const ETCD: [u16; 3] = [12379, 12479, 12579];
 const NATS: [u16; 3] = [14222, 14322, 14422];
@@ -26,7 +26,7 @@ const NATS_SYNCED: [u16; 3] = [15222, 15322, 15422];
 impl System {
     pub(crate) const ALL: [System; 4] = [System::Odgm, System::Etcd, System::NatsSynced, System::Nats];
 
-    /// The n-th connection: each goes to the next node.
+    /// Opens the n-th connection. Connections go to the nodes round-robin.
     pub(crate) async fn connect(self, n: usize) -> anyhow::Result<Client> {
         match self {
             System::Odgm => {
@@ -77,7 +77,7 @@ pub(crate) enum Client {
 }
 
 impl Client {
-    /// Puts, and waits for the acknowledgement.
+    /// Puts a value and waits for the acknowledgement.
     pub(crate) async fn put(&mut self, object: &str, value: Bytes) -> anyhow::Result<()> {
         match self {
             Client::Odgm(session) => {
@@ -90,21 +90,22 @@ impl Client {
         }
     }
 
-    /// Reads an object that is there, as the library does by default: linearizable at odgm and etcd, from any replica
-    /// at NATS.
+    /// Reads an existing object with the library's default consistency: linearizable for odgm and etcd, from
+    /// any replica for NATS.
     pub(crate) async fn get(&mut self, object: &str) -> anyhow::Result<()> {
         match self {
             Client::Odgm(session) => ask(session, &format!("odgm/bench/0/{object}"), None).await,
             Client::Etcd(client) => {
                 let found = client.get(object, None).await?;
-                found.kvs().first().map(drop).context("the object is not there")
+                found.kvs().first().map(drop).context("object not found")
             }
-            Client::Nats(store) => store.get(object).await?.map(drop).context("the object is not there"),
+            Client::Nats(store) => store.get(object).await?.map(drop).context("object not found"),
         }
     }
 }
 
-/// Repeats what has no answer or may be repeated, as the protocol asks. That time counts as the request's.
+/// Sends a request, retrying after no reply or a retryable error as the protocol requires. Retries count
+/// towards the request's latency.
 async fn ask(session: &zenoh::Session, selector: &str, value: Option<Bytes>) -> anyhow::Result<()> {
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(10) {
@@ -123,5 +124,5 @@ async fn ask(session: &zenoh::Session, selector: &str, value: Option<Bytes>) -> 
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    bail!("{selector} is not answered")
+    bail!("no reply for {selector}")
 }

@@ -1,4 +1,4 @@
-//! The checks: each object's history when its generation is over, and everything there is at the end.
+//! Checks each object's history when its generation is over, and the complete contents at the end.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -16,19 +16,19 @@ use super::watcher::{Sight, Told};
 use super::worker::Shared;
 use crate::key;
 
-/// The pause between two checks for a generation that is over.
+/// Interval between checks for finished generations.
 const PAUSE: Duration = Duration::from_millis(500);
 /// The client number of the reads that close a history.
 const CLOSER: u64 = 1_000_000;
-/// Objects a page.
+/// Number of objects per page.
 const PAGE: usize = 500;
 
-/// Closes the generations that are over, until the workers are gone and all generations are closed.
+/// Closes finished generations until the workers have stopped and all generations are closed.
 pub(crate) async fn close_generations(shared: Arc<Shared>, mut connection: Connection) {
     let mut next = 0;
     loop {
         let gone = shared.gone.load(Ordering::SeqCst);
-        // Without workers the present generation is over too.
+        // Once the workers have stopped, the current generation is also over.
         let over = if gone { shared.workload.present() + 1 } else { shared.workload.over() };
         while next < over {
             for object in shared.workload.objects(next) {
@@ -44,7 +44,7 @@ pub(crate) async fn close_generations(shared: Arc<Shared>, mut connection: Conne
     }
 }
 
-/// Reads an object that nobody changes any more, and checks its history.
+/// Reads an object that is no longer being changed, and checks its history.
 async fn close(shared: &Shared, connection: &mut Connection, object: String) {
     let (called, found) = loop {
         let called = Instant::now();
@@ -121,11 +121,11 @@ async fn everything(client: &GridClient, shared: &Shared) -> Result<Everything, 
     Ok((objects, revisions))
 }
 
-/// Lists all objects and compares them with what was acknowledged. Returns the revisions of the partitions, and how many
-/// objects there are.
+/// Lists all objects and compares them with the acknowledged writes. Returns the revisions of the partitions
+/// and the number of objects.
 ///
 /// # Errors
-/// When nobody answers within `patience`.
+/// Fails if no node replies within `patience`.
 pub(crate) async fn read_all(
     shared: &Shared,
     connection: &mut Connection,
@@ -141,7 +141,7 @@ pub(crate) async fn read_all(
                 Err(_) => connection.reopen().await,
             }
         } else if start.elapsed() > patience {
-            bail!("no node lets anybody in");
+            bail!("no node accepted a session");
         }
     };
     let count = objects.len();
@@ -155,11 +155,11 @@ pub(crate) async fn read_all(
             }
             None => shared
                 .record
-                .violated(format!("{object}: {last:?} was read last, and now there is {found:?}")),
+                .violated(format!("{object}: last read returned {last:?}, but the listing has {found:?}")),
         }
     }
     for object in objects.keys() {
-        shared.record.violated(format!("{object} is there, and nobody wrote it"));
+        shared.record.violated(format!("{object} exists but was never written"));
     }
     Ok((revisions, count))
 }
@@ -178,7 +178,7 @@ pub(crate) async fn await_sights(
     complete()
 }
 
-/// Compares what a watcher saw with what was acknowledged. Returns what is wrong, one line each.
+/// Compares the events that a watcher saw with the acknowledged changes. Returns one line per discrepancy.
 pub(crate) fn compare(
     acknowledged: &Acknowledged,
     possible: &HashSet<u64>,
@@ -187,15 +187,18 @@ pub(crate) fn compare(
 ) -> Vec<String> {
     let mut wrong = Vec::new();
     if told.len() as u64 != revision {
-        wrong.push(format!("{} events of {revision} changes", told.len()));
+        wrong.push(format!("received {} events for {revision} changes", told.len()));
     }
     if acknowledged.len() as u64 > revision {
-        wrong.push(format!("revision {} was acknowledged, and the last is {revision}", acknowledged.len()));
+        wrong.push(format!(
+            "revision {} was acknowledged, but the last revision is {revision}",
+            acknowledged.len()
+        ));
     }
     for (revision, (change, any)) in (1..).zip(told) {
         match acknowledged.get(revision - 1).copied().unwrap_or(0) {
             0 if !possible.contains(change) && !possible.contains(any) => {
-                wrong.push(format!("event {revision} is of a change that nobody made"));
+                wrong.push(format!("event {revision} matches no change by any client"));
             }
             0 => {}
             known if known != *change => {
@@ -219,7 +222,7 @@ mod tests {
     use super::super::workload::Workload;
     use super::*;
 
-    /// What the checks say of the acknowledged operations on one object, one after the other.
+    /// Returns the violations found in a sequence of acknowledged operations on one object.
     fn violations(done: &[(Action, u64, Option<&str>)]) -> Vec<String> {
         let dir = tempfile::tempdir().unwrap();
         let shared = Shared {
@@ -278,13 +281,13 @@ mod tests {
         let told = [(1, 10), (2, 10), (3, 11)];
         let possible = HashSet::from([2, 11]);
         assert_eq!(compare(&vec![1], &possible, &told, 3), [""; 0]);
-        assert_eq!(compare(&vec![1, 2], &possible, &told, 4), ["3 events of 4 changes"]);
+        assert_eq!(compare(&vec![1, 2], &possible, &told, 4), ["received 3 events for 4 changes"]);
         assert_eq!(
             compare(&vec![1, 9], &possible, &told, 3),
             ["event 2 is not the change that was acknowledged"]
         );
-        assert_eq!(compare(&vec![0, 2], &possible, &told, 3), ["event 1 is of a change that nobody made"]);
+        assert_eq!(compare(&vec![0, 2], &possible, &told, 3), ["event 1 matches no change by any client"]);
         let late = compare(&vec![1, 2, 3, 4], &possible, &told, 3);
-        assert_eq!(late, ["revision 4 was acknowledged, and the last is 3"]);
+        assert_eq!(late, ["revision 4 was acknowledged, but the last revision is 3"]);
     }
 }

@@ -1,4 +1,5 @@
-//! The connection of a client: a session with the first node that answers, and with another one when that is silent.
+//! The connection of a client: a session with the first node that responds, which fails over to another node
+//! if that one stops responding.
 
 use std::time::Duration;
 
@@ -7,18 +8,18 @@ use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 
-/// How long one session is asked for one answer.
+/// Deadline for one request on one session.
 const ROUND: Duration = Duration::from_secs(6);
-/// How long one attempt waits: shorter, so that a frozen node is asked no more.
+/// Timeout of one attempt. Shorter than the deadline, so that the client stops waiting for a frozen node.
 const ATTEMPT: Duration = Duration::from_secs(2);
 /// How long a node may take to accept a session.
 const OPENING: Duration = Duration::from_secs(3);
 /// How long a session may take to close.
 const CLOSING: Duration = Duration::from_secs(1);
-/// The pause after a session could not be opened.
+/// Delay after a failure to open a session.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A session that can be opened again, with another node.
+/// A session that can be reopened with another node.
 #[derive(Debug)]
 pub struct Connection {
     endpoints: Vec<String>,
@@ -27,7 +28,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Will connect to one of these nodes: first to that with this number.
+    /// Creates a connection to these nodes that tries node `first` first.
     pub fn new(endpoints: &[String], login: &Login, first: usize) -> Self {
         let mut endpoints = endpoints.to_vec();
         let count = endpoints.len();
@@ -35,7 +36,7 @@ impl Connection {
         Connection { endpoints, login: login.clone(), client: None }
     }
 
-    /// The client; `None` when no node accepted the session.
+    /// Returns the client, or `None` if no node accepted the session.
     pub async fn client(&mut self) -> Option<&GridClient> {
         if self.client.is_none() {
             let options = SessionOptions {
@@ -54,18 +55,18 @@ impl Connection {
         self.client.as_ref()
     }
 
-    /// Another session, to the next node: the present one gave no answer.
+    /// Closes an unresponsive session. The next session goes to the next node.
     pub async fn reopen(&mut self) {
         self.endpoints.rotate_left(1);
         self.close().await;
     }
 
-    /// Closes the session, without waiting long.
+    /// Closes the session, with a short timeout.
     pub async fn close(&mut self) {
         if let Some(client) = self.client.take() {
             let session = client.session().clone();
             let closing = tokio::task::spawn_blocking(move || session.close());
-            // What has not closed by then ends with the process.
+            // A session that has not closed by then ends with the process.
             let _ = tokio::time::timeout(CLOSING, closing).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Many values at once.
+//! Writes many values concurrently.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -6,13 +6,13 @@ use odgm_shard::client::{GridClient, Put};
 
 use crate::{collection, key};
 
-/// Puts that are under way at a time.
+/// Maximum number of puts in flight.
 const TOGETHER: usize = 64;
 
 /// Puts values under these keys of a collection. Returns when all are acknowledged.
 ///
 /// # Panics
-/// When one is refused, or not acknowledged in time.
+/// Panics if a put is rejected or not acknowledged in time.
 pub async fn fill<V: Into<Bytes>>(
     client: &GridClient,
     into: &str,

@@ -1,5 +1,5 @@
-//! What clients did and were told: written to a file as it comes, kept by object until that is checked, and by
-//! revision to the end.
+//! The record of client operations and their results. Each is written to a file as it completes, kept by
+//! object until the object is checked, and kept by revision until the end.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::fs::File;
@@ -13,20 +13,20 @@ use odgm_shard::sim::history::{self, Action, Answer, Operation};
 
 use super::versions::Versions;
 
-/// For how long the times of acknowledgements are kept.
+/// How long the times of acknowledgements are kept.
 const RECENT: Duration = Duration::from_secs(300);
-/// So many violations are kept as text; the others are only counted.
+/// Maximum number of violations kept as text; the rest are only counted.
 const TOLD: usize = 50;
 
-/// A change as a number: of its object and value, `None` when it is a delete.
+/// Returns the hash of a change from its object and value. The value is `None` for a delete.
 pub(crate) fn change(object: &str, value: Option<&str>) -> u64 {
     let mut hasher = DefaultHasher::new();
     (object, value).hash(&mut hasher);
-    // 0 is "not known".
+    // 0 is reserved for "unknown".
     hasher.finish().max(1)
 }
 
-/// Any change of an object.
+/// Returns the hash that stands for any change of an object.
 pub(crate) fn any_change(object: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     object.hash(&mut hasher);
@@ -40,18 +40,18 @@ pub(crate) type Last = Option<(String, u64)>;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Closed {
     pub(crate) last: Last,
-    /// Kept when an operation had no answer: it may still take effect.
+    /// The history, kept if an operation had no reply and may still take effect.
     pub(crate) open: Option<Vec<Operation>>,
 }
 
-/// The changes of a partition that were acknowledged, by revision from 1; 0 where none is known.
+/// The acknowledged changes of a partition, by revision starting at 1; 0 where none is known.
 pub(crate) type Acknowledged = Vec<u64>;
 
 #[derive(Debug, Default)]
 struct Facts {
     pending: HashMap<String, (Vec<Operation>, Versions)>,
     acknowledged: Vec<Acknowledged>,
-    /// Changes that may have happened without an answer that says which revision they took.
+    /// Changes that may have happened, but for which no reply gave a revision.
     possible: HashSet<u64>,
     recent: Vec<VecDeque<Instant>>,
     outcomes: BTreeMap<(&'static str, &'static str), u64>,
@@ -70,10 +70,10 @@ pub struct Record {
 }
 
 impl Record {
-    /// Into `history.jsonl` of a directory.
+    /// Creates a record that writes to `history.jsonl` in `dir`.
     ///
     /// # Errors
-    /// When the file can't be made.
+    /// Fails if the file cannot be created.
     pub(crate) fn create(dir: &Path, partitions: u32) -> std::io::Result<Self> {
         let file = BufWriter::new(File::create(dir.join("history.jsonl"))?);
         let count = partitions as usize;
@@ -89,27 +89,27 @@ impl Record {
         self.facts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// An operation that ended, and the version of the object that its answer told.
+    /// Records a finished operation and the object version in its reply.
     pub(crate) fn add(&self, partition: u32, operation: Operation, version: Option<u64>) {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let written = history::write(std::slice::from_ref(&operation), &mut *file);
         drop(file);
         let wrong = self.facts().add(partition, operation, version);
         if let Err(error) = written {
-            self.violated(format!("the history can't be written: {error}"));
+            self.violated(format!("failed to write the history: {error}"));
         }
         wrong.into_iter().for_each(|wrong| self.violated(wrong));
     }
 
-    /// Writes what is not in the file yet.
+    /// Flushes buffered operations to the file.
     ///
     /// # Errors
-    /// What the file answers.
+    /// Returns any I/O error.
     pub(crate) fn flush(&self) -> std::io::Result<()> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner).flush()
     }
 
-    /// Notes a violation.
+    /// Records a violation.
     pub fn violated(&self, what: String) {
         eprintln!("VIOLATED {what}");
         let mut facts = self.facts();
@@ -119,7 +119,7 @@ impl Record {
         }
     }
 
-    /// How many violations there were, and the first of them.
+    /// Returns the number of violations and the first of them.
     pub fn violations(&self) -> (u64, Vec<String>) {
         let facts = self.facts();
         (facts.violated, facts.violations.clone())
@@ -138,7 +138,7 @@ impl Record {
         facts.closed.insert(object, closed);
     }
 
-    /// Writes a history that is wrong into a file of its own.
+    /// Writes a violating history to a separate file.
     pub(crate) fn keep(&self, object: &str, operations: &[Operation]) -> std::io::Result<PathBuf> {
         let path = self.dir.join(format!("violated-{object}.jsonl"));
         let mut file = BufWriter::new(File::create(&path)?);
@@ -147,7 +147,7 @@ impl Record {
         Ok(path)
     }
 
-    /// Objects and operations that were checked.
+    /// Returns the number of objects and operations checked.
     pub(crate) fn checked(&self) -> (u64, u64) {
         self.facts().checked
     }
@@ -156,18 +156,18 @@ impl Record {
         self.facts().closed.clone()
     }
 
-    /// How often operations of a kind ended how.
+    /// Returns the number of operations by kind and outcome.
     pub(crate) fn outcomes(&self) -> BTreeMap<(&'static str, &'static str), u64> {
         self.facts().outcomes.clone()
     }
 
-    /// The acknowledged changes of each partition, and what else may have happened.
+    /// Returns the acknowledged changes of each partition, and the other changes that may have happened.
     pub(crate) fn changes(&self) -> (Vec<Acknowledged>, HashSet<u64>) {
         let facts = self.facts();
         (facts.acknowledged.clone(), facts.possible.clone())
     }
 
-    /// Whether each of these partitions acknowledged something after a moment.
+    /// Returns whether each of these partitions acknowledged a change after `at`.
     pub fn is_served_since(&self, at: Instant, partitions: &[u32]) -> bool {
         let facts = self.facts();
         partitions
@@ -175,7 +175,8 @@ impl Record {
             .all(|partition| facts.recent[*partition as usize].back().is_some_and(|last| *last > at))
     }
 
-    /// The longest time without an acknowledged change of a partition, of those that ended after `from`.
+    /// Returns the longest interval without an acknowledged change in a partition, among those that ended
+    /// after `from`.
     pub fn longest_gap(&self, partition: u32, from: Instant) -> Duration {
         let facts = self.facts();
         let times: Vec<_> = facts.recent[partition as usize].iter().copied().collect();
@@ -183,7 +184,7 @@ impl Record {
         pairs.map(|pair| pair[1] - pair[0]).max().unwrap_or_default()
     }
 
-    /// The same, of all partitions together.
+    /// Like `longest_gap`, but over all partitions together.
     pub fn longest_silence(&self, from: Instant) -> Duration {
         let facts = self.facts();
         let mut times: Vec<_> = facts.recent.iter().flatten().copied().collect();
@@ -194,7 +195,7 @@ impl Record {
 }
 
 impl Facts {
-    /// Returns what is wrong with it, as far as that shows without the rest of the history.
+    /// Records an operation. Returns the violations that are detectable without the rest of the history.
     fn add(&mut self, partition: u32, operation: Operation, version: Option<u64>) -> Vec<String> {
         let Operation { object, action, answer, .. } = &operation;
         *self.outcomes.entry((kind(action), outcome(answer))).or_default() += 1;
@@ -212,7 +213,7 @@ impl Facts {
             (Action::Increment { .. }, Answer::Unknown) => {
                 self.possible.insert(any_change(object));
             }
-            // What was absent already took no revision, and its answer does not say so.
+            // Deleting an absent object uses no revision, and the reply does not reveal this.
             (Action::Delete { .. }, Answer::Done { .. } | Answer::Unknown) => {
                 self.possible.insert(change(object, None));
                 self.note(partition);
@@ -234,7 +235,7 @@ impl Facts {
         self.note(partition);
         let acknowledged = &mut self.acknowledged[partition as usize];
         let Some(index) = revision.checked_sub(1).map(|index| index as usize) else {
-            return Some(format!("{object}: a change took revision 0"));
+            return Some(format!("{object}: a change was given revision 0"));
         };
         if acknowledged.len() <= index {
             acknowledged.resize(index + 1, 0);

@@ -1,19 +1,19 @@
-//! The versions of an object: 1 when it is made, and one more with each change until it is deleted.
+//! The versions of an object: 1 when it is created, incremented by each change until it is deleted.
 
 use std::collections::BTreeMap;
 
-/// What clients were told of the versions of one object, by revision; 0 for a deletion.
+/// The versions of one object as reported to clients, by revision; 0 for a delete.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Versions(BTreeMap<u64, u64>);
 
 impl Versions {
-    /// Notes what was told, and says when something else was told before.
+    /// Records a reported version. Returns an error message if a different version was reported before.
     pub(crate) fn note(&mut self, revision: u64, version: u64) -> Option<String> {
         let known = *self.0.entry(revision).or_insert(version);
         (known != version).then(|| format!("revision {revision} has the versions {known} and {version}"))
     }
 
-    /// What is wrong with them, when all changes of the object are known.
+    /// Returns the first inconsistency, if any. Requires that all changes of the object are known.
     pub(crate) fn check(&self) -> Option<String> {
         let mut before = 0;
         for (revision, version) in &self.0 {

@@ -1,4 +1,5 @@
-//! A watcher of one partition that goes away and comes back: what it sees must be every change, once, in order.
+//! A watcher of one partition that repeatedly disconnects and resumes. It must see every change exactly once,
+//! in order.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,22 +14,22 @@ use super::connection::Connection;
 use super::record::{any_change, change};
 use super::worker::Shared;
 
-/// How long it stays, in seconds.
+/// How long the watcher stays connected, in seconds.
 const STAYS: std::ops::Range<u64> = 5..40;
-/// How long it is away.
+/// How long the watcher stays disconnected, in seconds.
 const AWAY: std::ops::Range<u64> = 0..4;
 
-/// A change as an event told it: the change, and any of its object.
+/// A change reported by an event: its hash, and the hash for any change of its object.
 pub(crate) type Told = (u64, u64);
 
-/// What a watcher saw, by revision from 1.
+/// The changes that a watcher saw, by revision starting at 1.
 #[derive(Debug, Default)]
 pub(crate) struct Sight {
     told: Mutex<Vec<Told>>,
     counted: Mutex<Counted>,
 }
 
-/// How the events came.
+/// Counts of how the events were delivered.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Counted {
     pub(crate) live: u64,
@@ -37,7 +38,7 @@ pub(crate) struct Counted {
 }
 
 impl Sight {
-    /// How many changes.
+    /// Returns the number of changes seen.
     pub(crate) fn count(&self) -> u64 {
         self.told.lock().unwrap_or_else(PoisonError::into_inner).len() as u64
     }
@@ -50,7 +51,7 @@ impl Sight {
         self.told.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Takes the next event. Returns what is wrong with it.
+    /// Records the next event. Returns an error message if the event is unexpected.
     fn take(&self, seen: Seen, event: &Event) -> Option<String> {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         let expected = told.len() as u64 + 1;
@@ -59,7 +60,7 @@ impl Sight {
             return Some(format!("the history does not reach back to revision {expected}"));
         }
         if revision != expected {
-            return Some(format!("event {revision} of {object} came where {expected} was next"));
+            return Some(format!("received event {revision} of {object}, expected revision {expected}"));
         }
         let value = String::from_utf8_lossy(&event.found.value);
         told.push((change(object, (!event.deleted).then_some(&*value)), any_change(object)));
@@ -73,7 +74,7 @@ impl Sight {
     }
 }
 
-/// Watches a partition until the sender is gone; `from` survives every session.
+/// Watches a partition until the sender is dropped. The resume position carries over between sessions.
 pub(crate) async fn run(
     (partition, seed): (u32, u64),
     mut connection: Connection,
@@ -154,8 +155,8 @@ mod tests {
     fn a_change_that_was_lost_or_came_twice_is_seen() {
         let sight = Sight::default();
         assert_eq!(sight.take(Seen::Replayed, &event(1)), None);
-        assert!(sight.take(Seen::Live, &event(3)).unwrap().contains("where 2 was next"));
-        assert!(sight.take(Seen::Live, &event(1)).unwrap().contains("where 2 was next"));
+        assert!(sight.take(Seen::Live, &event(3)).unwrap().contains("expected revision 2"));
+        assert!(sight.take(Seen::Live, &event(1)).unwrap().contains("expected revision 2"));
         assert_eq!((sight.take(Seen::Live, &event(2)), sight.count()), (None, 2));
     }
 }

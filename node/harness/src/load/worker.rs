@@ -1,4 +1,4 @@
-//! A client that changes and reads the objects of the workload, and writes down what it is told.
+//! A client that changes and reads the objects of the workload and records the results.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,22 +18,22 @@ use super::record::Record;
 use super::workload::{COUNTERS, REGISTERS, Workload};
 use crate::key;
 
-/// When an operation is given up. The window in which a repeat gets the first answer is 60 s, and the last repeat
-/// takes its time.
+/// Timeout of an operation, including retries. A retry gets the first outcome only within 60 s, and the last
+/// retry needs time to complete.
 const PATIENCE: Duration = Duration::from_secs(40);
 
-/// What the clients of a load share.
+/// State shared by the clients of a load.
 #[derive(Debug)]
 pub struct Shared {
-    /// Which objects they use.
+    /// The objects that the clients use.
     pub workload: Workload,
-    /// What they were told.
+    /// The results that the clients received.
     pub record: Record,
-    /// Set when the workers shall stop.
+    /// Set to make the workers stop.
     pub(crate) stop: AtomicBool,
-    /// Set when all of them have stopped.
+    /// Set once all workers have stopped.
     pub(crate) gone: AtomicBool,
-    /// Generations of objects below this one are checked.
+    /// All generations below this one have been checked.
     pub(crate) closed: watch::Sender<u64>,
 }
 
@@ -45,10 +45,10 @@ pub(crate) struct Worker {
     shared: Arc<Shared>,
     random: StdRng,
     count: u64,
-    /// The revisions that it saw, of the objects of this generation.
+    /// The last revision seen for each object of the current generation.
     seen: HashMap<String, u64>,
     generation: u64,
-    /// Between two operations, at most.
+    /// Maximum pause between two operations.
     pause: Duration,
 }
 
@@ -65,7 +65,7 @@ impl Worker {
         Worker { number, connection, shared, random, count: 0, seen, generation: 0, pause }
     }
 
-    /// Works until it is told to stop.
+    /// Runs operations until asked to stop.
     pub(crate) async fn run(mut self) {
         while !self.shared.stop.load(Ordering::SeqCst) {
             let generation = self.shared.workload.enter(self.number);
@@ -104,14 +104,14 @@ impl Worker {
         (object, Action::Put { value: format!("{}-{}", self.number, self.count), condition })
     }
 
-    /// Repeats an operation until it is decided, and writes down what came of it.
+    /// Retries an operation until its outcome is known, and records the result.
     async fn operate(&mut self, object: String, action: Action) {
         self.count += 1;
         let rid = format!("t{}-{}", self.number, self.count);
         let began = Instant::now();
         let (mut called, mut unsure) = (began, false);
         let (answer, version) = loop {
-            // Before it has a session nothing can have happened.
+            // Without a session, the operation cannot have taken effect.
             if let Some(client) = self.connection.client().await {
                 let told = ask(client, &self.shared, &object, &action, &rid).await;
                 match told {
@@ -127,7 +127,7 @@ impl Worker {
                 break (if unsure { Answer::Unknown } else { Answer::Refused }, None);
             }
             if action == Action::Read {
-                // A read without an answer changed nothing: only its last attempt counts.
+                // A read without a reply changed nothing, so only its last attempt counts.
                 called = Instant::now();
             }
         };
@@ -149,13 +149,13 @@ impl Worker {
     }
 }
 
-/// How one round ended.
+/// The result of one round.
 enum Told {
-    /// With the object's version when the answer has one; 0 after a delete.
+    /// A reply, with the object's version if it has one; 0 after a delete.
     Answer(Answer, Option<u64>),
-    /// Nothing happened.
+    /// The operation did not take effect.
     NotNow,
-    /// It may have happened.
+    /// The operation may have taken effect.
     Unsure,
 }
 
@@ -209,7 +209,7 @@ fn refused(shared: &Shared, object: &str, error: ClientError) -> Told {
         Code::NotLeader | Code::Busy | Code::ReadOnly => Told::NotNow,
         code if code.applied() == Effect::Unknown => Told::Unsure,
         _ => {
-            shared.record.violated(format!("{object}: refused for no reason: {refused}"));
+            shared.record.violated(format!("{object}: unexpected rejection: {refused}"));
             Told::NotNow
         }
     }

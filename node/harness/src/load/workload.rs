@@ -1,5 +1,6 @@
-//! Which objects the clients use: a few for some seconds (a generation), then others. So each has a short history, which
-//! can be checked and forgotten, however long the clients work.
+//! The objects that the clients use. Clients work on a few objects for some seconds (a generation), then on
+//! others. Each object thus has a short history that can be checked and discarded, however long the load
+//! runs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -10,19 +11,19 @@ use crate::key;
 
 /// How long a generation lasts.
 const GENERATION_TIME: Duration = Duration::from_secs(4);
-/// Objects of a generation that take puts and deletes.
+/// Number of objects per generation that receive puts and deletes.
 pub(crate) const REGISTERS: u64 = 8;
-/// Objects of a generation that are counters.
+/// Number of counter objects per generation.
 pub(crate) const COUNTERS: u64 = 4;
-/// No generation: the client is between two operations.
+/// Marks a client that is between two operations and thus in no generation.
 const IDLE: u64 = u64::MAX;
 
-/// What all clients share.
+/// The workload shared by all clients.
 #[derive(Debug)]
 pub struct Workload {
-    /// Where they are.
+    /// The collection that holds the objects.
     pub collection: CollectionName,
-    /// How many partitions it has.
+    /// Number of partitions of the collection.
     pub partitions: u32,
     began: Instant,
     /// The generation that each client works on.
@@ -35,17 +36,17 @@ impl Workload {
         Workload { collection, partitions, began: Instant::now(), busy }
     }
 
-    /// Nanoseconds from the start of the history.
+    /// Returns the nanoseconds since the start of the history.
     pub(crate) fn nanos(&self, at: Instant) -> u64 {
         u64::try_from(at.saturating_duration_since(self.began).as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// The present generation, which does not close before [`Workload::leave`].
+    /// Enters and returns the current generation, which stays open until [`Workload::leave`].
     pub(crate) fn enter(&self, client: usize) -> u64 {
         loop {
             let generation = self.present();
             self.busy[client].store(generation, Ordering::SeqCst);
-            // Else it may have closed before it was seen here.
+            // Check again: the generation may have closed before the store above became visible.
             if generation == self.present() {
                 return generation;
             }
@@ -56,18 +57,18 @@ impl Workload {
         self.busy[client].store(IDLE, Ordering::SeqCst);
     }
 
-    /// Generations below this one are over: nobody works on them, nor will.
+    /// Returns the generation below which all are over: no client is working on them or ever will.
     pub(crate) fn over(&self) -> u64 {
         let busy = self.busy.iter().map(|generation| generation.load(Ordering::SeqCst)).min();
         self.present().min(busy.unwrap_or(IDLE))
     }
 
-    /// The generation of now.
+    /// Returns the current generation.
     pub(crate) fn present(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_millis() / GENERATION_TIME.as_millis()).unwrap_or(IDLE)
     }
 
-    /// The objects of a generation; every partition has its share.
+    /// Returns the objects of a generation, which are spread over all partitions.
     pub(crate) fn objects(&self, generation: u64) -> impl Iterator<Item = String> + '_ {
         let registers = (0..REGISTERS).map(move |number| self.name('r', generation, number));
         registers.chain((0..COUNTERS).map(move |number| self.name('n', generation, number)))
@@ -81,11 +82,13 @@ impl Workload {
         self.name('n', generation, number)
     }
 
-    /// A name in partition `number` modulo their count.
+    /// Returns a name in partition `number` modulo the partition count.
     fn name(&self, kind: char, generation: u64, number: u64) -> String {
         let wanted = number % u64::from(self.partitions);
         let mut names = (0..).map(|salt| format!("{kind}{generation}-{number}-{salt}"));
-        names.find(|name| u64::from(self.partition(name)) == wanted).expect("each has a share of all names")
+        names
+            .find(|name| u64::from(self.partition(name)) == wanted)
+            .expect("every partition receives some names")
     }
 
     pub(crate) fn partition(&self, name: &str) -> u32 {

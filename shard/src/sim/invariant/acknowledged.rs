@@ -1,4 +1,5 @@
-//! What was acknowledged is in the history of its partition as it was acknowledged; what was refused is not.
+//! An acknowledged write appears in the history of its partition as acknowledged; a rejected write does not
+//! appear.
 
 use std::collections::BTreeSet;
 
@@ -35,7 +36,7 @@ impl Invariant for Acknowledged {
         let change = facts.ledger.get(&at.group).and_then(|ledger| ledger.get(&revision));
         let Some(change) = change else {
             return Err(format!(
-                "{action:?} of {object} was acknowledged at revision {revision}, and never applied"
+                "{action:?} of {object} was acknowledged at revision {revision} but never applied"
             ));
         };
         let value = match &change.kind {
@@ -59,7 +60,7 @@ impl Invariant for Acknowledged {
                 let ChangeKind::Put(value) = &change.kind else { continue };
                 let text = text_of(&value.payload);
                 if self.refused.contains(&(*group, text.clone())) {
-                    return Err(format!("{text} was refused, and put at revision {}", change.revision));
+                    return Err(format!("{text} was rejected but written at revision {}", change.revision));
                 }
             }
         }

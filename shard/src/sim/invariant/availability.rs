@@ -1,11 +1,11 @@
-//! No key stays unanswered for three seconds while a replica that can be reached serves it.
+//! No request for a key goes unanswered for three seconds while a reachable replica serves the key.
 
 use std::time::Duration;
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
 
-/// How long a client may be without any answer.
+/// Maximum time that a client may go without a reply.
 const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ impl Invariant for Availability {
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
         match seen {
             Seen::Unanswered { object, waited, reachable: true } if *waited >= PATIENCE => {
-                Err(format!("{object} was not answered for {waited:?} while a replica served it"))
+                Err(format!("no reply for {object} within {waited:?} although a replica served it"))
             }
             _ => Ok(()),
         }

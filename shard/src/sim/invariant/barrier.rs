@@ -1,4 +1,4 @@
-//! Behind a read barrier a replica shows everything that was applied anywhere before the barrier began.
+//! After a read barrier, a replica exposes everything that any replica applied before the barrier began.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -18,7 +18,7 @@ impl Invariant for Barrier {
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
         match seen {
             Seen::BarrierPassed { committed, applied } if applied < committed => Err(format!(
-                "a barrier passed with {applied:?} applied, and {committed:?} was committed before it began"
+                "read barrier passed with {applied:?} applied, but {committed:?} was committed before it began"
             )),
             _ => Ok(()),
         }

@@ -1,8 +1,8 @@
-//! What is committed is never taken back by a replica that has it, nor overwritten.
+//! A replica never truncates or overwrites a committed entry that it holds.
 //!
-//! One case is safe. When a later entry of the replica differs from the committed one, a majority without this replica has
-//! all entries up to there. Before openraft installs a snapshot that differs so, it drops all that it does not know to be
-//! committed.
+//! One exception is safe. If a later entry of the replica differs from the committed one, a majority without
+//! this replica holds all entries up to that index. Before openraft installs a snapshot that conflicts in
+//! this way, it drops all entries that it does not know to be committed.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -35,10 +35,10 @@ impl Invariant for CommittedStays {
             }
             Seen::Appended { entries } => {
                 for (index, entry) in entries {
-                    // One of a later term at its place would be another commit.
+                    // An entry of a later term at this index would be a second commit.
                     if committed.get(index).is_some_and(|term| entry.term > *term) {
                         return Err(format!(
-                            "appends term {} at {index}, which is committed otherwise",
+                            "appends an entry of term {} at index {index}, where a different entry is committed",
                             entry.term
                         ));
                     }
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
     use crate::sim::facts::{Replica, Stored};
 
-    /// A replica with the entries 9 and 10 of term 1 drops both. `committed`: the terms by index.
+    /// Makes a replica with entries 9 and 10 of term 1 drop both. `committed` lists the terms by index.
     fn truncate(committed: &[(u64, u64)]) -> Result<(), String> {
         let at = Spot { node: 1, group: 1 };
         let entries = [9, 10].map(|index| (index, Stored { term: 1, hash: index })).into();

@@ -1,11 +1,11 @@
-//! Healed and left alone, all replicas of a group come to the same state.
+//! Once faults have healed and writes have stopped, all replicas of a group converge to the same state.
 
 use std::collections::BTreeMap;
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
 
-/// The last index applied, and the hash of what it gave.
+/// The last applied index and the hash of the resulting state.
 type State = (Option<u64>, u64);
 
 #[derive(Debug, Default)]
@@ -36,7 +36,7 @@ impl Invariant for Convergence {
         }
         for states in groups.into_values() {
             if states.len() < facts.copies {
-                return Err(format!("only {} of {} replicas are back", states.len(), facts.copies));
+                return Err(format!("only {} of {} replicas recovered", states.len(), facts.copies));
             }
             if let Some(other) = states.iter().find(|state| state.1 != states[0].1) {
                 return Err(format!("{:?} and {other:?} differ", states[0]));

@@ -1,4 +1,4 @@
-//! What a log said is durable is there after a restart.
+//! An entry that the log reported as durable survives a restart.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -23,7 +23,7 @@ impl Invariant for DurableStays {
             let found = entries.get(index).map(|entry| entry.term);
             if found != Some(*term) {
                 return Err(format!(
-                    "entry {index} of term {term} was durable, and {found:?} is found at a start"
+                    "entry {index} of term {term} was durable, but {found:?} was found at startup"
                 ));
             }
         }

@@ -1,5 +1,5 @@
-//! A leader was elected by votes that a majority had on disk: "persistent state, updated on stable storage
-//! before responding".
+//! A leader is elected only by votes that a majority has on disk: "persistent state, updated on stable
+//! storage before responding".
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::sim::facts::{Facts, Seen, Spot};
 
 #[derive(Debug, Default)]
 pub(super) struct DurablyElected {
-    /// Who voted for whom, durably: group, term, candidate, voter's node.
+    /// Durable votes as (group, term, candidate, node of the voter).
     votes: BTreeSet<(u64, u64, u64, u64)>,
 }
 
@@ -36,11 +36,11 @@ impl Invariant for DurablyElected {
                 }
                 let from = (at.group, term, leader, 0);
                 let votes = self.votes.range(from..=(at.group, term, leader, u64::MAX)).count();
-                // The first leader of a group makes itself one, by bootstrapping it.
+                // The first leader of a group appoints itself by bootstrapping the group.
                 if votes * 2 > facts.copies || !facts.committed.contains_key(&at.group) {
                     return Ok(());
                 }
-                Err(format!("leads by {vote} with {votes} durable votes of {}", facts.copies))
+                Err(format!("became leader by {vote} with {votes} durable votes of {}", facts.copies))
             }
             _ => Ok(()),
         }

@@ -7,7 +7,7 @@ use crate::sim::facts::{Facts, Seen, Spot};
 
 #[derive(Debug, Default)]
 pub(super) struct ElectionSafety {
-    /// By group and term.
+    /// Leaders by group and term.
     leaders: BTreeMap<(u64, u64), u64>,
 }
 
@@ -30,7 +30,7 @@ impl Invariant for ElectionSafety {
         if first == leader {
             Ok(())
         } else {
-            Err(format!("term {term} has the leaders {first} and {leader}"))
+            Err(format!("term {term} has two leaders: {first} and {leader}"))
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Events are of committed changes, and tell them as they were committed, however often they come; and of every
-//! change one comes to whoever watches all the time, though its server died before it was published.
+//! Every event reports a committed change exactly as committed, however often it is delivered. A client that
+//! watches continuously receives an event for every change, even if the server died before publishing it.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::state::ChangeKind;
 
 #[derive(Debug, Default)]
 pub(super) struct Events {
-    /// By group and revision: what came first.
+    /// The first event received, by group and revision.
     seen: BTreeMap<(u64, u64), (String, Option<String>)>,
 }
 
@@ -37,7 +37,7 @@ impl Invariant for Events {
         }
         let first = self.seen.entry((at.group, *revision)).or_insert_with(|| event.clone());
         if *first != event {
-            return Err(format!("event {revision} is {event:?}, and was {first:?}"));
+            return Err(format!("event {revision} is {event:?}, but was {first:?} earlier"));
         }
         Ok(())
     }
@@ -52,7 +52,7 @@ impl Invariant for Events {
             if let Some(missed) =
                 ledger.keys().find(|revision| !self.seen.contains_key(&(*group, **revision)))
             {
-                return Err(format!("group {group}: no event of revision {missed} came"));
+                return Err(format!("group {group}: no event received for revision {missed}"));
             }
         }
         Ok(())

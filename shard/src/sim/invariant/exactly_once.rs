@@ -1,5 +1,5 @@
-//! A command with a request id takes effect once, however often it was sent: every put of a run has a value
-//! of its own.
+//! A command with a request id takes effect once, however often it is sent. The check relies on every put of
+//! a run having a unique value.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::state::ChangeKind;
 
 #[derive(Debug, Default)]
 pub(super) struct ExactlyOnce {
-    /// By group and value.
+    /// Revisions by group and value.
     revisions: BTreeMap<(u64, String), u64>,
 }
 
@@ -28,7 +28,7 @@ impl Invariant for ExactlyOnce {
         for change in changes {
             let ChangeKind::Put(value) = &change.kind else { continue };
             let text = text_of(&value.payload);
-            // The values of counters come again after a delete.
+            // Counter values repeat after a delete.
             if !text.starts_with('c') {
                 continue;
             }

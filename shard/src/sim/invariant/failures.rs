@@ -1,4 +1,4 @@
-//! A process that nothing was done to does not end, and no replica of it stops.
+//! Without an injected fault, a process does not exit and none of its replicas stops.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};

@@ -1,5 +1,6 @@
-//! When divergent replicas are equal again, each object is as its last writer left it: nothing that was
-//! acknowledged is lost to an earlier write, nothing is there that nobody wrote, nothing deletes itself.
+//! Once divergent replicas have converged, each object is as its last writer left it: no acknowledged write
+//! is lost to an earlier write, every value was written by a client, and no object disappears without a
+//! delete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +8,17 @@ use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
 use crate::sim::history::{Action, Answer};
 
-/// What is known of an object.
+/// The known state of an object.
 #[derive(Debug, Default)]
 struct Object {
-    /// All values that anybody tried to put.
+    /// All values that any client tried to put.
     values: BTreeSet<String>,
-    /// Whether anybody tried to delete it.
+    /// Whether any client tried to delete the object.
     deleted: bool,
-    /// The latest stamp of an acknowledged write. It may have taken effect on another replica again, later.
+    /// The latest stamp of an acknowledged write. The write may have taken effect again later on another
+    /// replica.
     acknowledged: Option<u64>,
-    /// What was read last: the value with its stamp, or nothing.
+    /// The result of the last read: the value with its stamp, or `None` if absent.
     read: Option<Option<(String, u64)>>,
 }
 
@@ -56,11 +58,13 @@ impl Invariant for LastWriter {
     fn end(&mut self, _: &Facts) -> Result<(), String> {
         for ((group, name), object) in &self.objects {
             let wrong = match &object.read {
-                Some(Some((value, _))) if !object.values.contains(value) => "nobody wrote it",
+                Some(Some((value, _))) if !object.values.contains(value) => "value was never written",
                 Some(Some((_, time))) if object.acknowledged > Some(*time) => {
                     "a later write was acknowledged"
                 }
-                Some(None) if object.acknowledged.is_some() && !object.deleted => "nobody deleted it",
+                Some(None) if object.acknowledged.is_some() && !object.deleted => {
+                    "object is missing but was never deleted"
+                }
                 _ => continue,
             };
             return Err(format!("{name} of group {group}: {wrong}: {object:?}"));

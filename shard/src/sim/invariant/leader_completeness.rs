@@ -27,7 +27,7 @@ impl Invariant for LeaderCompleteness {
             let held = replica.entries.get(index).map(|entry| entry.term);
             if held != Some(*term) {
                 return Err(format!(
-                    "leads by {vote}, with {held:?} where index {index} is committed in term {term}"
+                    "became leader by {vote} with {held:?} at index {index}, which is committed in term {term}"
                 ));
             }
         }

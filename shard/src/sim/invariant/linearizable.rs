@@ -1,5 +1,5 @@
-//! Reads and conditional writes of an object appear to happen one after the other, each between its call and
-//! its answer.
+//! Reads and conditional writes of an object appear to execute sequentially, each between its call and its
+//! reply.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ pub(super) struct Linearizable {
     histories: BTreeMap<(u64, String), Vec<Operation>>,
 }
 
-/// Puts of unknown outcome took effect, at a known revision, or never: the ledger knows it at the end.
+/// Resolves puts of unknown outcome from the final ledger: each took effect at a known revision, or never.
 fn decide(history: &mut [Operation], object: &str, ledger: &BTreeMap<u64, Change>) {
     let mut revisions = BTreeMap::new();
     for change in ledger.values().filter(|change| change.key.object.as_str() == object) {
@@ -60,7 +60,7 @@ impl Invariant for Linearizable {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => {
                     return Err(format!(
-                        "{object} of group {group}: {} operations were not decided",
+                        "{object} of group {group}: linearizability of {} operations is undecided",
                         history.len()
                     ));
                 }

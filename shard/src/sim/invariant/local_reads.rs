@@ -1,5 +1,5 @@
-//! A read without a barrier may be old; what it shows was committed, and it shows nothing only of what was
-//! absent at some time.
+//! A read without a barrier may be stale. It returns only committed values, and reports an object as absent
+//! only if it was absent at some time.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::state::ChangeKind;
 
 #[derive(Debug, Default)]
 pub(super) struct LocalReads {
-    /// Values that were seen before their change was: (group, object, revision) → value.
+    /// Values that were read before their change was observed: (group, object, revision) → value.
     early: BTreeMap<(u64, String, u64), String>,
 }
 
@@ -33,9 +33,10 @@ impl Invariant for LocalReads {
                 self.early.insert((at.group, operation.object.clone(), *revision), value.clone());
                 Ok(())
             }
-            Some(other) => {
-                Err(format!("{} showed {value} at revision {revision}, which is {other:?}", operation.object))
-            }
+            Some(other) => Err(format!(
+                "read of {} returned {value} at revision {revision}, which is {other:?}",
+                operation.object
+            )),
         }
     }
 
@@ -46,7 +47,7 @@ impl Invariant for LocalReads {
                 Some(ChangeKind::Put(put)) if text_of(&put.payload) == *value => {}
                 other => {
                     return Err(format!(
-                        "{object} showed {value} at revision {revision}, which is {other:?}"
+                        "read of {object} returned {value} at revision {revision}, which is {other:?}"
                     ));
                 }
             }

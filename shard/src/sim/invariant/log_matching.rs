@@ -1,5 +1,5 @@
-//! Two logs that hold an entry of the same index and term are the same up to it. By induction: the same
-//! entry, behind an entry of the same term.
+//! Two logs that hold an entry with the same index and term are identical up to that entry. Checked by
+//! induction: the entries are equal, and their predecessors have the same term.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::sim::facts::{Facts, Seen, Spot, Stored};
 
 #[derive(Debug, Default)]
 pub(super) struct LogMatching {
-    /// By group, index and term: the entry's hash, and the term before it when it was seen.
+    /// By group, index and term: the entry's hash and, if observed, the term of its predecessor.
     entries: BTreeMap<(u64, u64, u64), (u64, Option<u64>)>,
 }
 
@@ -31,7 +31,7 @@ impl Invariant for LogMatching {
             let known = self.entries.entry((at.group, *index, *term)).or_insert((*hash, before));
             known.1 = known.1.or(before);
             if known.0 != *hash || (before.is_some() && known.1 != before) {
-                return Err(format!("another entry of index {index} and term {term} is known"));
+                return Err(format!("a different entry with index {index} and term {term} already exists"));
             }
             before = Some(*term);
         }

@@ -1,19 +1,19 @@
-//! What each invariant does.
+//! The interface of an invariant.
 
 use crate::sim::facts::{Facts, Seen, Spot};
 
 /// A property that must always hold.
 pub(crate) trait Invariant: Send {
-    /// Its name.
+    /// Returns the name of the invariant.
     fn name(&self) -> &'static str;
 
-    /// Where it is demanded.
+    /// Returns the document that requires the invariant.
     fn source(&self) -> &'static str;
 
-    /// Looks at something that happens; `facts` are those of before.
+    /// Checks an observation. `facts` do not include the observation yet.
     fn see(&mut self, facts: &Facts, at: Spot, seen: &Seen) -> Result<(), String>;
 
-    /// Looks at the end of a run.
+    /// Checks the facts at the end of a run.
     fn end(&mut self, _facts: &Facts) -> Result<(), String> {
         Ok(())
     }

@@ -20,6 +20,6 @@ impl Invariant for PurgeBound {
         if restorable.is_some_and(|restorable| upto.index <= restorable) {
             return Ok(());
         }
-        Err(format!("purges to {upto:?} while snapshots restore {restorable:?}"))
+        Err(format!("purges up to {upto:?}, but snapshots only cover {restorable:?}"))
     }
 }

@@ -1,4 +1,4 @@
-//! What is applied was durable on a majority of the replicas first.
+//! An entry is durable on a majority of the replicas before it is applied.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +7,8 @@ use crate::sim::facts::{Facts, Seen, Spot};
 
 #[derive(Debug, Default)]
 pub(super) struct DurableOnQuorum {
-    /// Group, index, term and node: what was durable counts, though its disk be lost before the leader applies.
+    /// Durable entries as (group, index, term, node). An entry counts even if its disk is lost before the
+    /// leader applies it.
     held: BTreeSet<(u64, u64, u64, u64)>,
 }
 

@@ -1,16 +1,18 @@
-//! A divergent replica numbers what it takes in, own or merged: by one, and with rising times.
+//! A divergent replica assigns consecutive revisions and increasing times to the changes that it accepts,
+//! local or merged.
 
 use std::collections::BTreeMap;
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
 
-/// The last change that was seen of a replica.
+/// The last change observed at a replica.
 #[derive(Debug, Default)]
 struct Last {
     revision: u64,
     time: u64,
-    /// What was durable when the process ended need not have been told.
+    /// Whether the replica restarted. Changes that were durable when the process exited may not have been
+    /// reported.
     reopened: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Every change takes the partition's next revision, without holes, and is the same on every replica.
+//! Every change gets the partition's next revision, without gaps, and is identical on every replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use crate::sim::facts::{Facts, Seen, Spot};
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
     last: BTreeMap<Spot, u64>,
-    /// Groups of which a change may be durable, and its process have ended before it was told.
+    /// Groups in which a process may have exited before it reported a durable change.
     untold: BTreeSet<u64>,
 }
 
@@ -30,7 +30,7 @@ impl Invariant for Revisions {
                 self.last.remove(&at);
                 self.untold.insert(at.group);
             }
-            // An installed snapshot jumps: what was applied says where.
+            // Installing a snapshot skips revisions; the applied state gives the new revision.
             Seen::Applied { revision, .. } => {
                 let ledger = facts.ledger.get(&at.group);
                 let known = ledger.and_then(|ledger| ledger.keys().next_back().copied()).unwrap_or(0);
@@ -42,7 +42,8 @@ impl Invariant for Revisions {
                 let ledger = facts.ledger.get(&at.group);
                 for change in changes {
                     let before = self.last.insert(at, change.revision);
-                    // What came with a snapshot, or is told behind its batch, is in the ledger already.
+                    // A change that came with a snapshot, or is reported after its batch, is already in the
+                    // ledger.
                     let known = ledger.and_then(|ledger| ledger.get(&change.revision));
                     if let Some(known) = known {
                         if known != change {

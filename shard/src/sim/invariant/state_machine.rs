@@ -7,7 +7,7 @@ use crate::sim::facts::{Facts, Seen, Spot};
 
 #[derive(Debug, Default)]
 pub(super) struct StateMachineSafety {
-    /// By group and index.
+    /// States by group and index.
     states: BTreeMap<(u64, u64), (u64, u64, Spot)>,
 }
 

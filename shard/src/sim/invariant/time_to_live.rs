@@ -1,4 +1,5 @@
-//! Whatever wall clocks did before: when they are right, writes are taken, and a key ends when its time is over.
+//! Once the wall clocks are correct, whatever they did before, writes are accepted and a key expires when its
+//! TTL elapses.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -20,9 +21,9 @@ impl Invariant for TimeToLive {
         match seen {
             Seen::Lasted { written: Answer::Done { .. }, read: Answer::Absent } => Ok(()),
             Seen::Lasted { written: Answer::Done { .. }, read } => {
-                Err(format!("a key for a second was there after five: {read:?}"))
+                Err(format!("key with a ttl of one second still existed after five seconds: {read:?}"))
             }
-            Seen::Lasted { written, .. } => Err(format!("a write was not taken: {written:?}")),
+            Seen::Lasted { written, .. } => Err(format!("write was not accepted: {written:?}")),
             _ => Ok(()),
         }
     }

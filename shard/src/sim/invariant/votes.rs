@@ -1,4 +1,4 @@
-//! A term never goes back, and a replica votes once a term.
+//! A term never decreases, and a replica votes at most once per term.
 
 use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
@@ -23,14 +23,14 @@ impl Invariant for Votes {
             _ => return Ok(()),
         };
         let Some(before) = before else { return Ok(()) };
-        let Some(vote) = vote else { return Err(format!("the vote {before} is gone")) };
+        let Some(vote) = vote else { return Err(format!("vote {before} was lost")) };
         if vote.leader_id.term < before.leader_id.term {
-            return Err(format!("the term went back from {before} to {vote}"));
+            return Err(format!("term decreased from {before} to {vote}"));
         }
         let same_term = vote.leader_id.term == before.leader_id.term;
         let other = vote.leader_id.voted_for != before.leader_id.voted_for;
         if same_term && before.committed && !vote.committed {
-            return Err(format!("the leader {before} was forgotten for {vote}"));
+            return Err(format!("committed vote {before} was replaced by uncommitted vote {vote}"));
         }
         if same_term && other && (!vote.committed || before.committed) {
             return Err(format!("two votes in a term: {before}, then {vote}"));

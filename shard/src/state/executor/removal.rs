@@ -1,7 +1,7 @@
 //! Deletes an object in bounded steps; see [`Deletion`].
 //!
-//! The delete itself takes the first step. If that removes all entries, as it does for most objects, the changes are those
-//! of a delete in one piece.
+//! The delete itself performs the first step. If that removes all entries, as it does for most objects, the
+//! changes are the same as for a single-step delete.
 
 use super::Executor;
 use crate::Result;
@@ -11,8 +11,8 @@ use crate::state::layout::{Head, Stored, Summary};
 use crate::state::{Change, ChangeKind, Done, expiry, usage};
 
 impl Executor<'_, '_> {
-    /// Deletes an object that has entries, and removes as many of them as the budget allows, but at least one. Returns the
-    /// numbers of the last change.
+    /// Deletes an object that has entries, and removes as many of them as the budget allows, but at least
+    /// one. Returns the result of the last change.
     pub(super) fn delete_in_steps(
         &mut self,
         object: &ObjectId,
@@ -33,7 +33,7 @@ impl Executor<'_, '_> {
         let usage = &mut self.counters.usage;
         usage.objects = usage.objects.saturating_sub(1);
         usage.keys = usage.keys.saturating_sub(head.entries + u64::from(head.has_value));
-        // It replaces the deletion of an earlier object of this id, whose entries it covers too.
+        // This replaces the deletion of an earlier object with the same id, and also covers its entries.
         let deletion = Deletion {
             time: self.counters.commit_time,
             after: None,
@@ -45,13 +45,13 @@ impl Executor<'_, '_> {
         self.remove_next(object, deletion, budget)
     }
 
-    /// Takes one step with the first deletions that are not finished.
+    /// Advances the first unfinished deletions by one step.
     pub(super) fn continue_deletions(&mut self) -> Result<()> {
         let (mut budget, mut last) = (RemovalBudget::STEP, None);
         while !budget.is_spent()
             && let Some((object, deletion)) = self.overlay.deletion_after(last.as_ref())?
         {
-            // An object counts too: others may have removed its last entries.
+            // The object itself also counts, because other commands may have removed its last entries.
             budget.spend(0);
             self.remove_next(&object, deletion, &mut budget)?;
             last = Some(object);
@@ -59,8 +59,8 @@ impl Executor<'_, '_> {
         Ok(())
     }
 
-    /// Makes the delete events that must precede a new value of `key`: that of the deleted entry of the same name, and that
-    /// of the deleted object's own value.
+    /// Emits the delete events that must precede a new value of `key`: one for the deleted entry of the same
+    /// name, and one for the deleted object's own value.
     pub(super) fn settle_deletion(&mut self, key: &ObjectKey) -> Result<()> {
         self.remove_if_deleted(key)?;
         if let Some(mut deletion) = self.overlay.deletion(&key.object)?
@@ -71,7 +71,7 @@ impl Executor<'_, '_> {
         Ok(())
     }
 
-    /// Removes an entry ahead of its turn if it belongs to a deleted object.
+    /// Removes an entry early if it belongs to a deleted object.
     pub(super) fn remove_if_deleted(&mut self, key: &ObjectKey) -> Result<()> {
         if key.entry.is_some()
             && let Some(mut deletion) = self.overlay.deletion(&key.object)?
@@ -122,7 +122,7 @@ impl Executor<'_, '_> {
         is_owed.then(|| self.announce(ObjectKey { object: object.clone(), entry: None }, deletion))
     }
 
-    /// Makes the delete event of a key of the deleted object.
+    /// Emits the delete event for a key of the deleted object.
     fn announce(&mut self, key: ObjectKey, deletion: &mut Deletion) -> Done {
         let (revision, time) = self.next();
         deletion.version += 1;

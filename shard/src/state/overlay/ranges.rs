@@ -11,19 +11,19 @@ use crate::object::{EntryName, ObjectId, ObjectKey};
 use crate::state::deletion::{self, Deletion, RemovalBudget};
 use crate::state::layout::{self, Row, Summary};
 
-/// Entries that are read over rather than jumped, see [`crate::state::listing`].
+/// Maximum number of entries to read through instead of seeking; see [`crate::state::listing`].
 const JUMP_ENTRIES: u64 = 32;
 
 impl Overlay<'_> {
-    /// The names of all entries of an object, in order.
+    /// Returns the names of all entries of an object, in order.
     pub(crate) fn entries(&self, object: &ObjectId) -> Result<Vec<EntryName>> {
         let mut unlimited = RemovalBudget::UNLIMITED;
         let (rows, _) = self.entry_rows(object, None, &mut unlimited)?;
         Ok(rows.into_iter().filter_map(|(key, _)| key.entry).collect())
     }
 
-    /// The next rows of an object's entries, deleted ones too, in order: as many as the budget allows, but at least one.
-    /// Also returns whether they are the last.
+    /// Returns the next entry rows of an object in order, including deleted ones: as many as the budget
+    /// allows, but at least one. Also returns whether they are the last.
     pub(crate) fn entry_rows(
         &self,
         object: &ObjectId,
@@ -63,7 +63,7 @@ impl Overlay<'_> {
         }
     }
 
-    /// The first unfinished deletion behind an object.
+    /// Returns the first unfinished deletion after an object.
     pub(crate) fn deletion_after(&self, after: Option<&ObjectId>) -> Result<Option<(ObjectId, Deletion)>> {
         let unchanged = |object: &ObjectId| !self.deletions.contains_key(object);
         let mut stored = deletion::objects_after(self.view, after);
@@ -75,7 +75,7 @@ impl Overlay<'_> {
         Ok(self.deletion(&object)?.map(|deletion| (object, deletion)))
     }
 
-    /// The first objects behind one, as they are now, in order.
+    /// Returns up to `limit` objects that follow `after` in the current state, in order.
     pub(crate) fn objects_after(&self, after: Option<&ObjectId>, limit: usize) -> Result<Vec<ObjectId>> {
         let mut present = BTreeSet::new();
         let mut from = after.map_or(Bound::Unbounded, |after| Bound::Included(layout::object_end(after)));
