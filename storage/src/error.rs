@@ -1,25 +1,25 @@
-//! The one error of the storage layers; a variant exists where a caller acts differently.
+//! The error type of all storage layers. There is one variant for each case that callers handle differently.
 
 use std::path::PathBuf;
 
 /// Result of a storage call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What a storage layer could not do.
+/// An error from a storage layer.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The operating system refused. Writes of the layer that met it are poisoned.
+    /// An operating system call failed. The affected layer is poisoned for writes.
     #[error("{operation} {path}: {source}", path = path.display())]
     Io {
-        /// What was tried, as a verb: `write`, `fdatasync`, `open`.
+        /// The failed operation, as a verb: `write`, `fdatasync`, `open`.
         operation: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The system's error.
+        /// The operating system error.
         source: std::sync::Arc<std::io::Error>,
     },
-    /// Bytes on disk are not what was written. Never served, never cut silently.
+    /// The bytes on disk differ from what was written. Corrupt data is never served or silently truncated.
     #[error("corrupt {what} in {path} at offset {offset}", path = path.display())]
     Corrupt {
         /// The file.
@@ -29,7 +29,7 @@ pub enum Error {
         /// The damaged structure, and the groups it held when they are known.
         what: String,
     },
-    /// A file of a format that this build does not read.
+    /// A file has a format that this build cannot read.
     #[error("{path} has format {found}, this build reads {supported}", path = path.display())]
     Format {
         /// The file.
@@ -39,13 +39,13 @@ pub enum Error {
         /// The formats this build reads.
         supported: String,
     },
-    /// An earlier write or fsync failed: nothing is acknowledged any more until the process restarts.
+    /// An earlier write or fsync failed. No further writes are acknowledged until the process restarts.
     #[error("storage is poisoned by an earlier failure: {cause}")]
     Poisoned {
         /// The first failure.
         cause: String,
     },
-    /// The disk is full; nothing of the call took effect.
+    /// The disk is full; the call had no effect.
     #[error("no space left for {path}", path = path.display())]
     Full {
         /// The file that could not grow.
@@ -54,75 +54,74 @@ pub enum Error {
     /// An append that does not follow the last index.
     #[error("append at index {found} leaves a gap, expected {expected}")]
     Gap {
-        /// The index that was to come next.
+        /// The expected index.
         expected: u64,
-        /// The index that came.
+        /// The actual index.
         found: u64,
     },
-    /// The directory belongs to another running process.
+    /// The directory is locked by another running process.
     #[error("{path} is in use by another process", path = path.display())]
     Locked {
         /// The lock file.
         path: PathBuf,
     },
-    /// What was asked for does not exist.
+    /// The requested item does not exist.
     #[error("{what} not found")]
     NotFound {
-        /// The thing asked for.
+        /// The requested item.
         what: String,
     },
-    /// A limit of the layer.
-    #[error("{what} is {found} bytes, allowed are {limit}")]
+    /// A size limit of the layer was exceeded.
+    #[error("{what} is {found} bytes, exceeding the limit of {limit}")]
     TooLarge {
-        /// The thing that is too large.
+        /// The item that is too large.
         what: &'static str,
         /// Its size.
         found: u64,
         /// The limit.
         limit: u64,
     },
-    /// A bound that was configured is reached: nothing of the call took effect, and it may succeed
-    /// once something was dropped.
+    /// A configured limit was reached. The call had no effect and may succeed after data is dropped.
     #[error("{what} reached its limit of {limit}")]
     LimitReached {
-        /// What is bounded, with its unit.
+        /// The limited resource, with its unit.
         what: String,
-        /// The bound.
+        /// The limit.
         limit: u64,
     },
-    /// An option has a value that the layer does not take.
+    /// An option has an invalid value.
     #[error("option {option}: {reason}")]
     Options {
         /// The option's name.
         option: &'static str,
-        /// What is wrong with its value.
+        /// Why the value is invalid.
         reason: String,
     },
     /// The layer was closed.
     #[error("storage is closed")]
     Closed,
-    /// The request does not fit what is stored; nothing changed.
+    /// The request conflicts with the stored state; nothing was changed.
     #[error("{what} refused: {reason}")]
     Refused {
-        /// What was asked for.
+        /// The requested operation.
         what: &'static str,
-        /// Why it cannot be.
+        /// Why it was refused.
         reason: String,
     },
-    /// The engine below failed in a way that has no other variant.
+    /// The underlying engine failed in a way that no other variant covers.
     #[error("storage engine: {0}")]
     Engine(String),
 }
 
 impl Error {
-    /// Wraps an error of the system with what was tried on which path; a full disk becomes
-    /// [`Error::Full`], and an error of this crate that went through a reader comes out as it was.
+    /// Wraps an I/O error with the operation and path. A full disk becomes [`Error::Full`], and an error of
+    /// this crate that passed through a reader is unwrapped unchanged.
     pub fn io(operation: &'static str, path: impl Into<PathBuf>, source: std::io::Error) -> Self {
         if let Some(own) = source.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
             return own.clone();
         }
         let path = path.into();
-        // A quota is a full disk to us: both end when something is removed.
+        // Treat an exceeded quota as a full disk: removing files resolves both.
         if matches!(source.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded) {
             return Error::Full { path };
         }

@@ -4,12 +4,12 @@
 //! |---|---|---|---|
 //! | [`log`] | appended by every write of a consensus group | by replication and at start | its callback fires |
 //! | [`snapshot`] | rarely, as one stream | as a stream from any offset | `finish` returns |
-//! | [`data`] | in batches, by the one writer of a shard | through consistent views | the batch's [`data::Durability`] says |
+//! | [`data`] | in batches, by the single writer of a shard | through consistent views | set by the batch's [`data::Durability`] |
 //!
-//! [`composite`] opens the three of a node together, and watches them.
+//! [`composite`] opens and monitors the three layers of a node together.
 //!
-//! The crate is synchronous and speaks bytes: it knows no consensus protocol, no network and no
-//! async runtime. Whoever calls it decides which thread may wait for the disk.
+//! The crate is synchronous and works on raw bytes: it has no knowledge of consensus, networking or async
+//! runtimes. The caller decides which thread may block on the disk.
 
 pub mod codec;
 pub mod composite;

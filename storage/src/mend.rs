@@ -1,7 +1,7 @@
-//! One wrong byte in a short record with a checksum: there is only one way to put it right, and trying all takes a
-//! moment. So a record that all else hangs on, and that is written once, is not lost with a byte.
+//! Single-byte error correction for short checksummed records. Only one correction matches the checksum, and
+//! trying all candidates is fast. This keeps one bad byte from destroying a critical, write-once record.
 
-/// Puts the one byte right with which `bytes` are not sound; `false` when there is no such byte.
+/// Corrects the single byte that makes `bytes` invalid; returns `false` if there is no such byte.
 pub(crate) fn one_byte(bytes: &mut [u8], is_sound: impl Fn(&[u8]) -> bool) -> bool {
     for at in 0..bytes.len() {
         let found = bytes[at];

@@ -1,9 +1,8 @@
-//! Snapshots as portable, compressed, checksummed files; and their twin in memory.
+//! Snapshots as portable, compressed, checksummed files, and an in-memory equivalent.
 //!
-//! A snapshot is a stream of bytes that the caller defines, cut into frames of 1 MiB, each with its
-//! own codec, lengths and checksum, so that a transfer can resume and a damaged frame is named. It
-//! exists from the moment `finish` returns; before that there is only a temporary file, removed at
-//! the next open.
+//! A snapshot is a caller-defined byte stream split into 1 MiB frames. Each frame has its own codec, lengths
+//! and checksum, so that a transfer can resume and a damaged frame can be identified. A snapshot exists once
+//! `finish` returns; until then it is a temporary file that the next open removes.
 
 pub mod checkpoints;
 pub mod file;

@@ -1,13 +1,13 @@
-//! Locks whose last holder panicked are taken all the same.
+//! Ignores lock poisoning.
 //!
-//! A node ends with its first panic, so it never meets one. In tests the panic is the failure to show, and not a second one
-//! at the lock.
+//! A node exits on its first panic, so it never sees a poisoned lock. In tests, the original panic is the
+//! failure to report, not a second panic at the lock.
 
 use std::sync::{LockResult, PoisonError};
 
-/// The one policy for poisoned locks.
+/// The project-wide policy for poisoned locks.
 pub trait Unpoisoned<T> {
-    /// The guard, whatever the last holder of the lock did.
+    /// Returns the guard, even if the lock is poisoned.
     fn unpoisoned(self) -> T;
 }
 

@@ -1,27 +1,30 @@
-//! The slowest link of a client that is served, and what follows from it.
+//! The slowest supported client link, and the limits derived from it.
 //!
-//! zenoh wants a message that must not be lost queued whole within a time, or closes the connection. That time is
-//! therefore what the largest message takes over the slowest link.
+//! zenoh closes the connection if a reliable message cannot be queued completely within a timeout. That
+//! timeout is therefore the transfer time of the largest message over the slowest link.
 
 use std::time::Duration;
 
-/// Bits a second. Over a slower link small messages go on; a large one may end its connection.
+/// Minimum client bandwidth in bits per second. On a slower link, small messages still work but a large one
+/// may close the connection.
 pub const CLIENT_BITS_PER_SECOND: u64 = 1_000_000;
 
-/// A value of 8 MiB, and what goes with it.
+/// An 8 MiB value plus overhead.
 const LARGEST_MESSAGE: usize = (8 << 20) + (64 << 10);
 
-/// How long a message may wait for room in the queue of its link; so long a client may read nothing.
+/// How long a message may wait for space in its link's queue, and thus how long a client may stop reading.
 pub(crate) const WAIT_BEFORE_CLOSE: Duration = time_for(LARGEST_MESSAGE, CLIENT_BITS_PER_SECOND);
 
-/// The same for a node of a larger cluster: it serves values of 2 MiB at that rate, and of 8 MiB at 4 Mbit/s or more. For so
-/// long the requests of clients to a frozen node occupy the receiving threads, until zenoh drops them.
+/// The same timeout for a node of a larger cluster. It allows 2 MiB values at the minimum rate, and 8 MiB
+/// values at 4 Mbit/s or more. Client requests to a frozen node occupy the receiving threads for this long
+/// before zenoh drops them.
 pub(crate) const WAIT_BESIDE_NODES: Duration = Duration::from_secs(20);
 
-/// Requests up to this size are read, so that a larger one than allowed can be refused. zenoh drops larger ones silently.
+/// Requests up to this size are read, so that an oversized request can be rejected with an error. zenoh
+/// silently drops larger ones.
 pub(crate) const LARGEST_REQUEST: usize = 256 << 20;
 
-/// How long so many bytes take.
+/// Returns the transfer time of `bytes` at the given rate.
 pub(crate) const fn time_for(bytes: usize, bits_per_second: u64) -> Duration {
     Duration::from_millis(bytes as u64 * 8 * 1000 / bits_per_second)
 }

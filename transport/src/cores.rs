@@ -1,11 +1,12 @@
-//! The core threads of a process: they run the tasks of its shards and links, on as few threads as can keep up.
+//! The core threads of a process, which run the tasks of its shards and links on as few threads as can keep
+//! up.
 //!
-//! A write passes some twenty tasks, each of which works for microseconds. To wake a thread costs more than that, and
-//! tokio wakes one whenever two tasks are ready. Here one thread runs them all, in the order in which they became ready.
-//! Another one joins when tasks wait, and takes over when a task blocks. So a task may call zenoh or the data layer,
-//! which seldom wait, without a trip to another thread.
+//! A write passes through about twenty tasks, each running for microseconds. Waking a thread costs more than
+//! that, and tokio wakes one whenever two tasks are ready. Here a single thread runs all tasks in the order
+//! in which they became ready. Another thread joins when tasks queue up, and takes over when a task blocks. A
+//! task may therefore call zenoh or the data layer, which rarely block, without a hop to another thread.
 //!
-//! Timers and calls that are known to wait are tokio's, in a runtime that lives as long as the process.
+//! Timers and calls that are known to block use a tokio runtime that lives as long as the process.
 
 mod pool;
 
@@ -20,9 +21,9 @@ use self::pool::Pool;
 use crate::timer::{BoxFuture, Timer};
 use crate::unpoisoned::Unpoisoned;
 
-/// A call that takes longer is worth the trip to another thread.
+/// A call that takes longer than this is worth a hop to another thread.
 const SLOW_CALL: Duration = Duration::from_micros(500);
-/// After a slow call the next ones go to other threads, for this many times as long as it took.
+/// After a slow call, later calls are offloaded to other threads for this multiple of its duration.
 const DETOUR_FACTOR: u32 = 8;
 const LONGEST_DETOUR: Duration = Duration::from_secs(1);
 
@@ -34,17 +35,17 @@ pub struct Cores {
     pool: Arc<Pool>,
     runtime: Runtime,
     started: Instant,
-    /// Until then no call runs on a core thread.
+    /// No call runs on a core thread before this time.
     detour_until: Mutex<Instant>,
 }
 
 impl Cores {
-    /// Starts the core threads of this process, unless they run. Nodes that start later use them; without this call
-    /// they run on the caller's tokio runtime, and need more processor time. Such a node does not end with that
-    /// runtime: stop it.
+    /// Starts the core threads of this process, unless they are already running. Nodes started afterwards use
+    /// them; without this call, nodes run on the caller's tokio runtime and use more CPU time. A node on the
+    /// core threads does not stop with the caller's runtime and must be stopped explicitly.
     ///
     /// # Errors
-    /// When no thread can be started.
+    /// Fails if a thread cannot be started.
     pub fn start() -> io::Result<&'static Cores> {
         static STARTING: Mutex<()> = Mutex::new(());
         let _one = STARTING.lock().unpoisoned();
@@ -55,7 +56,7 @@ impl Cores {
         Ok(CORES.get_or_init(|| cores))
     }
 
-    /// Those of this process, once they were started.
+    /// Returns the core threads of this process, if they were started.
     pub fn running() -> Option<&'static Cores> {
         CORES.get()
     }
@@ -76,8 +77,9 @@ impl Cores {
         }
     }
 
-    /// Runs a call that seldom waits, after the tasks that are ready now. While such calls do wait, or take long, they
-    /// run side by side on other threads: a disk that hangs delays the tasks once, not once for each call.
+    /// Runs a call that rarely blocks, after the tasks that are currently ready. While such calls do block or
+    /// are slow, they run concurrently on other threads, so a hung disk delays the tasks once rather than
+    /// once per call.
     pub fn call(&'static self, call: Box<dyn FnOnce() + Send>) {
         self.pool.spawn(Box::pin(async move {
             let begun = Instant::now();
@@ -124,7 +126,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    /// Those of a machine with one processor, apart from those of the process.
+    /// Returns core threads for a single processor, separate from those of the process.
     fn cores() -> &'static Cores {
         Box::leak(Box::new(Cores::new(1).unwrap()))
     }
@@ -133,7 +135,7 @@ mod tests {
         std::thread::current().name().unwrap().to_owned()
     }
 
-    /// The name of the thread that a call runs on.
+    /// Returns the name of the thread that a call runs on.
     fn thread_of_call(cores: &'static Cores) -> String {
         let (tell, told) = mpsc::channel();
         cores.call(Box::new(move || tell.send(thread_name()).unwrap()));

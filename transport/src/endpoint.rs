@@ -1,5 +1,5 @@
-//! Endpoints such as `tcp/10.0.0.7:7448`, compared by where they lead: all nodes may be given one list of all nodes, and
-//! each finds itself in it, however it is spelled there.
+//! Compares endpoints such as `tcp/10.0.0.7:7448` by the address they resolve to. All nodes can be given the
+//! same node list, and each recognizes itself in it regardless of spelling.
 
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs, UdpSocket};
 
@@ -19,7 +19,7 @@ impl<'a> Address<'a> {
         Some(Address { protocol, host, port: port.parse().ok()? })
     }
 
-    /// The IP address that it names without asking anybody; names of this machine stand for its loopback address.
+    /// Returns the IP address without a DNS lookup. Names of this machine map to the loopback address.
     fn ip(&self) -> Option<IpAddr> {
         let own_name = || std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
         let names_this_machine =
@@ -27,31 +27,31 @@ impl<'a> Address<'a> {
         self.host.parse().ok().or_else(|| names_this_machine.then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)))
     }
 
-    /// Whether a listener on this address is reached at `ip`.
+    /// Returns whether a listener on this address is reachable at `ip`.
     fn covers(&self, ip: IpAddr) -> bool {
         self.ip().is_some_and(|own| own == ip || (own.is_unspecified() && is_local(ip)))
     }
 }
 
-/// Whether this machine has the address: only then it can be bound. Sends nothing.
+/// Returns whether the address belongs to this machine, by trying to bind it. Sends nothing.
 fn is_local(ip: IpAddr) -> bool {
     ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok()
 }
 
-/// The endpoint that a person means: `HOST:PORT` is short for `tcp/HOST:PORT`.
+/// Expands an endpoint entered by a user: `HOST:PORT` is short for `tcp/HOST:PORT`.
 ///
 /// # Errors
-/// What is allowed.
+/// Returns a description of the accepted forms.
 pub fn complete(text: &str) -> Result<String, &'static str> {
     let has_port = || text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     match text {
         named if named.contains('/') => Ok(named.to_owned()),
         address if has_port() => Ok(format!("tcp/{address}")),
-        _ => Err("allowed is HOST:PORT, or an endpoint of zenoh such as tcp/10.0.0.1:7447"),
+        _ => Err("expected HOST:PORT or a zenoh endpoint such as tcp/10.0.0.1:7447"),
     }
 }
 
-/// The same on a port of the loopback address that the system chooses, for a listener that is only tried.
+/// Returns the same endpoint on an ephemeral loopback port, for a trial listener.
 pub fn on_free_port(listen: &str) -> Option<String> {
     let settings = listen.find(['?', '#']).map_or("", |at| &listen[at..]);
     Address::parse(listen).map(|address| format!("{}/127.0.0.1:0{settings}", address.protocol))
@@ -72,13 +72,14 @@ fn leads_to(listen: &[String], endpoint: &str, ips: impl Fn(&Address<'_>) -> Vec
     !doors.is_empty() && ips(&to).into_iter().any(|ip| doors.iter().any(|own| own.covers(ip)))
 }
 
-/// Whether `endpoint` leads to a listener on `listen`, as far as that is known without a lookup: addresses of this machine,
-/// its host name and `localhost` count, other names do not.
+/// Returns whether `endpoint` refers to a listener in `listen`, without a DNS lookup. Addresses of this
+/// machine, its host name and `localhost` match; other names do not.
 pub fn is_own(listen: &[String], endpoint: &str) -> bool {
     leads_to(listen, endpoint, |to| to.ip().into_iter().collect())
 }
 
-/// As [`is_own`]; other names are looked up, which may take seconds. An unknown name leads elsewhere.
+/// Like [`is_own`], but resolves other names, which may take seconds. A name that does not resolve does not
+/// match.
 pub fn is_own_by_name(listen: &[String], endpoint: &str) -> bool {
     leads_to(listen, endpoint, |to| match to.ip() {
         Some(ip) => vec![ip],
@@ -125,7 +126,7 @@ mod tests {
             ("tcp/127.0.0.1:7448", "tcp/127.0.0.1:7449"),
             ("tcp/0.0.0.0:7448", "tcp/127.0.0.1:7449"),
             ("tcp/0.0.0.0:7448", "udp/127.0.0.1:7448"),
-            // An address for documentation, which no machine has.
+            // An address reserved for documentation, which no machine has.
             ("tcp/0.0.0.0:7448", "tcp/192.0.2.1:7448"),
             ("tcp/127.0.0.1:7448", "tcp/127.0.0.2:7448"),
             ("tcp/0.0.0.0:7448", "tcp/node.example:7448"),

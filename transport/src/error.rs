@@ -1,21 +1,21 @@
-//! The one error of the transport.
+//! The error type of the transport.
 
 /// Result of a transport call.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What the transport could not do. Whatever was sent before an error may have arrived.
+/// A transport error. Anything sent before the error may have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// A key expression that zenoh does not take.
+    /// A key expression that zenoh rejects.
     #[error("invalid key expression {key:?}: {reason}")]
     InvalidKey {
-        /// What was given.
+        /// The rejected key expression.
         key: String,
         /// zenoh's reason.
         reason: String,
     },
-    /// Configuration that zenoh does not take.
+    /// A configuration that zenoh rejects.
     #[error("invalid zenoh configuration: {0}")]
     Configuration(String),
     /// A file with a certificate or a private key is missing or unusable.
@@ -24,34 +24,34 @@ pub enum Error {
     /// A login or a certificate was not accepted, by either side. A retry cannot succeed.
     #[error("{0}")]
     Rejected(String),
-    /// No answer before the deadline: the outcome is unknown.
-    #[error("no answer within {0:?}")]
+    /// No response before the deadline; the outcome is unknown.
+    #[error("no response within {0:?}")]
     Timeout(std::time::Duration),
-    /// The peer is not known or its presence ended: the outcome of what was under way is unknown.
+    /// The peer is unknown or no longer present; the outcome of requests in flight is unknown.
     #[error("peer {0} is unreachable")]
     Unreachable(u64),
     /// A bounded queue is full; nothing was sent.
     #[error("the send queue is full")]
     Full,
-    /// More bytes than a message may have; nothing was sent.
-    #[error("message of {found} bytes, allowed are {limit}")]
+    /// The message exceeds the size limit; nothing was sent.
+    #[error("message of {found} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// Its size.
         found: usize,
         /// The limit.
         limit: usize,
     },
-    /// Longer than zenoh can write; nothing was sent.
-    #[error("{what} has {found} bytes, zenoh carries at most {limit}")]
+    /// A field is longer than zenoh can encode; nothing was sent.
+    #[error("{what} is {found} bytes, exceeding zenoh's limit of {limit}")]
     NotCarried {
-        /// What is too long.
+        /// The field that is too long.
         what: &'static str,
         /// Its length.
         found: usize,
-        /// The longest that there is.
+        /// The maximum length.
         limit: usize,
     },
-    /// The other side refused, with its reason.
+    /// The peer refused the request, with its reason.
     #[error("refused by the peer: {0}")]
     Refused(String),
     /// The session is closed, or zenoh failed.

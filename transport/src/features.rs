@@ -1,19 +1,19 @@
-//! Keys of zenoh's configuration that do nothing here, or harm: zenoh takes them all, whatever it was built with.
-//! The features are those of `zenoh` in this workspace's `Cargo.toml`.
+//! zenoh configuration keys that have no effect here or are harmful. zenoh accepts all keys regardless of the
+//! features it was built with. The enabled features are those of `zenoh` in this workspace's `Cargo.toml`.
 
 use serde_json::{Map, Value};
 
-/// The protocols of links that are built in.
+/// The built-in link protocols.
 pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "tls", "quic", "udp"];
 
-/// From which value on a key is refused.
+/// The values for which a key is rejected.
 #[derive(Clone, Copy)]
 enum Refused {
-    /// Whatever it says.
+    /// Any value.
     Given,
-    /// When it is turned on.
+    /// When enabled.
     On,
-    /// When it is more than one.
+    /// When greater than one.
     Many,
 }
 
@@ -21,23 +21,23 @@ const NOT_BUILT_IN: &str = "is not built into this program";
 const IGNORED: &str = "has no effect since zenoh 1.9";
 
 const KEYS: &[(&str, Refused, &str)] = &[
-    ("plugins", Refused::Given, "loads nothing: this program takes no plugins of zenoh"),
-    ("plugins_loading/enabled", Refused::On, "loads nothing: this program takes no plugins of zenoh"),
+    ("plugins", Refused::Given, "has no effect: this program does not support zenoh plugins"),
+    ("plugins_loading/enabled", Refused::On, "has no effect: this program does not support zenoh plugins"),
     ("stats", Refused::Given, NOT_BUILT_IN),
     ("routing/peer", Refused::Given, IGNORED),
     ("routing/router/peers_failover_brokering", Refused::Given, IGNORED),
     ("transport/auth/pubkey", Refused::Given, NOT_BUILT_IN),
     ("transport/link/unixpipe", Refused::Given, NOT_BUILT_IN),
     ("transport/shared_memory/enabled", Refused::On, NOT_BUILT_IN),
-    ("transport/unicast/lowlatency", Refused::On, "loses what is larger than 64 KiB"),
+    ("transport/unicast/lowlatency", Refused::On, "drops messages larger than 64 KiB"),
     (
         "transport/unicast/max_links",
         Refused::Many,
-        "can't be more than 1: several links a session are not built in",
+        "must not exceed 1: multiple links per session are not built in",
     ),
 ];
 
-/// The first key that is refused, and why.
+/// Returns the first rejected key and the reason.
 pub(crate) fn refused(config: &Map<String, Value>) -> Option<(String, String)> {
     let refused =
         KEYS.iter().find(|(key, refused, _)| at(config, key).is_some_and(|value| refused.holds(value)));
@@ -48,25 +48,28 @@ pub(crate) fn refused(config: &Map<String, Value>) -> Option<(String, String)> {
     let unknown =
         |protocol: &&Value| protocol.as_str().is_some_and(|protocol| !PROTOCOLS.contains(&protocol));
     let protocol = at(config, key)?.as_array()?.iter().find(unknown)?;
-    Some((key.to_owned(), format!("{protocol} {NOT_BUILT_IN}, allowed are {}", PROTOCOLS.join(", "))))
+    Some((
+        key.to_owned(),
+        format!("{protocol} {NOT_BUILT_IN}; supported protocols: {}", PROTOCOLS.join(", ")),
+    ))
 }
 
-/// Why an endpoint's links can't be; `None` for one that can.
+/// Returns why an endpoint's protocol cannot be used, or `None` if it can.
 pub(crate) fn refused_endpoint(endpoint: &str, config: &Map<String, Value>) -> Option<String> {
     let protocol = endpoint.split('/').next().unwrap_or_default();
     if !PROTOCOLS.contains(&protocol) {
-        return Some(format!("{protocol} {NOT_BUILT_IN}, allowed are {}", PROTOCOLS.join(", ")));
+        return Some(format!("{protocol} {NOT_BUILT_IN}; supported protocols: {}", PROTOCOLS.join(", ")));
     }
     let allowed = at(config, "transport/link/protocols")?.as_array()?;
     let is_allowed = allowed.iter().any(|allowed| allowed == protocol);
-    (!is_allowed).then(|| format!("{protocol} is not among config.transport.link.protocols"))
+    (!is_allowed).then(|| format!("{protocol} is not listed in config.transport.link.protocols"))
 }
 
 impl Refused {
     fn holds(self, value: &Value) -> bool {
         match self {
             Refused::Given => says_something(value),
-            // Templates pass truth values and numbers in quotes.
+            // Templates pass booleans and numbers as quoted strings.
             Refused::On => *value == true || value == "true",
             Refused::Many => {
                 let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
@@ -76,7 +79,7 @@ impl Refused {
     }
 }
 
-/// Anything but nothing, also in the depth of maps.
+/// Returns whether the value is non-empty, searching nested maps.
 fn says_something(value: &Value) -> bool {
     match value {
         Value::Null => false,

@@ -1,13 +1,14 @@
-//! A port that a test or a benchmark keeps, so that whoever listens on it can end and begin again.
+//! A port reserved by a test or benchmark, so that its listener can stop and restart.
 
 use std::net::Ipv4Addr;
 
 use tokio::net::TcpSocket;
 
-/// A port of this machine that nobody else gets, whether somebody listens on it or not. Free again when this is dropped.
+/// A local port that stays reserved whether or not anything listens on it. Released on drop.
 ///
-/// It holds a socket that is bound and never listens. The system does not give such a port to programs that ask for any free
-/// one. A program that names it and sets `SO_REUSEADDR` can listen on it; zenoh and tokio do so.
+/// It holds a socket that is bound but never listens. The system does not assign such a port to programs that
+/// request an ephemeral port. A program that binds it explicitly with `SO_REUSEADDR` can listen on it, as
+/// zenoh and tokio do.
 #[derive(Debug)]
 pub struct HeldPort {
     endpoint: String,
@@ -16,18 +17,18 @@ pub struct HeldPort {
 }
 
 impl HeldPort {
-    /// Any port that is free.
+    /// Reserves any free port.
     ///
     /// # Panics
-    /// When there is none.
+    /// Panics if no port is free.
     pub fn any() -> Self {
         HeldPort::bind().expect("a free port")
     }
 
-    /// Any port that is free.
+    /// Reserves any free port.
     ///
     /// # Errors
-    /// When there is none.
+    /// Fails if no port is free.
     pub fn bind() -> std::io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.set_reuseaddr(true)?;
@@ -36,17 +37,17 @@ impl HeldPort {
         Ok(HeldPort { endpoint: format!("tcp/127.0.0.1:{number}"), number, _socket: socket })
     }
 
-    /// Its number.
+    /// Returns the port number.
     pub fn number(&self) -> u16 {
         self.number
     }
 
-    /// As zenoh names it, such as `tcp/127.0.0.1:40001`.
+    /// Returns the zenoh endpoint, such as `tcp/127.0.0.1:40001`.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 
-    /// As everybody else does, such as `127.0.0.1:40001`.
+    /// Returns the socket address, such as `127.0.0.1:40001`.
     pub fn address(&self) -> &str {
         self.endpoint.trim_start_matches("tcp/")
     }

@@ -1,14 +1,14 @@
-//! Bytes over zenoh: six verbs (call, serve, publish, subscribe, announce, stream) and the links
-//! between the nodes of a cluster; with a simulated twin.
+//! Byte transport over zenoh: six verbs (call, serve, publish, subscribe, announce, stream) and the links
+//! between the nodes of a cluster, plus a simulated implementation.
 //!
 //! | verb | delivered | blocks |
 //! |---|---|---|
-//! | call / serve | replies until the query ends, or its deadline | a call may, while the link is full; answers go through bounded queues |
-//! | publish / subscribe | at most once | [`Session::publish`] may, call it where that is allowed |
+//! | call / serve | replies until the query ends or times out | a call may block while the link is full; replies use bounded queues |
+//! | publish / subscribe | at most once | [`Session::publish`] may block; call it only where that is allowed |
 //! | announce | presence as each observer sees it: a hint | never |
 //! | stream | pulled by the receiver in ranges, resumable | never |
 //!
-//! The crate knows key expressions and bytes: no objects, no consensus, no storage.
+//! The crate deals only with key expressions and bytes, not with objects, consensus or storage.
 
 pub mod bandwidth;
 pub mod cores;

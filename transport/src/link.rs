@@ -1,20 +1,20 @@
 //! Links between the nodes of a cluster: one-way messages, requests and responses, and presence.
 //!
-//! One inbox per node and class, one declared publisher per peer and class, and one frame for
-//! everything that waits to the same peer, so that the heartbeats of all shards travel together.
-//! Messages are ordered per peer and flow and delivered at most once; what is under way when a
-//! peer's presence ends is lost, and its requests fail at once. Frames carry the cluster's id and,
-//! with a secret, a MAC. The layout is in `docs/formats/wire.md`.
+//! There is one inbox per node and class, and one declared publisher per peer and class. Messages queued for
+//! the same peer share a frame, so that the heartbeats of all shards travel together. Messages are ordered
+//! per peer and flow and delivered at most once. When a peer's presence ends, messages in flight are lost and
+//! requests to it fail immediately. Frames carry the cluster id and, if a secret is set, a MAC. The layout is
+//! in `docs/formats/wire.md`.
 //!
-//! Links of 10 Mbit/s and more are served ([`LEAST_RATE`]): large messages travel in parts, those of different flows in
-//! turns, and no more is under way than a heartbeat can wait for.
+//! Links of at least 10 Mbit/s are supported ([`LEAST_RATE`]): large messages are split into parts, different
+//! flows are interleaved, and the data in flight is limited to what a heartbeat can wait for.
 //!
 //! ```text
 //! @odgm/{cluster}/link/{to}/{class}              the inbox of a node
 //! @odgm/{cluster}/node/{id}/{name}/{epoch}       presence; the epoch tells a restart from its predecessor
 //! ```
 //!
-//! It knows node ids and bytes, nothing of what they mean.
+//! This module deals with node ids and bytes only and does not interpret them.
 
 mod class;
 mod frame;
@@ -62,8 +62,8 @@ use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, Session};
 
-/// The links of one node. Close them before their session; dropping them closes them too (not from
-/// within a handler).
+/// The links of one node. Close them before their session. Dropping them also closes them, but must not
+/// happen within a handler.
 pub struct Links {
     inner: Arc<Inner>,
     declarations: Mutex<Vec<Box<dyn Declaration>>>,
@@ -73,7 +73,7 @@ impl Links {
     /// Declares the inbox, announces this node and starts watching for its peers.
     ///
     /// # Errors
-    /// When the options cannot be, or zenoh refuses a declaration.
+    /// Fails if the options are invalid or zenoh rejects a declaration.
     pub fn open(
         session: Arc<dyn Session>,
         timer: Arc<dyn Timer>,
@@ -84,7 +84,7 @@ impl Links {
         let peers = Arc::new(Peers::default());
         let inner = Arc::new(Inner {
             pending: Pending::new(options.epoch, options.max_pending),
-            // As much as the queues of log and bulk of an honest sender hold.
+            // The combined capacity of a well-behaved sender's log and bulk queues.
             joiner: Joiner::new(options.max_message_bytes, options.queue_bytes.saturating_mul(2)),
             lanes: Lanes::new(session.clone(), timer.clone(), &options, peers.clone(), counters.clone()),
             peers,
@@ -94,20 +94,21 @@ impl Links {
             counters,
             options,
         });
-        // The inboxes before the presence: who sees a node can reach it.
+        // Declare the inboxes before the presence, so that any node that is visible is also reachable.
         let declarations = inbox::declare(&inner, session.as_ref())?;
         Ok(Arc::new(Links { inner, declarations: Mutex::new(declarations) }))
     }
 
-    /// This node.
+    /// Returns the id of this node.
     pub fn me(&self) -> PeerId {
         self.inner.options.me
     }
 
-    /// Sets the handler of the messages, once; later calls change nothing. Messages that come before are refused.
+    /// Sets the message handler; later calls have no effect. Messages that arrive before it is set are
+    /// rejected.
     pub fn serve(&self, handler: IncomingHandler) {
         if self.inner.handler.set(handler).is_err() {
-            tracing::warn!("the links have a handler already");
+            tracing::warn!("link handler is already set; ignoring the new handler");
         }
     }
 
@@ -117,7 +118,7 @@ impl Links {
         self.inner.lanes.set_cluster(cluster);
     }
 
-    /// The id of our cluster; nil while it is not known.
+    /// Returns the id of our cluster, or nil if it is not known yet.
     pub fn cluster(&self) -> Uuid {
         self.inner.cluster()
     }
@@ -125,23 +126,23 @@ impl Links {
     /// Queues a one-way message, in a class or one of its flows. Ordered per peer and flow. Never blocks.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] when the peer is not present, [`Error::Full`] when its queue is full,
-    /// [`Error::TooLarge`] for a message over the limit; nothing was sent then.
+    /// [`Error::Unreachable`] if the peer is not present, [`Error::Full`] if its queue is full,
+    /// [`Error::TooLarge`] if the message exceeds the limit. Nothing is sent in these cases.
     pub fn send(&self, to: PeerId, flow: impl Into<Flow>, payload: Bytes) -> Result<()> {
         let Flow { class, number } = flow.into();
         let message = Message { kind: Kind::OneWay, correlation: 0, body: payload };
         self.inner.post(to, class, Line::Flow(number), message)
     }
 
-    /// Sends a request and waits for its response. It is queued by this call, in the order of the
-    /// calls, and not by the first poll. Many may be under way; responses come in any order.
-    /// Dropping the future forgets the request. `timeout` is for the peer: while the request waits behind others, or it or
-    /// its response travel, the time begins anew as long as they move.
+    /// Sends a request and waits for its response. The request is queued by this call, in call order, rather
+    /// than by the first poll. Many requests may be in flight, and responses arrive in any order. Dropping
+    /// the future cancels the request. `timeout` covers only the peer: while the request is queued, or the
+    /// request or response is in transit, the timeout restarts as long as the transfer makes progress.
     ///
     /// # Errors
-    /// As [`Links::send`], with nothing sent. [`Error::Refused`] with the peer's reason.
-    /// [`Error::Timeout`], and [`Error::Unreachable`] as soon as the peer's presence ends: the
-    /// outcome is unknown.
+    /// The errors of [`Links::send`], in which case nothing was sent. [`Error::Refused`] with the peer's
+    /// reason. [`Error::Timeout`], or [`Error::Unreachable`] as soon as the peer's presence ends; the outcome
+    /// is then unknown.
     pub fn request<F: Into<Flow>>(
         &self,
         to: PeerId,
@@ -155,7 +156,7 @@ impl Links {
             let waiting = Waiting::register(&inner, to, epoch, flow, payload.len())?;
             let message = Message { kind: Kind::Request, correlation: waiting.correlation(), body: payload };
             inner.post(to, flow.class, Line::Flow(flow.number), message)?;
-            // The presence may have ended between the look and the registration.
+            // The presence may have ended between the check and the registration.
             match inner.peers.has(to, epoch) {
                 true => Ok(waiting),
                 false => Err(Error::Unreachable(to.0)),
@@ -164,12 +165,13 @@ impl Links {
         async move { queued?.wait(inner.timer.as_ref(), timeout).await }
     }
 
-    /// The peers that are present, with their names; without this node. A hint, never membership.
+    /// Returns the present peers and their names, excluding this node. This is a hint, not the membership.
     pub fn peers(&self) -> BTreeMap<PeerId, String> {
         self.inner.peers.names().borrow().clone()
     }
 
-    /// The [epoch](LinkOptions::epoch) of this node, or of the start of a peer that messages are sent to.
+    /// Returns the [epoch](LinkOptions::epoch) of this node, or of the peer process that messages are sent
+    /// to.
     pub fn epoch_of(&self, node: PeerId) -> Option<u64> {
         if node == self.me() { Some(self.inner.options.epoch) } else { self.inner.peers.epoch(node) }
     }
@@ -179,13 +181,13 @@ impl Links {
         self.inner.peers.names()
     }
 
-    /// What was counted so far.
+    /// Returns the current counters.
     pub fn stats(&self) -> LinkStats {
         self.inner.counters.snapshot()
     }
 
-    /// Ends presence, refuses what comes later, fails what is under way. Waits for the sending
-    /// threads, each of which may be blocked for seconds by a peer that takes nothing.
+    /// Ends this node's presence, rejects later messages and fails requests in flight. Waits for the sending
+    /// threads, each of which may be blocked for seconds by a peer that is not reading.
     pub fn close(&self) {
         self.shut_down();
         self.inner.lanes.join();

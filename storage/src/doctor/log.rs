@@ -1,4 +1,4 @@
-//! The log of a node, whichever backend wrote it.
+//! Checks of the node log, for all backends.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::{Error, Result};
 /// Group of the system shard: a node can't run without it.
 const SYSTEM: GroupId = GroupId(0);
 
-/// Reads all of the log in `dir`.
+/// Reads and verifies the entire log in `dir`.
 pub(super) fn check(dir: &Path, scratch: &Path, backends: &Backends, report: &mut Report) -> Result<()> {
     let Some(layers) = backends.layers else { return Ok(()) };
     match layers.log {
@@ -26,7 +26,7 @@ pub(super) fn check(dir: &Path, scratch: &Path, backends: &Backends, report: &mu
     let others = [LogBackend::AppendLog, LogBackend::Fjall];
     for other in others.into_iter().filter(|other| backends.listed && *other != layers.log) {
         for path in files(other, dir)? {
-            let what = "part of a log that was moved to another backend";
+            let what = "leftover of a log that was migrated to another backend";
             report.findings.push(Finding::new(Severity::Leftover, Part::Log, path, what, Remedy::Remove));
         }
     }
@@ -37,7 +37,7 @@ fn check_segments(dir: &Path, report: &mut Report) {
     let Examined { segments, groups, damaged, blemishes, tail, .. } =
         match append_log::examine(&RealDisk, dir) {
             Ok(examined) => examined,
-            // Never opened.
+            // The log was never opened.
             Err(Error::NotFound { .. }) => return,
             Err(error) => {
                 report.findings.push(Finding::damage(Part::Log, dir, &error, Remedy::ReplaceNode));
@@ -51,7 +51,7 @@ fn check_segments(dir: &Path, report: &mut Report) {
         report.findings.push(Finding::blemish(Part::Log, dir, &error));
     }
     if let Some((path, offset)) = tail {
-        let what = "tail of the log, torn by a crash";
+        let what = "torn log tail left by a crash";
         let tail = Finding::new(Severity::Leftover, Part::Log, path, what, Remedy::CutTail);
         report.findings.push(Finding { offset: Some(offset), ..tail });
     }
@@ -64,7 +64,8 @@ fn note_damaged(dir: &Path, damaged: Vec<(GroupId, Error)>, report: &mut Report)
     }
 }
 
-/// Looks where fjall does not, then lets it open a copy: it cuts its journal at what it does not like.
+/// Checks what fjall does not verify, then opens a copy, because fjall truncates its journal at the first
+/// invalid record.
 fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     if files(LogBackend::Fjall, dir)?.is_empty() {
         return Ok(());
@@ -75,7 +76,7 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     report.findings.extend(spoiled.iter().map(|error| Finding::blemish(Part::Log, dir, error)));
     let looked = journal::inspect(&database).and_then(|_| match spoiled.is_empty() {
         true => journal::check_versions(&database),
-        // The copy is opened with the right ones.
+        // The copy is opened with repaired pointers.
         false => Ok(()),
     });
     if let Err(error) = looked {
@@ -102,7 +103,7 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     mirror::remove(copy)
 }
 
-/// Opens a log to change it; its segments keep the size that they have.
+/// Opens a log for writing, keeping its existing segment size.
 pub(super) fn open(
     backend: LogBackend,
     dir: &Path,
@@ -124,7 +125,7 @@ pub(super) fn open(
             Ok((log, closed))
         }
         LogBackend::MemoryLog => {
-            Err(Error::Refused { what: "log", reason: "memory_log keeps nothing on disk".to_owned() })
+            Err(Error::Refused { what: "log", reason: "memory_log stores nothing on disk".to_owned() })
         }
     }
 }

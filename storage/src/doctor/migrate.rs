@@ -1,8 +1,9 @@
-//! A layer from one backend to another.
+//! Migration of a layer from one backend to another.
 //!
-//! What the new backend needs is written first; then the list of backends is replaced, which is the one moment
-//! at which anything changes; then the files that the list does not name go. Interrupted before that moment, the
-//! node goes on as it was, and the move can be run again; after it, the next move or repair removes the rest.
+//! A migration first writes the files of the new backend, then replaces the backend list (the commit point),
+//! and finally removes the files of unlisted backends. If it is interrupted before the commit point, the node
+//! is unchanged and the migration can be run again. If it is interrupted later, the next migration or repair
+//! removes the leftovers.
 
 mod log;
 mod replicas;
@@ -15,18 +16,18 @@ use crate::composite::Layers;
 use crate::disk::RealDisk;
 use crate::{Error, Result};
 
-/// A node with its log in memory begins as a new one at each start.
-const MEMORY_LOG: &str = "with memory_log a node keeps nothing: to go there or back, start it on an empty directory with the \
-     backends that it is to have; in a cluster then `odgm node replace`";
+/// A node with an in-memory log starts as a new node every time.
+const MEMORY_LOG: &str = "a node with memory_log persists nothing: to switch to or from memory_log, start the node on an empty \
+ directory with the desired backends; in a cluster, then run `odgm node replace`";
 
 impl Doctor {
-    /// The backends by their list, which a move replaces.
+    /// Reads the backend list, which a migration replaces.
     fn listed(&self) -> Result<Layers> {
         let layers = Layers::read(&RealDisk, &self.dir)?;
-        layers.ok_or_else(|| refused("there is no list of backends: start the node once"))
+        layers.ok_or_else(|| refused("the backend list is missing: start the node once"))
     }
 }
 
 fn refused(reason: impl Into<String>) -> Error {
-    Error::Refused { what: "move to another backend", reason: reason.into() }
+    Error::Refused { what: "backend migration", reason: reason.into() }
 }

@@ -1,4 +1,5 @@
-//! What can be done about what a check found, without guessing: cut, remove what a crash left, set aside.
+//! Repairs that need no guessing: truncating a torn tail, removing crash leftovers, and setting damaged files
+//! aside.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,24 +16,24 @@ use crate::disk::RealDisk;
 use crate::log::{AppendOnlyLogStorage, GroupId, wait_durable};
 use crate::snapshot::checkpoints;
 
-/// What a repair did.
+/// Result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Repair {
-    /// A sentence for each thing that was done.
+    /// One sentence per action taken.
     pub done: Vec<String>,
-    /// A check after it.
+    /// Result of the check after the repair.
     pub report: Report,
 }
 
 impl Doctor {
-    /// Checks, does what can be done, and checks again. Nothing that holds data is deleted: it is moved below
-    /// `damaged/`. A replica with damage is given up whole: its group leaves the log, and a mark keeps it from
-    /// beginning anew under its old id. Interrupted, it can be run again.
+    /// Runs a check, repairs what can be repaired, and checks again. Files that hold data are never deleted
+    /// but moved to `damaged/`. A damaged replica is abandoned entirely: its group is removed from the log,
+    /// and a marker prevents it from restarting under its old id. Can be run again if interrupted.
     ///
-    /// What only [`Remedy::ReplaceNode`] helps against stays as it is.
+    /// Findings that require [`Remedy::ReplaceNode`] are left unchanged.
     ///
     /// # Errors
-    /// What a check or the disk answers; what was done until then stays done.
+    /// Any check or disk error. Actions already completed are not undone.
     pub fn repair(&self, options: &LogLayer) -> Result<Repair> {
         let report = self.check()?;
         let mut done = Vec::new();
@@ -41,7 +42,7 @@ impl Doctor {
             && let Some(layers) = report.layers
         {
             layers.write(&RealDisk, &self.dir)?;
-            done.push(format!("wrote {} again", self.dir.join(Layers::FILE).display()));
+            done.push(format!("rewrote {}", self.dir.join(Layers::FILE).display()));
         }
         for finding in findings.iter().filter(|finding| finding.remedy == Remedy::Remove) {
             remove(&finding.path)?;
@@ -56,12 +57,12 @@ impl Doctor {
         Ok(Repair { done, report: self.check()? })
     }
 
-    /// Gives damaged groups up and cuts the tail, when the log can be opened.
+    /// Abandons damaged groups and truncates the torn tail, if the log can be opened.
     fn repair_log(&self, report: &Report, options: &LogLayer, done: &mut Vec<String>) -> Result<()> {
         let all = |remedy| report.findings.iter().filter(move |finding| finding.remedy == remedy);
         let given_up = self.given_up(report)?;
         let tail = all(Remedy::CutTail).next();
-        // Damage that names no group hits all of them: then nothing in the log can be changed.
+        // Damage without a known group affects all groups, so the log cannot be modified.
         let unreadable =
             all(Remedy::ReplaceNode).any(|finding| finding.part == Part::Log && finding.group.is_none());
         let Some(layers) = report.layers.filter(|_| !unreadable && (tail.is_some() || !given_up.is_empty()))
@@ -69,7 +70,7 @@ impl Doctor {
             return Ok(());
         };
         for (replica, why) in &given_up {
-            // First of all: from now on it is refused, however far this comes.
+            // Write the marker first, so that the replica is rejected even if the repair is interrupted.
             lost::mark(&replica.dir, why)?;
         }
         if layers.log != LogBackend::MemoryLog {
@@ -82,7 +83,7 @@ impl Doctor {
         }
         if let Some(tail) = tail {
             done.push(format!(
-                "cut the tail of the log, at offset {:?} of {}",
+                "truncated the log tail at offset {:?} of {}",
                 tail.offset.unwrap_or(0),
                 tail.path.display()
             ));
@@ -90,7 +91,7 @@ impl Doctor {
         for (replica, why) in &given_up {
             let (group, number) = (replica.group.0, replica.replica);
             done.push(format!(
-                "gave up replica {number} of group {group}, and removed the group from the log: {why}"
+                "abandoned replica {number} of group {group} and removed the group from the log: {why}"
             ));
             for name in replica::LAYERS {
                 let path = replica.dir.join(name);
@@ -102,8 +103,8 @@ impl Doctor {
         Ok(())
     }
 
-    /// The replicas that are to be given up, and why: those with damage, and all of a group that is damaged in
-    /// the log. A group without a replica's directory stays refused by the log.
+    /// Returns the replicas to abandon, each with the reason: damaged replicas, and all replicas of a group
+    /// that is damaged in the log. The log continues to reject a group that has no replica directory.
     fn given_up(&self, report: &Report) -> Result<Vec<(Replica, String)>> {
         let (replicas, _) = replica::list(&self.shards_dir())?;
         let concerns = |replica: &Replica, finding: &Finding| {
@@ -123,7 +124,7 @@ impl Doctor {
     }
 }
 
-/// What is set aside together: damage to a file of a checkpoint takes the checkpoint.
+/// Returns the paths to set aside together: one damaged file invalidates its entire checkpoint.
 fn whole(finding: &Finding) -> Vec<PathBuf> {
     if finding.part != Part::Checkpoint {
         return vec![finding.path.clone()];
@@ -133,7 +134,7 @@ fn whole(finding: &Finding) -> Vec<PathBuf> {
         .ancestors()
         .find(|path| path.parent().and_then(Path::file_name).is_some_and(|name| name == "checkpoints"));
     let Some(found) = checkpoint else { return Vec::new() };
-    // Its note, or itself.
+    // The path is either the checkpoint or its note.
     let checkpoint = if found.is_dir() { found.to_owned() } else { found.with_extension("") };
     let paths = [checkpoints::note_of(&checkpoint), checkpoint];
     paths.into_iter().filter(|path| path.exists()).collect()

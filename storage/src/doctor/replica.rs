@@ -1,4 +1,4 @@
-//! The replicas of a node: data, checkpoints and snapshots.
+//! Checks of the replicas of a node: data, checkpoints and snapshots.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use crate::log::GroupId;
 use crate::snapshot::{checkpoints, file};
 use crate::{Error, Result};
 
-/// Block cache of a check: everything is read once.
+/// Block cache size for a check, which reads everything only once.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// What a replica's directory holds.
+/// Subdirectories of a replica directory.
 pub(super) const LAYERS: [&str; 3] = ["data", "checkpoints", "snapshots"];
 
-/// A replica by the name of its directory.
+/// A replica, identified by the name of its directory.
 #[derive(Debug, Clone)]
 pub(super) struct Replica {
     pub(super) group: GroupId,
@@ -29,7 +29,7 @@ pub(super) struct Replica {
     pub(super) dir: PathBuf,
 }
 
-/// All replicas of a node, and directories that are none.
+/// Returns all replicas of a node, and the directories that do not belong to a replica.
 pub(super) fn list(shards: &Path) -> Result<(Vec<Replica>, Vec<PathBuf>)> {
     let names = match RealDisk.list(shards) {
         Err(Error::NotFound { .. }) => Vec::new(),
@@ -46,16 +46,16 @@ pub(super) fn list(shards: &Path) -> Result<(Vec<Replica>, Vec<PathBuf>)> {
     Ok((replicas, unknown))
 }
 
-/// What lies in a replica's directory and belongs to backends that the list does not name.
+/// Returns the paths in a replica directory that belong to unlisted backends.
 pub(super) fn unnamed(replica: &Replica, layers: Layers) -> Vec<PathBuf> {
-    // Checkpoints are the data's own snapshots, by links.
+    // Checkpoints are hard-linked snapshots that belong to the data backend.
     let data: &[&str] = if layers.data == DataBackend::Memory { &["checkpoints", "data"] } else { &[] };
     let snapshots = (layers.snapshot == SnapshotBackend::MemorySnapshot).then_some("snapshots");
     let paths = data.iter().copied().chain(snapshots).map(|name| replica.dir.join(name));
     paths.filter(|path| path.exists()).collect()
 }
 
-/// Reads all of every replica.
+/// Reads and verifies every replica in full.
 pub(super) fn check_all(
     shards: &Path,
     scratch: &Path,
@@ -64,7 +64,7 @@ pub(super) fn check_all(
 ) -> Result<()> {
     let (replicas, unknown) = list(shards)?;
     for path in unknown {
-        let what = "no directory of a replica";
+        let what = "not a replica directory";
         report.findings.push(Finding::new(Severity::Warning, Part::Data, path, what, Remedy::None));
     }
     let Some(layers) = backends.layers else { return Ok(()) };
@@ -73,14 +73,13 @@ pub(super) fn check_all(
     for replica in replicas {
         let marker = lost::path(&replica.dir);
         if marker.exists() {
-            // A repair that was interrupted left some of it here.
+            // An interrupted repair left part of the replica here.
             let (what, remedy) = match LAYERS.iter().any(|layer| replica.dir.join(layer).exists()) {
-                true => {
-                    ("this replica was given up by a repair that did not come to its end", Remedy::Refill)
-                }
-                false => {
-                    ("this replica was given up by a repair, and waits to be replaced", Remedy::ReplaceNode)
-                }
+                true => ("this replica was abandoned by a repair that did not complete", Remedy::Refill),
+                false => (
+                    "this replica was abandoned by a repair and is waiting to be replaced",
+                    Remedy::ReplaceNode,
+                ),
             };
             let lost = Finding::new(Severity::Lost, Part::Data, marker, what, remedy);
             report.findings.push(lost.of(replica.group, Some(replica.replica)));
@@ -102,7 +101,7 @@ pub(super) fn check_all(
     Ok(())
 }
 
-/// A look at one replica.
+/// The check of one replica.
 struct Look<'a> {
     replica: &'a Replica,
     layers: Layers,
@@ -121,11 +120,11 @@ impl Look<'_> {
     fn unnamed(&mut self) {
         for path in unnamed(self.replica, self.layers) {
             let part = if path.ends_with("snapshots") { Part::Snapshot } else { Part::Data };
-            self.leftover(part, path, "part of a layer that was moved to another backend");
+            self.leftover(part, path, "leftover of a layer that was migrated to another backend");
         }
     }
 
-    /// What cannot be read of a replica whose group is not the system's is refilled.
+    /// An unreadable replica is refilled, unless it belongs to the system group.
     fn refill(&self) -> Remedy {
         if self.replica.group == GroupId(0) { Remedy::ReplaceNode } else { Remedy::Refill }
     }
@@ -150,7 +149,7 @@ impl Look<'_> {
         let dir = self.replica.dir.join("checkpoints");
         for path in entries(&dir)? {
             if path.extension().is_some_and(|kind| kind == "partial") {
-                self.leftover(Part::Checkpoint, path, "checkpoint that was never completed");
+                self.leftover(Part::Checkpoint, path, "incomplete checkpoint");
             } else if path.is_dir() {
                 self.report.checked.checkpoints += 1;
                 let read = CheckpointManifest::read(&RealDisk, &path, "fjall");
@@ -166,11 +165,11 @@ impl Look<'_> {
     fn snapshots(&mut self) -> Result<()> {
         for path in entries(&self.replica.dir.join("snapshots"))? {
             match path.extension().and_then(|kind| kind.to_str()) {
-                Some("partial") => self.leftover(Part::Snapshot, path, "snapshot that was never completed"),
+                Some("partial") => self.leftover(Part::Snapshot, path, "incomplete snapshot"),
                 Some("snapshot") => {
                     self.report.checked.snapshots += 1;
                     if let Err(error) = file::verify_file(&RealDisk, &path) {
-                        // With data in memory it is all that there is.
+                        // With in-memory data, the snapshot is the only copy.
                         let remedy = match self.layers.data {
                             DataBackend::Fjall => Remedy::SetAside,
                             DataBackend::Memory => self.refill(),
@@ -178,7 +177,7 @@ impl Look<'_> {
                         self.push(Finding::damage(Part::Snapshot, &path, &error, remedy));
                     }
                 }
-                // A transfer that is taken up again.
+                // A transfer that will be resumed.
                 _ => {}
             }
         }

@@ -1,20 +1,20 @@
-//! What a check saw.
+//! The results of a check.
 
 use serde::Serialize;
 
 use super::{Finding, Severity};
 use crate::composite::Layers;
 
-/// How much was read.
+/// Counts of the items checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub struct Checked {
     /// Segments of the log that hold frames; 0 for the log on Fjall.
     pub segments: u64,
-    /// Groups in the log that are whole.
+    /// Intact groups in the log.
     pub groups: u64,
     /// Replicas.
     pub replicas: u64,
-    /// Rows of their data.
+    /// Data rows of all replicas.
     pub rows: u64,
     /// Checkpoints.
     pub checkpoints: u64,
@@ -22,19 +22,19 @@ pub struct Checked {
     pub snapshots: u64,
 }
 
-/// What a check saw. Its JSON form is the output of `odgm doctor --json`.
+/// The result of a check. Its JSON form is the output of `odgm doctor --json`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Report {
-    /// The backends; `None` when they cannot be told.
+    /// The backends; `None` if they cannot be determined.
     pub layers: Option<Layers>,
-    /// How much was read.
+    /// Counts of the items checked.
     pub checked: Checked,
-    /// What was found, the worst first.
+    /// The findings, most severe first.
     pub findings: Vec<Finding>,
 }
 
 impl Report {
-    /// Nothing is damaged and no replica is lost.
+    /// Returns `true` if nothing is damaged and no replica is lost.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity > Severity::Lost)
     }

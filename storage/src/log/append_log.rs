@@ -1,8 +1,9 @@
 //! The log of a node in segment files: one stream for all groups, one committer.
 //!
-//! The committer forms a frame of everything queued, writes it, syncs once and calls back in order;
-//! while it syncs the next frame gathers. docs/formats/log.md draws the bytes. After a failed write or
-//! sync nothing is acknowledged any more: [`AppendOnlyLogStorage::poisoned`] tells, the process ends.
+//! The committer builds a frame from everything queued, writes it, syncs once and invokes the callbacks in
+//! order; the next frame accumulates during the sync. See docs/formats/log.md for the byte layout. After a
+//! failed write or sync, no further writes are acknowledged: [`AppendOnlyLogStorage::poisoned`] reports the
+//! failure and the process exits.
 
 mod committer;
 mod encoder;
@@ -68,11 +69,11 @@ pub struct AppendLog {
 }
 
 impl AppendLog {
-    /// Opens the log in a directory, made when absent, and starts its two threads.
+    /// Opens the log in a directory, creating the directory if needed, and starts its two threads.
     ///
     /// # Errors
-    /// [`Error::Locked`] when another process has it, [`Error::Corrupt`] when acknowledged bytes are
-    /// damaged and it cannot be told whose they are.
+    /// [`Error::Locked`] if another process has the log open; [`Error::Corrupt`] if acknowledged bytes are
+    /// damaged and their group cannot be determined.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: AppendLogOptions) -> Result<Arc<Self>> {
         let log = Self::recover(disk, dir, options, false)?;
         let committer = Arc::clone(&log.committer);
@@ -88,16 +89,16 @@ impl AppendLog {
         Ok(Arc::new(log))
     }
 
-    /// Opens the log without threads: nothing is written but by [`AppendLog::step`].
+    /// Opens the log without threads; only [`AppendLog::step`] writes to it.
     ///
     /// # Errors
-    /// As [`AppendLog::open`].
+    /// Same as [`AppendLog::open`].
     pub fn open_stepped(disk: Arc<dyn Disk>, dir: &Path, options: AppendLogOptions) -> Result<Arc<Self>> {
         Ok(Arc::new(Self::recover(disk, dir, options, true)?))
     }
 
-    /// Writes one frame of what is queued and calls back, or a durability mark when nothing is; then
-    /// does one piece of housekeeping. Says whether anything was done.
+    /// Writes one frame of queued changes and invokes their callbacks, or writes a durability marker if the
+    /// queue is empty; then runs one housekeeping step. Returns whether any work was done.
     pub fn step(&self) -> bool {
         let mut outcome = self.committer.step(false);
         if !outcome.wrote && !outcome.stalled && !outcome.over {
@@ -117,12 +118,13 @@ impl AppendLog {
         }
     }
 
-    /// Segments that are ready beyond the one in use: what can still be written on a full disk.
+    /// Returns the number of prepared segments besides the active one. They can still be written on a full
+    /// disk.
     pub fn reserve_segments(&self) -> usize {
         self.shared.segments.ready_count()
     }
 
-    /// Damage that was found at open and hit nothing that the log holds: a sign that the disk spoils bytes.
+    /// Returns damage found at open that affects no live data. It indicates that the disk corrupts data.
     pub fn blemishes(&self) -> &[Error] {
         &self.blemishes
     }
@@ -137,8 +139,9 @@ impl AppendLog {
         let found = segments::find(&*disk, dir)?;
         let Recovered { groups, damaged, blemishes, used, unused, end, durable, previous, oldest, closed } =
             recovery::recover(&*disk, &found)?;
-        // Whatever was read is acknowledged from now on. A sync that failed in an earlier process may have left
-        // bytes in the page cache that count as written and are on no disk: syncing them again does nothing.
+        // Everything that was read counts as acknowledged from now on. A failed sync in an earlier process
+        // may have left pages in the page cache that are marked clean but never reached the disk, so syncing
+        // without rewriting them has no effect.
         for segment in used.values() {
             if segment.spoiled {
                 segment.write_header()?;
@@ -161,19 +164,19 @@ impl AppendLog {
             Some(last) if closed => (segments.go_on_in(&last)?, end.offset),
             _ => {
                 match segments.prepare() {
-                    // A log that used up its reserve begins with what there is room for.
+                    // If the reserve is exhausted, start with a segment that fits the free space.
                     Err(Error::Full { .. }) => segments.prepare_small()?,
                     prepared => drop(prepared?),
                 }
-                let fresh = segments.take().expect("a segment is ready when preparing one did not fail");
+                let fresh = segments.take().expect("a segment is ready after preparation succeeded");
                 (fresh, frame::BLOCK as u64)
             }
         };
         let synced = if new { LogOffset::default() } else { end };
         let mut writer = Writer::new(segment, offset, previous, synced, oldest.max(1));
         if !damaged.is_empty() {
-            // What tells damage from a torn tail may have stood behind the end, where nothing is kept: the next open
-            // finds it here.
+            // The evidence that distinguishes damage from a torn tail may have been past the end, which is
+            // not preserved. Write a marker so that the next open finds it here.
             writer.mark()?;
         }
         let groups = groups.into_iter().map(|(id, state)| (id, Arc::new(Group::new(id, state)))).collect();
@@ -194,7 +197,7 @@ impl AppendLog {
         for thread in threads {
             // The last owner may be a callback, which runs on the committer.
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-                tracing::error!("a thread of the log panicked");
+                tracing::error!("log thread panicked");
             }
         }
         *self.lock.lock().unpoisoned() = None;

@@ -1,8 +1,8 @@
-//! Which boot of the operating system wrote a log last: what [`super::SyncPolicy::None`] leaves to it may be
-//! lost with a boot that follows no clean close.
+//! Tracks which boot of the operating system last wrote a log. Writes that [`super::SyncPolicy::None`] leaves
+//! unsynced may be lost if the machine reboots without a clean close.
 //!
-//! A caller opens the log, asks [`kept`], notes what may be missing of a log that did not keep it, and
-//! then, when that is durable, calls [`note`]: a crash in between asks again.
+//! The caller opens the log and calls [`kept`]. If writes may have been lost, it records that durably and
+//! only then calls [`note`], so that the check is repeated after a crash in between.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::disk::{Disk, OpenMode};
 const NAME: &str = "boot";
 const NEXT: &str = "boot.next";
 const MAGIC: [u8; 8] = *b"odgmboot";
-/// More bytes than a note has.
+/// Upper bound on the size of a boot record.
 const LONGEST: usize = 512;
 
 fn encode(boot: &str) -> Vec<u8> {
@@ -24,12 +24,12 @@ fn encode(boot: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether a log in `dir` still holds all that was handed to the operating system: it was closed cleanly,
-/// or is new (`closed_cleanly` as the log says it), or `boot`, the present one, is the one noted last. A
-/// note that is missing or damaged is that of another boot.
+/// Returns whether the log in `dir` still holds everything that was handed to the operating system. That is
+/// the case if it was closed cleanly or is new (`closed_cleanly`, as reported by the log), or if the current
+/// `boot` is the one last recorded. A missing or damaged record counts as a different boot.
 ///
 /// # Errors
-/// When the note cannot be read.
+/// Fails if the boot record cannot be read.
 pub fn kept(disk: &dyn Disk, dir: &Path, boot: &str, closed_cleanly: Option<bool>) -> Result<bool> {
     if closed_cleanly != Some(false) {
         return Ok(true);
@@ -37,10 +37,10 @@ pub fn kept(disk: &dyn Disk, dir: &Path, boot: &str, closed_cleanly: Option<bool
     Ok(noted(disk, dir)?.as_deref() == Some(boot))
 }
 
-/// What was noted last; `None` when that is missing or damaged.
+/// Returns the last recorded boot, or `None` if the record is missing or damaged.
 ///
 /// # Errors
-/// When the note cannot be read.
+/// Fails if the boot record cannot be read.
 pub fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<String>> {
     let file = match disk.open(&dir.join(NAME), OpenMode::Read) {
         Err(crate::Error::NotFound { .. }) => return Ok(None),
@@ -53,10 +53,10 @@ pub fn noted(disk: &dyn Disk, dir: &Path) -> Result<Option<String>> {
     Ok(text.filter(|text| encode(text) == found).map(str::to_owned))
 }
 
-/// Notes the present boot, durably.
+/// Durably records the current boot.
 ///
 /// # Errors
-/// When it cannot be written; then the note of before counts.
+/// Fails if the record cannot be written; the previous record then remains in effect.
 pub fn note(disk: &dyn Disk, dir: &Path, boot: &str) -> Result<()> {
     let next = dir.join(NEXT);
     disk.remove(&next)?;

@@ -1,4 +1,4 @@
-//! The newest entries of a group in memory, as they were appended: shared with what waits for the disk.
+//! In-memory cache of a group's newest entries, kept as they were appended and shared with the write queue.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::LogEntry;
 
-/// Entries without a hole. The entries of one append are given back together, once none of them is cached.
+/// A contiguous range of entries. The entries of one append are freed together once none of them is cached.
 #[derive(Debug, Default)]
 pub(in crate::log) struct Cache {
     appends: VecDeque<Append>,
@@ -16,7 +16,7 @@ pub(in crate::log) struct Cache {
 #[derive(Debug)]
 struct Append {
     entries: Arc<Vec<LogEntry>>,
-    /// Those of them that are still cached; never empty.
+    /// The entries that are still cached; never empty.
     cached: Range<usize>,
 }
 
@@ -31,7 +31,7 @@ impl Cache {
         self.len
     }
 
-    /// Takes entries that follow the last one.
+    /// Adds entries that follow the last one.
     pub(in crate::log) fn push(&mut self, entries: Arc<Vec<LogEntry>>) {
         if !entries.is_empty() {
             self.len += entries.len();
@@ -39,7 +39,7 @@ impl Cache {
         }
     }
 
-    /// Drops the oldest entries; says how many bytes they counted for.
+    /// Drops the oldest entries and returns their accounted size in bytes.
     pub(in crate::log) fn drop_first(&mut self, count: usize) -> u64 {
         self.drop_some(count, VecDeque::front_mut, VecDeque::pop_front, |cached, count| {
             let end = cached.start + count;
@@ -47,7 +47,7 @@ impl Cache {
         })
     }
 
-    /// Drops the newest entries; says how many bytes they counted for.
+    /// Drops the newest entries and returns their accounted size in bytes.
     pub(in crate::log) fn drop_last(&mut self, count: usize) -> u64 {
         self.drop_some(count, VecDeque::back_mut, VecDeque::pop_back, |cached, count| {
             let start = cached.end - count;
@@ -78,7 +78,7 @@ impl Cache {
         freed
     }
 
-    /// The entries from an index on.
+    /// Returns the entries starting at an index.
     pub(in crate::log) fn from(&self, index: u64) -> impl Iterator<Item = &LogEntry> {
         let before = |append: &Append| append.cached().last().is_some_and(|last| last.position.index < index);
         let first = self.appends.partition_point(before);
@@ -86,13 +86,13 @@ impl Cache {
         entries.skip_while(move |entry| entry.position.index < index)
     }
 
-    /// Bytes that all of it counts for.
+    /// Returns the accounted size of all entries in bytes.
     pub(in crate::log) fn bytes(&self) -> u64 {
         self.appends.iter().flat_map(Append::cached).map(cost).sum()
     }
 }
 
-/// Bytes that a cached entry counts for: its payload and what holds it.
+/// Returns the accounted size of a cached entry: its payload plus overhead.
 pub(in crate::log) fn cost(entry: &LogEntry) -> u64 {
     entry.payload.len() as u64 + 64
 }

@@ -1,5 +1,5 @@
-//! What the callers of a log on disk and its committer share: the queue of what is to be written, and the first failure.
-//! After a failed write or sync nothing is acknowledged any more.
+//! State shared by the callers of an on-disk log and its committer: the write queue and the first failure.
+//! After a failed write or sync, no further writes are acknowledged.
 
 use std::sync::{Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
@@ -9,20 +9,20 @@ use super::group::GroupState;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// After this long without anything urgent, what is lazy is written.
+/// Lazy changes are written after this long without an urgent change.
 pub(in crate::log) const IDLE: Duration = Duration::from_millis(100);
 
-/// Something that waits for the committer.
+/// An item queued for the committer.
 pub(in crate::log) trait Waiting {
-    /// Whether it can wait until something else is written.
+    /// Returns whether the item can be deferred until something else is written.
     fn is_lazy(&self) -> bool;
-    /// Whether the log takes nothing after it.
+    /// Returns whether the item closes the log.
     fn closes(&self) -> bool;
-    /// Who is told what became of it.
+    /// Returns the callback to notify of the outcome.
     fn into_durable(self) -> Option<Durable>;
 }
 
-/// The queue, in the order of the calls.
+/// The write queue, in call order.
 #[derive(Debug)]
 pub(in crate::log) struct CommitQueue<W> {
     state: Mutex<State<W>>,
@@ -33,32 +33,32 @@ pub(in crate::log) struct CommitQueue<W> {
 #[derive(Debug)]
 struct State<W> {
     items: Vec<W>,
-    /// One of `items` does not want to wait.
+    /// At least one of `items` is not lazy.
     urgent: bool,
     rest: Rest,
-    /// Nothing is taken any more.
+    /// No more items are accepted.
     closed: bool,
-    /// The committer ends without writing what is queued.
+    /// The committer stops without writing queued items.
     abandoned: bool,
 }
 
-/// How the committer rests.
+/// The wait state of the committer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Rest {
-    /// It works, and looks again before it rests.
+    /// Running; checks the queue again before waiting.
     Awake,
-    /// It wakes by itself before long.
+    /// Waiting with a short timeout.
     Nap,
-    /// It must be woken.
+    /// Waiting until notified.
     Sleep,
 }
 
-/// What the committer took.
+/// The items that the committer drained from the queue.
 pub(in crate::log) struct Taken<W> {
     pub items: Vec<W>,
-    /// It is to end without writing them.
+    /// The committer must stop without writing the items.
     pub abandoned: bool,
-    /// Nothing will follow.
+    /// No more items will follow.
     pub closed: bool,
 }
 
@@ -73,10 +73,10 @@ impl<W: Waiting> CommitQueue<W> {
         self.state.lock().unpoisoned()
     }
 
-    /// Opens the queue for more, and holds it until what this returns is dropped.
+    /// Locks the queue for adding items until the returned guard is dropped.
     ///
     /// # Errors
-    /// When the log was closed or is poisoned.
+    /// Fails if the log is closed or poisoned.
     pub(in crate::log) fn intake(&self) -> Result<Intake<'_, W>> {
         let state = self.lock();
         match self.poison() {
@@ -86,37 +86,37 @@ impl<W: Waiting> CommitQueue<W> {
         }
     }
 
-    /// Queues changes of a group whose lock the caller holds; `apply` makes them visible and says which they are. Nothing
-    /// happens when the log takes no more.
+    /// Queues changes of a group whose lock the caller holds; `apply` makes them visible and returns them.
+    /// Has no effect if the log rejects writes.
     ///
     /// # Errors
-    /// As [`CommitQueue::intake`], and when the group was removed.
+    /// Same as [`CommitQueue::intake`]; also fails if the group was removed.
     pub(in crate::log) fn enqueue<P, X, I: IntoIterator<Item = W>>(
         &self,
         state: &mut GroupState<P, X>,
         apply: impl FnOnce(&mut GroupState<P, X>) -> I,
     ) -> Result<()> {
         if state.removed {
-            return Err(Error::NotFound { what: "the group, which was removed from the log,".to_owned() });
+            return Err(Error::NotFound { what: "log group (removed)".to_owned() });
         }
         let mut queue = self.intake()?;
         apply(state).into_iter().for_each(|item| queue.push(item));
         Ok(())
     }
 
-    /// The first failure as it happened.
+    /// Returns the original error of the first failure.
     pub(in crate::log) fn first_failure(&self) -> Option<Error> {
         self.poisoned.get().cloned()
     }
 
-    /// The first failure as later calls see it.
+    /// Returns the first failure as it is reported to later calls.
     pub(in crate::log) fn poison(&self) -> Option<Error> {
         self.poisoned.get().map(|error| Error::Poisoned { cause: error.to_string() })
     }
 
-    /// Lets every waiting and later call fail, with the error that this returns.
+    /// Poisons the log, so that all pending and later calls fail with the returned error.
     pub(in crate::log) fn fail(&self, error: Error) -> Error {
-        tracing::error!(%error, "the log failed; nothing is acknowledged any more");
+        tracing::error!(%error, "log failed; no further writes will be acknowledged");
         // Under the lock, so that nothing is queued after the last drain.
         let state = self.lock();
         let _ = self.poisoned.set(error);
@@ -125,21 +125,22 @@ impl<W: Waiting> CommitQueue<W> {
         self.poison().unwrap_or(Error::Closed)
     }
 
-    /// Ends the committer without writing what is queued.
+    /// Stops the committer without writing queued items.
     pub(in crate::log) fn abandon(&self) {
         self.lock().abandoned = true;
         self.wake.notify_all();
     }
 
-    /// Takes what is queued.
+    /// Drains the queue.
     pub(in crate::log) fn take(&self) -> Taken<W> {
         let mut state = self.lock();
         state.urgent = false;
         Taken { items: std::mem::take(&mut state.items), abandoned: state.abandoned, closed: state.closed }
     }
 
-    /// Rests until there is something to write. Returns `true` when nothing urgent came for a while; it waits for that only when
-    /// something lazy is queued, or the log is `unmarked`: it still has to note on the disk what was written last.
+    /// Waits until there is something to write. Returns `true` if no urgent item arrived within the idle
+    /// timeout. The timeout applies only if a lazy item is queued or the log is `unmarked`, i.e. its last
+    /// write is not yet recorded as durable on disk.
     pub(in crate::log) fn rest(&self, unmarked: bool) -> bool {
         let mut state = self.lock();
         loop {
@@ -163,10 +164,10 @@ impl<W: Waiting> CommitQueue<W> {
     }
 }
 
-/// A queue that takes more. The committer is woken when this is dropped.
+/// A guard for adding items to the queue. Dropping it wakes the committer.
 pub(in crate::log) struct Intake<'a, W: Waiting> {
     queue: &'a CommitQueue<W>,
-    /// `None` only while this is dropped.
+    /// `None` only during drop.
     state: Option<MutexGuard<'a, State<W>>>,
     wakes: bool,
 }
@@ -195,7 +196,7 @@ impl<W: Waiting> Drop for Intake<'_, W> {
     }
 }
 
-/// Tells everyone who waits that it is over.
+/// Fails the callbacks of all items with `error`.
 pub(in crate::log) fn refuse<W: Waiting>(items: impl IntoIterator<Item = W>, error: &Error) {
     for durable in items.into_iter().filter_map(W::into_durable) {
         durable(Err(error.clone()));

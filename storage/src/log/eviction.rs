@@ -1,4 +1,4 @@
-//! Which entries leave the cache of a log first.
+//! Eviction order of the log cache.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,20 +6,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A group whose newest entries are cached.
 pub(in crate::log) trait CachingGroup {
-    /// Drops what is cached up to an index, and returns how many bytes it counted for.
+    /// Evicts cached entries up to an index and returns their accounted size in bytes.
     fn evict(&self, upto: u64) -> u64;
-    /// Whether an entry up to this index is cached.
+    /// Returns whether any entry up to this index is cached.
     fn caches(&self, upto: u64) -> bool;
 }
 
-/// So many appends are always remembered.
+/// Number of appends that are tracked without pruning.
 const FEW: usize = 1024;
 
-/// Written entries that may leave the cache, the oldest first: a group and its last index of an append.
+/// Written entries that may be evicted, oldest first, stored as the group and last index of each append.
 #[derive(Debug)]
 pub(in crate::log) struct Evictable<G> {
     appends: VecDeque<(Arc<G>, u64)>,
-    /// How many there may be before those are dropped that were purged meanwhile.
+    /// Length above which appends that have since been purged are pruned.
     most: usize,
 }
 
@@ -40,7 +40,7 @@ impl<G: CachingGroup> Evictable<G> {
         self.appends.clear();
     }
 
-    /// Keeps the cache of a log within its bound.
+    /// Evicts entries until the cache is within its limit.
     pub(in crate::log) fn evict(&mut self, cached_bytes: &AtomicU64, most: u64) {
         while cached_bytes.load(Ordering::Relaxed) > most {
             let Some((group, upto)) = self.appends.pop_front() else { break };

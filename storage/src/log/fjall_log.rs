@@ -1,16 +1,17 @@
 //! The log of a node in a Fjall database of its own: one row for each entry, one for each group.
 //!
-//! One committer makes one batch of everything queued, with one fsync of Fjall's journal, and calls back
-//! in order. What this module holds to, and why:
-//! - Fjall cuts its journal at damage without a word: every batch has a number, and a mark outside the
-//!   database says which one is durable. A database that is behind its mark is refused (see `mark`).
-//! - Each group's row says which indexes exist; an open finds every one of them, or the group is damaged.
-//! - Memtables are rotated by the committer alone: Fjall's own rotation can fill the queue that its workers
+//! A single committer writes everything queued as one batch, with one fsync of Fjall's journal, and invokes
+//! the callbacks in order. Design rules:
+//! - Fjall silently truncates its journal at damage. Every batch is therefore numbered, and a marker outside
+//!   the database records the last durable batch. A database that is behind its marker is rejected (see
+//!   `mark`).
+//! - Each group's row records which indexes exist. If any of them is missing at open, the group is damaged.
+//! - Only the committer rotates memtables, because Fjall's own rotation can fill the queue that its workers
 //!   drain. There are always two workers.
-//! - A read begins at the first index that exists, never at the beginning of what was purged.
+//! - A read starts at the first existing index, never in the purged range.
 //!
-//! It is slower than [`super::AppendLog`] and writes more (docs/formats/log.md), and after a full disk it is
-//! poisoned: it has no reserve.
+//! This log is slower than [`super::AppendLog`] and writes more (docs/formats/log.md). It has no reserve, so
+//! a full disk poisons it.
 
 mod database;
 mod group;
@@ -43,9 +44,9 @@ use crate::disk::{Disk, write_again};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// The directory of the database, within that of the log.
+/// The database directory inside the log directory.
 pub(crate) const DATABASE: &str = "db";
-/// What a log leaves in its directory.
+/// The files that this log creates in its directory.
 pub(crate) const FILES: [&str; 2] = [DATABASE, mark::NAME];
 
 /// The log of a node in a Fjall database.
@@ -69,12 +70,12 @@ pub struct FjallLog {
 }
 
 impl FjallLog {
-    /// Opens the log in a directory of the operating system, made when absent, and starts its thread.
-    /// `disk` holds the mark; Fjall writes its own files itself.
+    /// Opens the log in a real directory, creating the directory if needed, and starts its thread. `disk` is
+    /// used for the durability marker; Fjall accesses its own files directly.
     ///
     /// # Errors
-    /// [`Error::Locked`] when another process has it; [`Error::Corrupt`] when acknowledged batches are
-    /// missing, or what Fjall found damaged at once. Damage that concerns single groups is told by
+    /// [`Error::Locked`] if another process has the log open; [`Error::Corrupt`] if acknowledged batches are
+    /// missing or Fjall detects damage at open. Damage to individual groups is reported by
     /// [`AppendOnlyLogStorage::damaged`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: FjallLogOptions) -> Result<Arc<Self>> {
         options.validate()?;
@@ -84,7 +85,7 @@ impl FjallLog {
         }
         let path = dir.join(DATABASE);
         let fresh = !path.exists();
-        // Before the database, so that one without a mark has lost it.
+        // Create the marker before the database, so that a database without a marker must have lost it.
         let found = Mark::open(&*disk, dir, fresh)?;
         let behind = |batch: u64| {
             let durable = found.batch;
@@ -102,7 +103,7 @@ impl FjallLog {
         }
         let closed_before = (batch > 0).then_some(found.closed && found.batch == batch);
         let Recovered { groups, damaged, rows } = recovery::recover(&database)?;
-        // What is served from now on is durable, whatever was synced before.
+        // Make everything that will be served durable, regardless of what was synced before.
         if closed_before != Some(true) {
             journal::write_again(&path)?;
             write_again(&*disk, &dir.join(mark::NAME), 0..u64::MAX)?;
@@ -123,7 +124,7 @@ impl FjallLog {
         if let Some(thread) = thread {
             // The last owner may be a callback, which runs on the committer.
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
-                tracing::error!("a thread of the log panicked");
+                tracing::error!("log thread panicked");
             }
         }
     }

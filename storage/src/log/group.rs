@@ -1,4 +1,5 @@
-//! What a log on disk knows of one group. It runs ahead of the disk, by what is queued.
+//! The in-memory state of one group in an on-disk log. It includes queued changes, so it runs ahead of the
+//! disk.
 
 use std::fmt::Debug;
 use std::sync::{Mutex, MutexGuard};
@@ -10,7 +11,7 @@ use super::window::Window;
 use super::{GroupId, LogPosition};
 use crate::unpoisoned::Unpoisoned;
 
-/// One group of a log. `P` is the place of a written entry, `X` what the log knows besides.
+/// One group of a log. `P` is the location of a written entry and `X` is backend-specific state.
 #[derive(Debug)]
 pub(in crate::log) struct Group<P, X> {
     pub id: GroupId,
@@ -23,7 +24,7 @@ pub(in crate::log) struct GroupState<P, X> {
     pub window: Window<P>,
     pub vote: Option<Bytes>,
     pub committed: Option<LogPosition>,
-    /// The committed position waits in the queue.
+    /// A write of the committed position is queued.
     pub committed_queued: bool,
     pub removed: bool,
     pub own: X,

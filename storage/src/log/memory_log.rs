@@ -1,6 +1,7 @@
-//! The log in memory: what a node writes to when it may forget everything at a restart.
+//! The in-memory log, for nodes that may lose all state on restart.
 //!
-//! Durable at once: callbacks fire inside the call. A node on it takes a new identity at each start.
+//! Writes count as durable immediately: callbacks fire within the call. A node that uses this log gets a new
+//! identity at each start.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,8 +30,8 @@ struct Inner {
 }
 
 impl MemoryLog {
-    /// An empty log that holds up to `max_entries` of each group. Entries leave it by purge and
-    /// truncation only: an append beyond the bound is refused.
+    /// Creates an empty log that holds up to `max_entries` per group. Entries are removed only by purge and
+    /// truncation; an append beyond the limit is rejected.
     pub fn new(max_entries: u64) -> Arc<Self> {
         Arc::new(MemoryLog { max_entries, inner: Mutex::default() })
     }
@@ -119,7 +120,7 @@ struct State {
     committed: Option<LogPosition>,
     gone: Option<Gone>,
     payload_bytes: u64,
-    /// Entries that purges dropped.
+    /// Number of purged entries.
     compacted: u64,
     appended: u64,
     appended_bytes: u64,

@@ -4,18 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
-/// When an append counts as durable. Votes, changes of membership, truncations, removals and
-/// what the system shard writes are always synced.
+/// When an append counts as durable. Votes, membership changes, truncations, removals and all writes of the
+/// system shard are always synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SyncPolicy {
-    /// After an fdatasync that it shares with all that was queued before the sync began.
+    /// After an fdatasync shared with everything that was queued before the sync began.
     #[default]
     Batch,
-    /// After an fdatasync of its own.
+    /// After its own fdatasync.
     Always,
-    /// When it was handed to the operating system: survives the process, not a loss of power. Whether
-    /// there was one is told by [`super::boot`].
+    /// Once handed to the operating system: survives a process crash but not a power loss. [`super::boot`]
+    /// detects whether one occurred.
     None,
 }
 
@@ -25,16 +25,16 @@ pub enum SyncPolicy {
 pub struct AppendLogOptions {
     /// When an append counts as durable; default `batch`.
     pub sync: SyncPolicy,
-    /// Bytes of a segment file, 16 KiB to 1 GiB; one append must fit into one. Default 64 MiB.
+    /// Size of a segment file in bytes, 16 KiB to 1 GiB. Each append must fit in one segment. Default 64 MiB.
     pub segment_bytes: u64,
-    /// Segments kept ready beyond the one in use, 1 to 16: what can still be written when the disk
-    /// is full. Default 2.
+    /// Segments kept ready in addition to the active one, 1 to 16. They can still be written when the disk is
+    /// full. Default 2.
     pub reserve_segments: usize,
-    /// Files of freed segments kept to be used again, beyond the reserve, 1 to 64; a log that is purged
-    /// by more at once than this fills new files with zeroes later. Default 4.
+    /// Freed segment files kept for reuse in addition to the reserve, 1 to 64. If more segments are purged at
+    /// once, the log has to zero-fill new files later. Default 4.
     pub spare_segments: usize,
-    /// Payload bytes of recent entries held in memory for all groups together; what is not durable
-    /// is held on top. Default 64 MiB.
+    /// Payload bytes of recent entries cached in memory, across all groups. Entries that are not yet durable
+    /// are held in addition. Default 64 MiB.
     pub cache_bytes: u64,
 }
 
@@ -59,19 +59,19 @@ impl AppendLogOptions {
         if !(16 << 10..=1 << 30).contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
             return Err(Error::Options {
                 option: "segment_bytes",
-                reason: format!("{} is not a multiple of 4096 from 16 KiB to 1 GiB", self.segment_bytes),
+                reason: format!("{} is not a multiple of 4096 between 16 KiB and 1 GiB", self.segment_bytes),
             });
         }
         if !(1..=16).contains(&self.reserve_segments) {
             return Err(Error::Options {
                 option: "reserve_segments",
-                reason: format!("{} is not from 1 to 16", self.reserve_segments),
+                reason: format!("{} is not between 1 and 16", self.reserve_segments),
             });
         }
         if !(1..=64).contains(&self.spare_segments) {
             return Err(Error::Options {
                 option: "spare_segments",
-                reason: format!("{} is not from 1 to 64", self.spare_segments),
+                reason: format!("{} is not between 1 and 64", self.spare_segments),
             });
         }
         Ok(())
@@ -84,11 +84,11 @@ impl AppendLogOptions {
 pub struct FjallLogOptions {
     /// When an append counts as durable; default `batch`.
     pub sync: SyncPolicy,
-    /// Bytes of memtables at which they are written to tables, 1 MiB to 1 GiB; as much again may wait to
-    /// be written, twice. Default 64 MiB.
+    /// Memtable size in bytes that triggers a flush, 1 MiB to 1 GiB. Up to twice this amount may also be
+    /// waiting to be flushed. Default 64 MiB.
     pub memtable_bytes: u64,
-    /// Payload bytes of recent entries held in memory for all groups together, beside the memtables; what
-    /// is not durable is held on top. Default 64 MiB.
+    /// Payload bytes of recent entries cached in memory, across all groups and excluding the memtables.
+    /// Entries that are not yet durable are held in addition. Default 64 MiB.
     pub cache_bytes: u64,
 }
 
@@ -107,7 +107,7 @@ impl FjallLogOptions {
         if !(1 << 20..=1 << 30).contains(&self.memtable_bytes) {
             return Err(Error::Options {
                 option: "memtable_bytes",
-                reason: format!("{} is not from 1 MiB to 1 GiB", self.memtable_bytes),
+                reason: format!("{} is not between 1 MiB and 1 GiB", self.memtable_bytes),
             });
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What every log promises: one function per promise of the traits, run for each backend.
+//! Conformance suite for logs: one function per guarantee of the traits, run against each backend.
 
 #![allow(clippy::unwrap_used, reason = "a suite ends where a promise is broken")]
 
@@ -13,10 +13,10 @@ use super::{
 };
 use crate::{Error, Result};
 
-/// Makes an empty log.
+/// Creates an empty log.
 pub type Make<'a> = &'a dyn Fn() -> Arc<dyn AppendOnlyLogStorage>;
 
-/// Runs all promises.
+/// Runs all checks.
 pub fn run(make: Make<'_>) {
     a_new_log_is_empty(make);
     an_append_is_visible_when_it_returns(make);
@@ -37,7 +37,7 @@ pub fn run(make: Make<'_>) {
     a_closed_log_takes_nothing(make);
 }
 
-/// An entry of a term with a payload.
+/// Builds an entry with the given term, index and payload.
 pub fn entry(term: u64, index: u64, payload: &[u8]) -> LogEntry {
     let kind = match index % 3 {
         0 => EntryKind::Normal,
@@ -56,7 +56,7 @@ fn ignore() -> Durable {
 }
 
 fn append(group: &dyn RaftLogStorage, new: Vec<LogEntry>) {
-    wait_durable(|durable| group.append(new, durable)).expect("an append that follows is taken");
+    wait_durable(|durable| group.append(new, durable)).expect("a consecutive append is accepted");
 }
 
 fn read_all(group: &dyn RaftLogStorage) -> Vec<LogEntry> {
@@ -90,7 +90,7 @@ pub fn an_append_is_visible_when_it_returns(make: Make<'_>) {
     assert_eq!(log.groups(), [GroupId(1)]);
 }
 
-/// Every callback is called once, in the order of the calls.
+/// Every callback is invoked once, in call order.
 pub fn callbacks_of_a_group_fire_once_and_in_call_order(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -117,7 +117,7 @@ pub fn callbacks_of_a_group_fire_once_and_in_call_order(make: Make<'_>) {
     assert_eq!(rx.iter().take(50).collect::<Vec<_>>(), (0..50).collect::<Vec<_>>());
 }
 
-/// A gap is an error, the callback is dropped uncalled, the log is as before.
+/// A gap is an error: the callback is dropped without being called and the log is unchanged.
 pub fn an_append_that_leaves_a_gap_is_refused_and_changes_nothing(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -145,7 +145,7 @@ pub fn a_read_is_bounded_by_bytes_but_gives_at_least_one(make: Make<'_>) {
     assert_eq!(group.read(2, 9, u64::MAX).unwrap(), all[2..9]);
 }
 
-/// Bounds outside the log give what is inside.
+/// A range that extends beyond the log returns only the existing entries.
 pub fn a_read_gives_only_what_exists(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -157,7 +157,7 @@ pub fn a_read_gives_only_what_exists(make: Make<'_>) {
     assert_eq!(group.read(4, 3, u64::MAX).unwrap(), []);
 }
 
-/// What was truncated is gone, and its indexes can be written again.
+/// Truncated entries are removed, and their indexes can be written again.
 pub fn a_truncation_drops_the_suffix(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -172,7 +172,7 @@ pub fn a_truncation_drops_the_suffix(make: Make<'_>) {
     assert_eq!(read_all(&*group), entries(3, 0..1));
 }
 
-/// What was purged cannot be truncated.
+/// Purged entries cannot be truncated.
 pub fn a_truncation_below_the_purge_point_is_refused(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -185,7 +185,7 @@ pub fn a_truncation_below_the_purge_point_is_refused(make: Make<'_>) {
     assert_eq!(group.state(), LogState { purged: position(1, 3), last: position(1, 3) });
 }
 
-/// A purge above the last entry empties the log, which goes on above it.
+/// A purge above the last entry empties the log, which then continues after the purged index.
 pub fn a_purge_drops_the_prefix_and_may_lie_above_the_last_entry(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -201,7 +201,7 @@ pub fn a_purge_drops_the_prefix_and_may_lie_above_the_last_entry(make: Make<'_>)
     assert_eq!(read_all(&*group), entries(4, 41..43));
 }
 
-/// The newest vote and committed position are what is read.
+/// Reads return the latest vote and committed position.
 pub fn the_last_vote_and_committed_position_are_kept(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -217,7 +217,7 @@ pub fn the_last_vote_and_committed_position_are_kept(make: Make<'_>) {
     assert_eq!(group.committed(), None);
 }
 
-/// Nothing of one group shows in another.
+/// Groups are isolated from each other.
 pub fn groups_do_not_see_each_other(make: Make<'_>) {
     let log = make();
     let (a, b) = (log.group(GroupId(1)).unwrap(), log.group(GroupId(u64::MAX)).unwrap());
@@ -231,7 +231,7 @@ pub fn groups_do_not_see_each_other(make: Make<'_>) {
     assert_eq!(log.groups(), [GroupId(1), GroupId(u64::MAX)]);
 }
 
-/// A removed group is empty again, vote included; its old handle is dead.
+/// A removed group is empty, including its vote, and its old handle is invalid.
 pub fn a_removed_group_is_forgotten(make: Make<'_>) {
     let log = make();
     let (old, other) = (log.group(GroupId(1)).unwrap(), log.group(GroupId(2)).unwrap());
@@ -252,7 +252,8 @@ pub fn a_removed_group_is_forgotten(make: Make<'_>) {
     assert_eq!(read_all(&*other), entries(1, 0..3));
 }
 
-/// First, last, count and bytes follow appends, truncations and purges; the counters only rise.
+/// First index, last index, count and bytes track appends, truncations and purges; the counters only
+/// increase.
 pub fn statistics_count_what_is_held_and_what_went_through(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -282,7 +283,7 @@ pub fn statistics_count_what_is_held_and_what_went_through(make: Make<'_>) {
     assert_eq!((empty, empty.mean_payload_bytes()), (expected, 0));
 }
 
-/// An index is there or not, whatever lies around it.
+/// `exists` and `get` find exactly the indexes that are in the log.
 pub fn one_entry_can_be_asked_for(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -299,7 +300,7 @@ pub fn one_entry_can_be_asked_for(make: Make<'_>) {
     }
 }
 
-/// Entries that move from memory to the disk meanwhile are in it, and none that was truncated is.
+/// A read includes entries that concurrently move from memory to disk, and no truncated entries.
 pub fn a_read_is_whole_while_the_log_is_written(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -309,14 +310,14 @@ pub fn a_read_is_whole_while_the_log_is_written(make: Make<'_>) {
                 let next = group.state().last.map_or(0, |last| last.index + 1);
                 append(&*group, (next..next + 20).map(|index| entry(turn, index, &[1; 50])).collect());
                 if turn % 7 == 6 {
-                    // This append and one more.
+                    // Remove this append and one more entry.
                     group.truncate_after(Some(next - 2), ignore()).unwrap();
                 }
             }
         });
         let kept = |turn: u64| (turn + 1) * 20 - (turn + 1) / 7 * 21;
         while !writer.is_finished() {
-            // A later truncation takes one entry more than its own append.
+            // A later truncation removes one entry more than its own append.
             let least = group.state().last.map_or(0, |last| kept(last.term) - 1);
             let found = read_all(&*group);
             assert!(found.len() as u64 >= least, "{} of {least}", found.len());
@@ -326,7 +327,7 @@ pub fn a_read_is_whole_while_the_log_is_written(make: Make<'_>) {
     });
 }
 
-/// Its callback fires after those of the calls before it.
+/// The callback of a sync fires after those of all earlier calls.
 pub fn a_sync_is_durable_after_all_that_was_queued_before_it(make: Make<'_>) {
     let log = make();
     let (a, b) = (log.group(GroupId(1)).unwrap(), log.group(GroupId(2)).unwrap());
@@ -347,7 +348,7 @@ pub fn a_sync_is_durable_after_all_that_was_queued_before_it(make: Make<'_>) {
     assert_eq!(rx.iter().take(4).collect::<Vec<_>>(), [0, 1, 2, 3]);
 }
 
-/// After `close` everything fails, and what was queued before is durable.
+/// After `close`, all calls fail and all previously queued changes are durable.
 pub fn a_closed_log_takes_nothing(make: Make<'_>) {
     let log = make();
     let group = log.group(GroupId(1)).unwrap();
@@ -358,7 +359,7 @@ pub fn a_closed_log_takes_nothing(make: Make<'_>) {
     });
     group.append(entries(1, 0..3), durable).unwrap();
     log.close().unwrap();
-    assert!(rx.try_recv().expect("close waits for what is queued").is_ok());
+    assert!(rx.try_recv().expect("close waits for queued changes").is_ok());
     assert!(matches!(group.append(entries(1, 3..4), ignore()), Err(Error::Closed)));
     assert!(matches!(group.save_vote(Bytes::new(), ignore()), Err(Error::Closed)));
     assert!(matches!(group.purge(LogPosition { term: 1, index: 1 }), Err(Error::Closed)));

@@ -1,8 +1,8 @@
-//! The entries of one group as every log with files keeps them: bounds, where each entry is, and the
-//! newest ones in memory.
+//! The entry index of one group, used by all on-disk logs: the bounds, the location of each entry, and a
+//! cache of the newest entries.
 //!
-//! A window runs ahead of the disk: it counts what is queued. Places come when the log has written. What
-//! is not written yet is always in the cache, so that a reader finds every entry.
+//! A window includes queued entries, so it runs ahead of the disk. Locations are filled in once the entries
+//! are written. Unwritten entries are always cached, so a reader can find every entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use super::cache::Cache;
 use super::{EntryKind, LogEntry, LogPosition, LogState, LogStatistics};
 use crate::{Error, Result};
 
-/// Where an entry is.
+/// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::log) enum Whereabouts<P> {
     /// Queued by the append with this stamp; its bytes are in the cache.
     Queued(u32),
-    /// Written, here.
+    /// Written at this location.
     At(P),
 }
 
@@ -29,7 +29,7 @@ pub(in crate::log) struct EntryRef<P> {
     pub at: Whereabouts<P>,
 }
 
-/// The entries of a group; `P` says where a written one is.
+/// The entries of a group; `P` is the location of a written entry.
 #[derive(Debug)]
 pub(in crate::log) struct Window<P> {
     pub purged: Option<LogPosition>,
@@ -38,14 +38,14 @@ pub(in crate::log) struct Window<P> {
     pub entries: VecDeque<EntryRef<P>>,
     /// The newest entries, a suffix of `entries`.
     pub cache: Cache,
-    /// Bytes of the payloads of all entries.
+    /// Total payload bytes of all entries.
     pub payload_bytes: u64,
-    /// Rises at each truncation: stamps what is queued.
+    /// Incremented at each truncation; queued entries are tagged with it.
     pub stamp: u32,
-    /// Entries that purges dropped.
+    /// Number of purged entries.
     compacted: u64,
     appended: u64,
-    /// Bytes of their payloads.
+    /// Total payload bytes of the appended entries.
     appended_bytes: u64,
 }
 
@@ -66,7 +66,8 @@ impl<P> Default for Window<P> {
 }
 
 impl<P: Copy + PartialEq> Window<P> {
-    /// What an open found: entries that follow `purged` without a hole, or `first` when nothing was purged.
+    /// Builds a window from recovered entries, which are contiguous and follow `purged`, or start at `first`
+    /// if nothing was purged.
     pub(in crate::log) fn recovered(
         purged: Option<LogPosition>,
         first: u64,
@@ -84,7 +85,7 @@ impl<P: Copy + PartialEq> Window<P> {
         self.next_index() - self.cache.len() as u64
     }
 
-    /// Whether an entry up to this index is cached.
+    /// Returns whether any entry up to this index is cached.
     pub(in crate::log) fn caches(&self, upto: u64) -> bool {
         self.cache.len() > 0 && self.cached_from() <= upto
     }
@@ -119,12 +120,12 @@ impl<P: Copy + PartialEq> Window<P> {
         self.entries.get_mut(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    /// Checks that entries follow the last one; any index may begin a log that nothing was purged from.
+    /// Checks that entries follow the last one. A log that was never purged may start at any index.
     pub(in crate::log) fn check_follows(&self, entries: &[LogEntry]) -> Result<()> {
         check_follows(self.bounds().last, entries)
     }
 
-    /// Takes entries that follow the last one; their bytes are shared with it, not copied.
+    /// Appends entries that follow the last one; their bytes are shared, not copied.
     pub(in crate::log) fn append(&mut self, entries: &Arc<Vec<LogEntry>>) {
         let Some(head) = entries.first() else { return };
         if self.entries.is_empty() {
@@ -144,7 +145,7 @@ impl<P: Copy + PartialEq> Window<P> {
         self.cache.push(Arc::clone(entries));
     }
 
-    /// Drops the entries above `last`; says how many bytes left the cache.
+    /// Drops the entries above `last` and returns the cache bytes freed.
     pub(in crate::log) fn truncate_after(&mut self, last: Option<u64>) -> u64 {
         let keep_to = last.map_or(0, |last| last.saturating_add(1));
         self.stamp = self.stamp.wrapping_add(1);
@@ -155,7 +156,7 @@ impl<P: Copy + PartialEq> Window<P> {
         self.cache.drop_last(count)
     }
 
-    /// Drops the entries up to `upto`; says how many bytes left the cache.
+    /// Drops the entries up to `upto` and returns the cache bytes freed.
     pub(in crate::log) fn purge(&mut self, upto: LogPosition) -> u64 {
         let cached_from = self.cached_from();
         let end = upto.index.saturating_add(1).clamp(self.first, self.next_index());
@@ -171,8 +172,8 @@ impl<P: Copy + PartialEq> Window<P> {
         freed
     }
 
-    /// Takes cached entries of `from..to`, which are all cached, while they fit into `room` payload bytes;
-    /// the first always does when `into` is empty.
+    /// Adds the entries in `from..to`, which must all be cached, to `into` while they fit in `room` payload
+    /// bytes. If `into` is empty, the first entry is always added.
     pub(in crate::log) fn take_cached(&self, from: u64, to: u64, mut room: u64, into: &mut Vec<LogEntry>) {
         for entry in self.cache.from(from).take_while(|entry| entry.position.index < to) {
             let bytes = entry.payload.len() as u64;
@@ -184,12 +185,12 @@ impl<P: Copy + PartialEq> Window<P> {
         }
     }
 
-    /// Bytes that the cache counts for.
+    /// Returns the accounted size of the cache in bytes.
     pub(in crate::log) fn cached_bytes(&self) -> u64 {
         self.cache.bytes()
     }
 
-    /// Drops cached entries up to `upto` that are written; says how many bytes that freed.
+    /// Evicts written entries up to `upto` from the cache and returns the bytes freed.
     pub(in crate::log) fn evict(&mut self, upto: u64) -> u64 {
         let is_written =
             |index: &u64| matches!(self.get(*index), Some(EntryRef { at: Whereabouts::At(_), .. }));
@@ -197,7 +198,7 @@ impl<P: Copy + PartialEq> Window<P> {
         self.cache.drop_first(written)
     }
 
-    /// The record of an entry was written, unless the entry was truncated since it was queued.
+    /// Records the location of a written entry, unless it was truncated after being queued.
     pub(in crate::log) fn written(&mut self, index: u64, stamp: u32, at: P) {
         if let Some(entry) = self.get_mut(index)
             && entry.at == Whereabouts::Queued(stamp)
@@ -206,7 +207,7 @@ impl<P: Copy + PartialEq> Window<P> {
         }
     }
 
-    /// The record of an entry was written anew, unless the entry was dropped since.
+    /// Records the new location of a moved entry, unless it was dropped in the meantime.
     pub(in crate::log) fn moved(&mut self, index: u64, from: P, to: P) {
         if let Some(entry) = self.get_mut(index)
             && entry.at == Whereabouts::At(from)
@@ -216,7 +217,7 @@ impl<P: Copy + PartialEq> Window<P> {
     }
 }
 
-/// Checks that entries are consecutive and follow `last`, when there is a last one.
+/// Checks that entries are consecutive and follow `last`, if any.
 pub(in crate::log) fn check_follows(last: Option<LogPosition>, entries: &[LogEntry]) -> Result<()> {
     let mut expected = last.map(|last| last.index.saturating_add(1));
     for entry in entries {
@@ -232,7 +233,7 @@ pub(in crate::log) fn check_follows(last: Option<LogPosition>, entries: &[LogEnt
     Ok(())
 }
 
-/// Checks that a truncation leaves what was purged alone.
+/// Checks that a truncation does not reach into the purged range.
 pub(in crate::log) fn check_truncates(purged: Option<LogPosition>, last: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if last.is_none_or(|last| last < purged.index) => {

@@ -1,8 +1,8 @@
-//! The checkpoints of a replica that stand for its snapshots: a directory each, complete once a note is beside it that says
-//! which snapshot it is.
+//! Checkpoints that serve as the snapshots of a replica. Each is a directory, and is complete once a note (a
+//! sidecar file) next to it identifies the snapshot.
 //!
-//! A note is a version byte and the [`SnapshotMeta`] in this crate's codec; from version 2 on an xxh3-64 of all that
-//! (8, little-endian) follows. Version 1 is still read.
+//! A note consists of a version byte and the [`SnapshotMeta`] in this crate's codec. Since version 2, an
+//! xxh3-64 of both follows (8 bytes, little-endian). Version 1 can still be read.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -21,12 +21,12 @@ const UNCHECKED_VERSION: u8 = 1;
 const PREFIX: &str = "checkpoint-";
 const SUFFIX: &str = ".manifest";
 
-/// Where the checkpoint of a snapshot goes.
+/// Returns the checkpoint path for a snapshot.
 pub fn path(dir: &Path, id: Uuid) -> PathBuf {
     dir.join(format!("{PREFIX}{id}"))
 }
 
-/// The note beside a checkpoint.
+/// Returns the path of a checkpoint's note.
 pub(crate) fn note_of(checkpoint: &Path) -> PathBuf {
     let mut note = checkpoint.as_os_str().to_owned();
     note.push(SUFFIX);
@@ -51,7 +51,7 @@ fn decode(bytes: &[u8]) -> Option<SnapshotMeta> {
     }
 }
 
-/// The directories of checkpoints that were not removed, complete or not.
+/// Returns all checkpoint directories, complete or not.
 fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -68,10 +68,10 @@ fn directories(dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// What the note of a checkpoint says; `None` without one.
+/// Reads the note of a checkpoint; returns `None` if there is none.
 ///
 /// # Errors
-/// [`Error::Corrupt`] when it is not what was written, or says something of another checkpoint.
+/// [`Error::Corrupt`] if the note is damaged or describes a different checkpoint.
 pub(crate) fn read_note(checkpoint: &Path) -> Result<Option<SnapshotMeta>> {
     let note = note_of(checkpoint);
     let bytes = match std::fs::read(&note) {
@@ -80,14 +80,14 @@ pub(crate) fn read_note(checkpoint: &Path) -> Result<Option<SnapshotMeta>> {
     };
     let meta =
         decode(&bytes).filter(|meta| path(checkpoint.parent().unwrap_or(checkpoint), meta.id) == *checkpoint);
-    let what = "note beside a checkpoint".to_owned();
+    let what = "checkpoint note".to_owned();
     meta.map(Some).ok_or(Error::Corrupt { path: note, offset: 0, what })
 }
 
-/// The complete checkpoints under `dir`, made when absent; the others are removed.
+/// Returns the complete checkpoints in `dir` and removes incomplete ones. Creates `dir` if needed.
 ///
 /// # Errors
-/// What the disk answers. A damaged checkpoint is no error: it is left out, and told.
+/// Any disk error. A damaged checkpoint is not an error: it is logged and skipped.
 pub fn list(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>> {
     std::fs::create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
     let mut complete = Vec::new();
@@ -97,21 +97,22 @@ pub fn list(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>> {
             Ok(None) => {
                 std::fs::remove_dir_all(&path).map_err(|error| Error::io("remove", &path, error))?;
             }
-            Err(error @ Error::Corrupt { .. }) => tracing::warn!(%error, "a checkpoint is not used"),
+            Err(error @ Error::Corrupt { .. }) => tracing::warn!(%error, "skipping damaged checkpoint"),
             Err(error) => return Err(error),
         }
     }
     Ok(complete)
 }
 
-/// Removes the complete checkpoints under `dir` that a newer one follows: nobody reads them when a node starts.
+/// Removes all complete checkpoints in `dir` except the newest. They have no readers while a node is
+/// starting.
 ///
 /// # Errors
-/// What the disk answers.
+/// Any disk error.
 pub(crate) fn remove_superseded(dir: &Path) -> Result<()> {
     let mut complete = Vec::new();
     for path in directories(dir)? {
-        // A damaged one is seen to later.
+        // Damaged checkpoints are handled later.
         if let Ok(Some(meta)) = read_note(&path) {
             complete.push((meta.position, path));
         }
@@ -119,14 +120,14 @@ pub(crate) fn remove_superseded(dir: &Path) -> Result<()> {
     complete.sort_unstable();
     complete.pop();
     for (_, path) in complete {
-        tracing::warn!(path = %path.display(), "the disk is full: a checkpoint that a newer one follows is removed");
+        tracing::warn!(path = %path.display(), "disk is full; removing superseded checkpoint");
         remove(&path)?;
     }
     Ok(())
 }
 
-/// Moves checkpoints whose note or manifest is damaged below `damaged/` of the data directory `root`: they are copies,
-/// and the next snapshot takes their place.
+/// Moves checkpoints with a damaged note or manifest to `damaged/` in the data directory `root`. They are
+/// only copies, and the next snapshot replaces them.
 pub(crate) fn set_damaged_aside(root: &Path, dir: &Path) -> Result<()> {
     for path in directories(dir)? {
         let checked = match read_note(&path) {
@@ -137,8 +138,8 @@ pub(crate) fn set_damaged_aside(root: &Path, dir: &Path) -> Result<()> {
         match checked {
             Ok(()) => {}
             Err(error @ (Error::Corrupt { .. } | Error::Format { .. } | Error::NotFound { .. })) => {
-                tracing::warn!(%error, "a checkpoint is damaged, and set aside: the data are whole without it");
-                // The note first: what has none is no checkpoint.
+                tracing::warn!(%error, "setting damaged checkpoint aside; the data is intact without it");
+                // Move the note first: a directory without a note is not a checkpoint.
                 move_aside(root, &note_of(&path))?;
                 move_aside(root, &path)?;
             }
@@ -148,10 +149,10 @@ pub(crate) fn set_damaged_aside(root: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes a checkpoint complete.
+/// Marks a checkpoint as complete by writing its note.
 ///
 /// # Errors
-/// What the disk answers.
+/// Any disk error.
 pub fn write_note(dir: &Path, meta: &SnapshotMeta) -> Result<()> {
     let note = note_of(&path(dir, meta.id));
     let partial = dir.join(format!("{PREFIX}{}.partial", meta.id));
@@ -168,9 +169,9 @@ pub fn write_note(dir: &Path, meta: &SnapshotMeta) -> Result<()> {
 /// Removes a checkpoint.
 ///
 /// # Errors
-/// What the disk answers.
+/// Any disk error.
 pub fn remove(checkpoint: &Path) -> Result<()> {
-    // The note first: a checkpoint without one is removed at the next open.
+    // Remove the note first: a checkpoint without one is removed at the next open.
     for result in [std::fs::remove_file(note_of(checkpoint)), std::fs::remove_dir_all(checkpoint)] {
         match result {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -234,7 +235,7 @@ mod tests {
         std::fs::create_dir_all(path(&dir, meta().id)).unwrap();
         write_note(&dir, &meta()).unwrap();
         assert_eq!(list(&dir).unwrap(), [(meta(), path(&dir, meta().id))]);
-        // It has no manifest inside.
+        // The checkpoint contains no manifest.
         set_damaged_aside(root.path(), &dir).unwrap();
         assert_eq!(list(&dir).unwrap(), []);
         let aside = root.path().join("damaged/shards/1-1/checkpoints");

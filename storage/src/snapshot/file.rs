@@ -1,10 +1,10 @@
-//! Snapshots as files of a directory, one each.
+//! File-based snapshot store: one file per snapshot in a directory.
 //!
-//! | name | what |
+//! | name | contents |
 //! |---|---|
-//! | `<id>.snapshot` | a complete one |
-//! | `<id>.partial` | one being written; removed at open |
-//! | `<id>.received` | one being received; kept over a restart, until another transfer begins |
+//! | `<id>.snapshot` | a complete snapshot |
+//! | `<id>.partial` | a snapshot being written; removed at open |
+//! | `<id>.received` | a snapshot being received; kept across restarts until another transfer begins |
 
 mod alone;
 mod codec;
@@ -66,23 +66,23 @@ pub struct FileSnapshots {
     shared: Arc<Shared>,
 }
 
-/// Reads all of a snapshot file and compares every checksum; changes nothing.
+/// Reads an entire snapshot file and verifies every checksum. Read-only.
 ///
 /// # Errors
-/// [`Error::Corrupt`] and [`Error::Format`] for what cannot be used, or what the disk answers.
+/// [`Error::Corrupt`] or [`Error::Format`] if the file is unusable, or any disk error.
 pub(crate) fn verify_file(disk: &dyn Disk, path: &Path) -> Result<SnapshotInfo> {
     let unnamed =
-        || Error::Corrupt { path: path.to_owned(), offset: 0, what: "name of a snapshot".to_owned() };
+        || Error::Corrupt { path: path.to_owned(), offset: 0, what: "snapshot file name".to_owned() };
     let id = shared::id_in(path).ok_or_else(unnamed)?;
     ContentReader::open(disk.open(path, OpenMode::Read)?, Arc::default(), path.to_owned(), id)?.verify()
 }
 
 impl FileSnapshots {
-    /// Opens the store of a directory, made when absent.
+    /// Opens the store in a directory, creating the directory if needed.
     ///
     /// # Errors
-    /// [`Error::Options`], or what the disk answers. A damaged snapshot is no error here: it is not
-    /// listed, and [`Error::Corrupt`] when it is read.
+    /// [`Error::Options`], or any disk error. A damaged snapshot is not an error here: it is not listed, and
+    /// reading it fails with [`Error::Corrupt`].
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: SnapshotStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
         disk.create_dir_all(dir)?;
@@ -99,7 +99,8 @@ impl FileSnapshots {
                 _ => {}
             }
         }
-        // The log is purged behind what is listed: a name that a process did not live to sync is synced now.
+        // The log is purged up to the listed snapshots, so sync any name that an earlier process did not sync
+        // before it exited.
         disk.sync_dir(dir)?;
         let shared = Arc::new(Shared::new(disk, dir.to_owned(), options, complete));
         Ok(Arc::new(FileSnapshots { shared }))
@@ -116,9 +117,9 @@ impl RaftSnapshotStorage for FileSnapshots {
         let shared = &self.shared;
         let id = meta.id;
         shared.claim(id)?;
-        // Looked up under the claim: who held it before has published.
+        // Look up while holding the claim, so that any previous holder has already published.
         let started = match shared.entry(id) {
-            Ok(_) => Err(Error::Options { option: "id", reason: format!("snapshot {id} exists") }),
+            Ok(_) => Err(Error::Options { option: "id", reason: format!("snapshot {id} already exists") }),
             Err(_) => FileWriter::start(shared.clone(), meta, created_unix_ms, shared.path(id, PARTIAL)),
         };
         match started {
@@ -135,7 +136,7 @@ impl RaftSnapshotStorage for FileSnapshots {
         if let Ok(entry @ Entry { info: Ok(_), .. }) = shared.entry(id) {
             let found = entry.file.len()?;
             if found != stored_bytes {
-                let reason = format!("{stored_bytes}, but snapshot {id} has {found}");
+                let reason = format!("got {stored_bytes}, but snapshot {id} has {found} bytes");
                 return Err(Error::Options { option: "stored_bytes", reason });
             }
             let path = shared.path(id, COMPLETE);

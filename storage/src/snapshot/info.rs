@@ -1,4 +1,4 @@
-//! What is known of a snapshot beside its content.
+//! Snapshot metadata.
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -9,12 +9,12 @@ use crate::log::LogPosition;
 /// Bytes of content in a frame, before compression.
 pub const FRAME_BYTES: usize = 1 << 20;
 
-/// What the owner of a snapshot says about it; stored in the manifest.
+/// Metadata supplied by the owner of a snapshot; stored in the manifest.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SnapshotMeta {
-    /// Names this snapshot among all others, everywhere.
+    /// Globally unique id of the snapshot.
     pub id: Uuid,
-    /// The last log entry whose effect is inside.
+    /// The last log entry included in the snapshot.
     pub position: Option<LogPosition>,
     /// The membership of the group at that position; opaque here.
     pub membership: Bytes,
@@ -23,19 +23,19 @@ pub struct SnapshotMeta {
 /// A complete snapshot as the store lists it.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct SnapshotInfo {
-    /// What the owner said.
+    /// The metadata supplied by the owner.
     pub meta: SnapshotMeta,
     /// Unix time of creation, milliseconds.
     pub created_unix_ms: u64,
     /// Bytes of content.
     pub content_bytes: u64,
-    /// Bytes as stored and sent, frames with headers and manifest.
+    /// Size as stored and sent, including frame headers and the manifest.
     pub stored_bytes: u64,
     /// xxh3-128 of the content.
     pub content_hash: u128,
-    /// The codec it was written with; `None` in files of version 1, which do not say. Frames that do
-    /// not shrink are stored as they are, whatever it is.
+    /// The codec it was written with; `None` for version 1 files, which do not record it. Frames that do not
+    /// shrink are stored uncompressed regardless.
     pub compression: Option<Compression>,
-    /// How many entries its writer counted; see [`set_entries`](super::SnapshotWriter::set_entries).
+    /// The number of entries reported by the writer; see [`set_entries`](super::SnapshotWriter::set_entries).
     pub entries: Option<u64>,
 }

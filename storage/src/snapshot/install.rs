@@ -1,4 +1,4 @@
-//! Taking over a snapshot from a stream: a backup's file, or a pipe.
+//! Installs a snapshot from a stream, such as a backup file or a pipe.
 
 use std::io::{ErrorKind, Read};
 
@@ -8,11 +8,11 @@ use super::file::format::{HEADER_BYTES, id_of};
 use super::{SnapshotInfo, SnapshotReceiver};
 use crate::{Error, Result};
 
-/// How errors call a stream that has no file name.
+/// The name used in errors for a stream, which has no file name.
 const NAME: &str = "snapshot stream";
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Gives a stream to who receives the snapshot of the id that it names.
+/// Copies a stream to the receiver for the snapshot id in its header.
 pub(super) fn install(
     stored_bytes: u64,
     from: &mut dyn Read,
@@ -20,14 +20,14 @@ pub(super) fn install(
 ) -> Result<SnapshotInfo> {
     let mut header = [0; HEADER_BYTES];
     if fill(from, &mut header)? != HEADER_BYTES {
-        return Err(corrupt(0, "header: the stream is cut short"));
+        return Err(corrupt(0, "header (the stream is truncated)"));
     }
     let id = id_of(&header).ok_or_else(|| corrupt(0, "header"))?;
     let mut receiver = receive(id)?;
     let mut at = 0;
     let mut piece = header.to_vec();
     while !piece.is_empty() {
-        // What an earlier attempt left here is not written again.
+        // Skip the bytes that an earlier attempt already wrote.
         let known = receiver.offset().saturating_sub(at).min(piece.len() as u64) as usize;
         receiver.write(&piece[known..])?;
         at += piece.len() as u64;
@@ -36,7 +36,7 @@ pub(super) fn install(
         piece.truncate(count);
     }
     if at < stored_bytes {
-        return Err(corrupt(at, "end: the stream is cut short"));
+        return Err(corrupt(at, "end (the stream is truncated)"));
     }
     receiver.finish()
 }

@@ -1,4 +1,4 @@
-//! Snapshots in memory: the same frames and checks as the files, on a disk that is a map.
+//! In-memory snapshots: the same frames and checks as the files, on a disk backed by a map.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,14 +18,14 @@ use crate::disk::{Disk, DiskFile, DiskLock, OpenMode};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// The snapshots of one shard replica, in memory; gone with the process.
+/// The snapshots of one shard replica, in memory; lost when the process exits.
 #[derive(Debug)]
 pub struct MemorySnapshots {
     files: Arc<FileSnapshots>,
 }
 
 impl MemorySnapshots {
-    /// An empty store.
+    /// Creates an empty store.
     ///
     /// # Errors
     /// [`Error::Options`].
@@ -99,7 +99,7 @@ impl Disk for MapDisk {
         let mut files = self.files();
         match (files.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => {
-                Err(Error::Options { option: "path", reason: format!("{} exists", path.display()) })
+                Err(Error::Options { option: "path", reason: format!("{} already exists", path.display()) })
             }
             (None, OpenMode::Read | OpenMode::Write | OpenMode::WriteDirect) => {
                 Err(Error::NotFound { what: path.display().to_string() })
@@ -148,7 +148,7 @@ impl Disk for MapDisk {
     }
 }
 
-/// Nobody else can reach the map.
+/// A no-op lock, since no other process can access the map.
 #[derive(Debug)]
 struct MapLock;
 

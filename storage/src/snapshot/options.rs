@@ -4,28 +4,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
-/// How the frames of new snapshots are compressed. A frame that does not shrink is stored as it is.
+/// How the frames of new snapshots are compressed. A frame that does not shrink is stored uncompressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
     /// zstd, levels 1 (fast) to 19 (small); at level 1 faster than the disk and half the size.
     #[default]
     Zstd,
-    /// LZ4 blocks; the fastest, it has no levels.
+    /// LZ4 blocks; the fastest codec, without levels.
     Lz4,
-    /// gzip, levels 1 (fast) to 9 (small); for tools that know nothing else.
+    /// gzip, levels 1 (fast) to 9 (small); for tools that support nothing else.
     Gzip,
-    /// As it is.
+    /// No compression.
     None,
 }
 
-/// How snapshots are written. What is read says itself how it was written.
+/// Options for writing snapshots. Reading needs none, because snapshot files are self-describing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SnapshotStoreOptions {
     /// The codec of frames. Default `zstd`.
     pub compression: Compression,
-    /// The codec's level: zstd 1 to 19, gzip 1 to 9; the others have none and ignore it. Default 1.
+    /// The compression level: 1 to 19 for zstd, 1 to 9 for gzip; ignored by other codecs. Default 1.
     pub level: i32,
 }
 
@@ -36,7 +36,7 @@ impl Default for SnapshotStoreOptions {
 }
 
 impl SnapshotStoreOptions {
-    /// Checks what the fields' documentation says.
+    /// Checks the limits given in the fields' documentation.
     ///
     /// # Errors
     /// [`Error::Options`], naming the field.
@@ -50,7 +50,8 @@ impl SnapshotStoreOptions {
             return Ok(());
         }
         let codec = if self.compression == Compression::Zstd { "zstd" } else { "gzip" };
-        let reason = format!("{}, but {codec} has levels {} to {}", self.level, levels.start(), levels.end());
+        let reason =
+            format!("got {}, but {codec} supports levels {} to {}", self.level, levels.start(), levels.end());
         Err(Error::Options { option: "level", reason })
     }
 }

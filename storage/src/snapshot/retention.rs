@@ -1,4 +1,4 @@
-//! Which snapshots are kept: a rule over the list of a store, without a clock and without a disk.
+//! Snapshot retention: a pure function of a store's snapshot list, with no clock or disk access.
 
 use std::time::Duration;
 
@@ -6,36 +6,36 @@ use uuid::Uuid;
 
 use super::SnapshotInfo;
 
-/// What bounds the snapshots of a store. The newest is kept whatever the bounds say.
+/// Limits on the snapshots in a store. The newest snapshot is always kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetainPolicy {
-    /// The newest so many.
+    /// Keeps the newest `count` snapshots.
     Latest {
-        /// How many.
+        /// Maximum number of snapshots.
         count: usize,
     },
-    /// Those not older than this.
+    /// Keeps the snapshots that are not older than `age`.
     Age {
-        /// How old, by the time of creation in the manifest.
+        /// Maximum age, based on the creation time in the manifest.
         age: Duration,
     },
-    /// Those among the newest so many that are not older than this, too.
+    /// Keeps the snapshots that are both among the newest `count` and not older than `age`.
     Both {
-        /// How many.
+        /// Maximum number of snapshots.
         count: usize,
-        /// How old.
+        /// Maximum age.
         age: Duration,
     },
-    /// The newest that take no more than this together.
+    /// Keeps the newest snapshots whose total size does not exceed `bytes`.
     Size {
-        /// Stored bytes.
+        /// Maximum total stored size.
         bytes: u64,
     },
 }
 
 impl RetainPolicy {
-    /// Those of `list`, oldest first, that this policy lets go at a time given as Unix milliseconds.
-    /// One that was created later than that is young.
+    /// Returns the snapshots in `list`, oldest first, that this policy removes at the given Unix time in
+    /// milliseconds. A snapshot created after that time has age zero.
     #[must_use]
     pub fn surplus(&self, list: &[SnapshotInfo], now_unix_ms: u64) -> Vec<Uuid> {
         let mut bytes = 0_u64;

@@ -1,25 +1,25 @@
-//! What takes the bytes of a snapshot: its content where it is made, its stored form where it is received.
+//! Sinks for snapshot bytes: the content where a snapshot is created, the stored form where it is received.
 
 use std::io::Write;
 
 use super::SnapshotInfo;
 use crate::Result;
 
-/// A snapshot being written. Dropped without `finish`, it leaves nothing behind.
+/// A snapshot being written. If dropped without `finish`, it leaves nothing behind.
 pub trait SnapshotWriter: Write + Send {
-    /// Notes in the manifest how many entries the content has; what an entry is, is the writer's to say.
+    /// Records the number of entries in the manifest. The caller defines what an entry is.
     fn set_entries(&mut self, entries: u64);
 
-    /// Completes it: written, fsynced, named, and listed.
+    /// Completes the snapshot: writes, fsyncs, renames and lists it.
     fn finish(self: Box<Self>) -> Result<SnapshotInfo>;
 }
 
 /// A snapshot being received in order.
 pub trait SnapshotReceiver: Send {
-    /// Bytes already here: the next `write` continues at this offset.
+    /// Returns the number of bytes already received; the next `write` continues at this offset.
     fn offset(&self) -> u64;
     /// Appends bytes of the stored form.
     fn write(&mut self, bytes: &[u8]) -> Result<()>;
-    /// Verifies every checksum, then fsyncs, names and lists it.
+    /// Verifies every checksum, then fsyncs, renames and lists the snapshot.
     fn finish(self: Box<Self>) -> Result<SnapshotInfo>;
 }

@@ -1,4 +1,4 @@
-//! What every store of snapshots does.
+//! The interface of a snapshot store.
 
 use std::fmt::Debug;
 use std::io::Read;
@@ -11,7 +11,7 @@ use super::install;
 use super::{RetainPolicy, SnapshotInfo, SnapshotMeta, SnapshotReceiver, SnapshotWriter};
 use crate::Result;
 
-/// Keeps one snapshot from being let go by [`RaftSnapshotStorage::retain`], for as long as it lives.
+/// A guard that keeps [`RaftSnapshotStorage::retain`] from removing a snapshot.
 #[derive(Debug, Clone)]
 pub struct SnapshotHold {
     pub(super) _held: Arc<()>,
@@ -19,60 +19,62 @@ pub struct SnapshotHold {
 
 /// The snapshots of one shard replica, newest position last.
 pub trait RaftSnapshotStorage: Send + Sync + Debug {
-    /// Starts a snapshot; nothing is listed before its `finish`.
+    /// Starts a snapshot, which is not listed until its `finish`.
     fn create(&self, meta: SnapshotMeta, created_unix_ms: u64) -> Result<Box<dyn SnapshotWriter>>;
 
-    /// Starts to receive the stored form of a snapshot made elsewhere, of which `stored_bytes` will come.
-    /// A transfer of the same id that was broken off is taken up where it stood.
+    /// Starts receiving the stored form, `stored_bytes` long, of a snapshot created elsewhere. An interrupted
+    /// transfer with the same id is resumed.
     fn receive(&self, id: Uuid, stored_bytes: u64) -> Result<Box<dyn SnapshotReceiver>>;
 
-    /// Takes over the stored form of a snapshot, read from its start to its end: what is here of it
-    /// already is skipped, and a stream that ends early can be given again.
+    /// Installs a snapshot from its stored form, which is read from start to end. Bytes that were already
+    /// received are skipped, so a stream that ends early can be retried.
     ///
     /// # Errors
-    /// [`crate::Error::Corrupt`] for a stream that is not a whole snapshot; nothing is listed then.
+    /// [`crate::Error::Corrupt`] if the stream is not a complete snapshot; nothing is listed in that case.
     fn install(&self, stored_bytes: u64, from: &mut dyn Read) -> Result<SnapshotInfo> {
         install::install(stored_bytes, from, |id| self.receive(id, stored_bytes))
     }
 
-    /// Reads the content from the start. Every frame is verified before its bytes are handed out, and
-    /// the hash of all of it before the end is reported. It is held while the reader lives.
+    /// Reads the content from the start. Each frame is verified before its bytes are returned, and the
+    /// content hash before the end is reported. The reader holds the snapshot until it is dropped.
     fn read(&self, id: Uuid) -> Result<Box<dyn Read + Send>> {
         self.read_from(id, 0)
     }
 
-    /// Reads the content from a byte of it on; the frames before are not touched. Every frame is
-    /// verified before its bytes are handed out; the hash of the whole only from offset 0 on.
+    /// Reads the content starting at `offset`, without reading earlier frames. Each frame is verified before
+    /// its bytes are returned; the content hash is verified only if `offset` is 0.
     ///
     /// # Errors
     /// [`crate::Error::Options`] when the content is shorter than `offset`.
     fn read_from(&self, id: Uuid, offset: u64) -> Result<Box<dyn Read + Send>>;
 
-    /// `len` bytes of the stored form from `offset`, fewer at its end, for sending.
+    /// Returns `len` bytes of the stored form starting at `offset`, or fewer at the end. Used for sending.
     fn read_stored(&self, id: Uuid, offset: u64, len: usize) -> Result<Bytes>;
 
-    /// All complete snapshots, oldest first.
+    /// Returns all complete snapshots, oldest first.
     fn list(&self) -> Result<Vec<SnapshotInfo>>;
 
-    /// The newest complete snapshot: the last of [`RaftSnapshotStorage::list`].
+    /// Returns the newest complete snapshot: the last of [`RaftSnapshotStorage::list`].
     fn latest(&self) -> Result<Option<SnapshotInfo>> {
         Ok(self.list()?.pop())
     }
 
-    /// Snapshots that cannot be used, and why: they are not listed, and reading them fails the same way.
+    /// Returns the unusable snapshots with their errors. They are not listed, and reading them fails with the
+    /// same error.
     fn damaged(&self) -> Vec<(Uuid, crate::Error)>;
 
-    /// Reads everything and compares every checksum.
+    /// Reads the entire snapshot and verifies every checksum.
     fn verify(&self, id: Uuid) -> Result<SnapshotInfo>;
 
-    /// Removes a snapshot, durably when it returns; absent is fine. A reader that is on it reads to its end.
+    /// Removes a snapshot; durable on return. A missing snapshot is not an error. Open readers can still read
+    /// to the end.
     fn delete(&self, id: Uuid) -> Result<()>;
 
-    /// Keeps a snapshot from being let go while it is sent in ranges.
+    /// Keeps a snapshot from being removed by retention while it is sent in ranges.
     fn hold(&self, id: Uuid) -> Result<SnapshotHold>;
 
-    /// Removes what the policy lets go at a time given as Unix milliseconds, and says what that was.
-    /// Never the newest, never one that is read or held, and none that is damaged. A crash leaves each
-    /// of them whole or absent.
+    /// Removes the snapshots that the policy does not retain at the given Unix time in milliseconds, and
+    /// returns their ids. Never removes the newest snapshot, or one that is being read, held or damaged.
+    /// After a crash, each snapshot is either intact or absent.
     fn retain(&self, policy: RetainPolicy, now_unix_ms: u64) -> Result<Vec<Uuid>>;
 }

@@ -1,6 +1,6 @@
-//! What every snapshot store promises, one function per promise.
+//! Conformance suite for snapshot stores, with one function per guarantee.
 //!
-//! A store's tests call each of them with a way to make an empty store.
+//! A store's tests call each function with a factory for empty stores.
 
 mod transfer;
 
@@ -17,10 +17,10 @@ use super::{FRAME_BYTES, RaftSnapshotStorage, RetainPolicy, SnapshotInfo, Snapsh
 use crate::Error;
 use crate::log::LogPosition;
 
-/// Makes an empty store.
+/// Creates an empty store.
 pub type Make<'a> = &'a dyn Fn() -> Arc<dyn RaftSnapshotStorage>;
 
-/// Content that compresses in its first half and does not in its second.
+/// Returns content whose first half is compressible and whose second half is not.
 pub fn content(bytes: usize) -> Vec<u8> {
     let mut noise = 0x9e37_79b9_7f4a_7c15_u64;
     let byte = |at: usize| {
@@ -32,7 +32,7 @@ pub fn content(bytes: usize) -> Vec<u8> {
     (0..bytes).map(byte).collect()
 }
 
-/// What an owner says of a snapshot at an index.
+/// Returns the metadata for a snapshot at an index.
 pub fn meta(index: u64) -> SnapshotMeta {
     SnapshotMeta {
         id: Uuid::from_u128(0xabcd_0000 + u128::from(index)),
@@ -41,7 +41,7 @@ pub fn meta(index: u64) -> SnapshotMeta {
     }
 }
 
-/// Writes a snapshot whole.
+/// Writes a complete snapshot.
 pub fn write(store: &dyn RaftSnapshotStorage, meta: SnapshotMeta, content: &[u8]) -> SnapshotInfo {
     let mut writer = store.create(meta, 1_700_000_000_000).expect("create");
     for piece in content.chunks(300_001) {
@@ -50,14 +50,14 @@ pub fn write(store: &dyn RaftSnapshotStorage, meta: SnapshotMeta, content: &[u8]
     writer.finish().expect("finish")
 }
 
-/// Reads a snapshot whole.
+/// Reads a complete snapshot.
 pub fn read(store: &dyn RaftSnapshotStorage, id: Uuid) -> Vec<u8> {
     let mut found = Vec::new();
     store.read(id).expect("open").read_to_end(&mut found).expect("read");
     found
 }
 
-/// The stored form of a snapshot, read in pieces.
+/// Returns the stored form of a snapshot, read in chunks.
 pub fn stored(store: &dyn RaftSnapshotStorage, info: &SnapshotInfo) -> Vec<u8> {
     let mut all = Vec::new();
     loop {
@@ -69,7 +69,7 @@ pub fn stored(store: &dyn RaftSnapshotStorage, info: &SnapshotInfo) -> Vec<u8> {
     }
 }
 
-/// Of every size around a frame's, and the manifest says what was said.
+/// Content of every size around a frame boundary round-trips, and the manifest holds the given metadata.
 pub fn a_snapshot_is_what_was_written(make: Make<'_>) {
     let store = make();
     for (n, bytes) in
@@ -86,7 +86,7 @@ pub fn a_snapshot_is_what_was_written(make: Make<'_>) {
     }
 }
 
-/// A snapshot exists when `finish` returned, and then in the order of positions.
+/// A snapshot is listed once `finish` has returned, ordered by position.
 pub fn a_snapshot_is_listed_from_its_finish_on(make: Make<'_>) {
     let store = make();
     let mut writer = store.create(meta(9), 5).expect("create");
@@ -99,7 +99,7 @@ pub fn a_snapshot_is_listed_from_its_finish_on(make: Make<'_>) {
     assert_eq!(store.list().expect("list"), [none, two, nine]);
 }
 
-/// A writer that was dropped leaves nothing, and its id can be used again.
+/// A dropped writer leaves nothing behind, and its id can be reused.
 pub fn an_unfinished_snapshot_leaves_nothing(make: Make<'_>) {
     let store = make();
     for _ in 0..2 {
@@ -111,7 +111,7 @@ pub fn an_unfinished_snapshot_leaves_nothing(make: Make<'_>) {
     write(&*store, meta(1), b"done");
 }
 
-/// An id names one snapshot, and has one writer.
+/// An id identifies one snapshot and has at most one writer.
 pub fn an_id_is_used_once(make: Make<'_>) {
     let store = make();
     let writer = store.create(meta(1), 5).expect("create");
@@ -121,7 +121,7 @@ pub fn an_id_is_used_once(make: Make<'_>) {
     assert!(store.create(meta(1), 5).is_err());
 }
 
-/// Removed is gone, for those who come later; a reader that is on it reads to the end.
+/// A deleted snapshot cannot be opened, but an open reader can read to the end.
 pub fn a_deleted_snapshot_is_gone(make: Make<'_>) {
     let store = make();
     let content = content(3 * FRAME_BYTES);
@@ -138,7 +138,7 @@ pub fn a_deleted_snapshot_is_gone(make: Make<'_>) {
     write(&*store, meta(1), b"again");
 }
 
-/// From any byte on comes what a reader from the start would see there; behind the end is refused.
+/// Reading from any offset matches reading from the start; an offset past the end is rejected.
 pub fn a_snapshot_is_read_from_any_offset(make: Make<'_>) {
     let store = make();
     for (n, bytes) in [0, 1, FRAME_BYTES, 2 * FRAME_BYTES, 5 * FRAME_BYTES / 2].into_iter().enumerate() {
@@ -155,7 +155,7 @@ pub fn a_snapshot_is_read_from_any_offset(make: Make<'_>) {
     }
 }
 
-/// What the writer counted is in the manifest, and so is the codec.
+/// The manifest records the writer's entry count and the codec.
 pub fn a_snapshot_says_its_entries_and_its_codec(make: Make<'_>) {
     let store = make();
     let mut writer = store.create(meta(1), 5).expect("create");
@@ -181,7 +181,7 @@ pub fn the_latest_is_the_last_of_the_list(make: Make<'_>) {
     assert!(store.damaged().is_empty());
 }
 
-/// Each policy keeps what it says, counted from the newest, and the newest always.
+/// Each policy keeps the specified snapshots, counted from the newest, and always keeps the newest.
 pub fn what_is_retained_follows_the_policy(make: Make<'_>) {
     let age = |ms| Duration::from_millis(ms);
     // Positions 1 to 4 were created at 1000 to 4000 ms; now is 5000.
@@ -219,7 +219,7 @@ pub fn what_is_retained_follows_the_policy(make: Make<'_>) {
     assert_eq!(store.list().expect("list").len(), 1, "not one byte more");
 }
 
-/// A snapshot that is read or held is not let go; afterwards it is.
+/// A snapshot is retained while it is being read or held, and removed afterwards.
 pub fn a_snapshot_in_use_is_retained(make: Make<'_>) {
     let store = make();
     for index in 1..=4 {

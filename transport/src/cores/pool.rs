@@ -1,8 +1,9 @@
-//! The queue of tasks that are ready, the threads that run them, and the monitor that decides how many threads do.
+//! The ready queue, the threads that run its tasks, and the monitor that decides how many threads run.
 //!
-//! A task that becomes ready wakes a thread only when none is at work. The monitor looks at the queue every few
-//! milliseconds. When no task was taken since its last look, the threads at work count as blocked, and another one takes
-//! over. When a task has waited since then, one more thread helps, up to one for each processor.
+//! A task that becomes ready wakes a thread only if none is working. The monitor checks the queue every few
+//! milliseconds. If no task was dequeued since the last check, the working threads are considered blocked and
+//! another thread takes over. If a task has been waiting since the last check, one more thread is added, up
+//! to one per processor.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,18 +18,19 @@ use tokio::runtime::Handle;
 use crate::timer::BoxFuture;
 use crate::unpoisoned::Unpoisoned;
 
-/// How often the monitor looks while there is work.
+/// Interval between monitor checks while there is work.
 const BUSY_INTERVAL: Duration = Duration::from_millis(2);
-/// How often it looks at least. A task that blocks delays the others by this and [`BUSY_INTERVAL`].
+/// Maximum interval between monitor checks. A blocking task delays the others by up to this plus
+/// [`BUSY_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_millis(32);
-/// A thread that had no work for so long ends, unless it is the last idle one.
+/// A thread exits after being idle this long, unless it is the last idle thread.
 const KEEP_IDLE: Duration = Duration::from_secs(10);
 
-/// Runs tasks, until the process ends.
+/// Runs tasks until the process exits.
 #[derive(Debug)]
 pub(super) struct Pool {
     state: Mutex<State>,
-    /// Gives the tasks their timers.
+    /// Provides timers to the tasks.
     runtime: Handle,
     processors: usize,
 }
@@ -36,17 +38,17 @@ pub(super) struct Pool {
 #[derive(Debug, Default)]
 struct State {
     ready: VecDeque<Runnable>,
-    /// How many tasks were taken from `ready` so far.
+    /// Number of tasks dequeued from `ready` so far.
     taken: u64,
-    /// Threads that were woken, and have not looked at the queue yet.
+    /// Threads that were woken but have not checked the queue yet.
     waking: usize,
-    /// Threads that run a task, and will take the next one.
+    /// Threads that are running a task and will dequeue the next one.
     working: usize,
-    /// Threads that run a task, and that nobody waits for any more.
+    /// Threads that are running a task and are considered blocked.
     blocked: usize,
-    /// Grows when the working threads become blocked ones: so each of them can tell.
+    /// Incremented when the working threads are declared blocked, so that each of them can detect it.
     takeovers: u64,
-    /// The last one is woken first: its memory is still in the processor's cache.
+    /// Idle threads. The last one is woken first, because its memory is still in the CPU cache.
     idle: Vec<Thread>,
 }
 
@@ -58,7 +60,7 @@ impl Pool {
         Ok(pool)
     }
 
-    /// Runs a task to its end.
+    /// Spawns a task and runs it to completion.
     pub(super) fn spawn(self: &Arc<Self>, task: BoxFuture<'static, ()>) {
         let pool = self.clone();
         let (runnable, task) = async_task::spawn(task, move |runnable| pool.schedule(runnable));
@@ -82,7 +84,7 @@ impl Pool {
         }
     }
 
-    /// Lets one more thread work.
+    /// Wakes or starts one more thread.
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
         state.waking += 1;
         let idle = state.idle.pop();
@@ -92,13 +94,13 @@ impl Pool {
         }
         let pool = self.clone();
         if let Err(error) = thread::Builder::new().name("core".to_owned()).spawn(move || pool.run()) {
-            // The monitor tries again.
+            // The monitor will retry.
             self.lock().waking -= 1;
-            tracing::debug!(%error, "no further core thread");
+            tracing::debug!(%error, "failed to start another core thread");
         }
     }
 
-    /// A core thread.
+    /// Main loop of a core thread.
     fn run(&self) {
         let _timers = self.runtime.enter();
         let mut woken = Some(self.lock());
@@ -130,7 +132,7 @@ impl Pool {
         state
     }
 
-    /// Waits to be woken; `None` when this thread is not needed any more.
+    /// Waits to be woken; returns `None` if this thread is no longer needed.
     fn rest<'a>(&'a self, mut state: MutexGuard<'a, State>) -> Option<MutexGuard<'a, State>> {
         let (me, since) = (thread::current(), Instant::now());
         state.idle.push(me.clone());
@@ -147,7 +149,7 @@ impl Pool {
         Some(state)
     }
 
-    /// The monitor's thread.
+    /// Main loop of the monitor thread.
     fn monitor(self: &Arc<Self>) {
         let (mut interval, mut taken, mut queued) = (BUSY_INTERVAL, 0, 0);
         loop {

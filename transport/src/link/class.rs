@@ -1,8 +1,8 @@
-//! Who gets a message, and what it may wait for.
+//! Message addressing and priority classes.
 
 use std::fmt;
 
-/// The id of a node, as shard 0 gives it; never reused.
+/// The id of a node, assigned by shard 0; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PeerId(pub u64);
 
@@ -12,31 +12,31 @@ impl fmt::Display for PeerId {
     }
 }
 
-/// What a message may wait for. Nothing is ordered between two classes.
+/// The priority class of a message. There is no ordering between classes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Class {
-    /// Votes and heartbeats: before everything else, sent at once, by a sender of its own. Always small.
+    /// Votes and heartbeats: highest priority, sent immediately by a dedicated sender. Always small.
     Control,
     /// Log entries.
     Log,
-    /// Snapshots: behind log entries, with a quarter of a busy link.
+    /// Snapshots: lower priority than log entries, with a quarter of a busy link.
     Bulk,
 }
 
 impl Class {
-    /// One of its flows.
+    /// Returns a flow of this class.
     pub fn flow(self, number: u64) -> Flow {
         Flow { class: self, number }
     }
 }
 
-/// Messages that keep their order, such as those of one group. Those of different flows take turns on a busy link, so
-/// that none waits for a large one of another flow. A class alone is its flow 0.
+/// An ordered stream of messages, such as those of one group. Flows take turns on a busy link, so that no
+/// flow waits for a large message of another. A bare class means its flow 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Flow {
     /// The class.
     pub class: Class,
-    /// Which flow of the class.
+    /// The flow number within the class.
     pub number: u64,
 }
 

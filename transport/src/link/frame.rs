@@ -1,6 +1,6 @@
-//! The frame: what travels between two nodes, `docs/formats/wire.md`.
+//! The frame exchanged between two nodes; see `docs/formats/wire.md`.
 //!
-//! Pure: bytes in, messages out. Decoding never copies a body and never panics.
+//! This module does no I/O. Decoding never copies a body and never panics.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hmac::{Hmac, Mac};
@@ -10,37 +10,37 @@ use uuid::Uuid;
 use super::{Class, PeerId};
 use crate::secrets::Secrets;
 
-/// The version in the first byte of a frame of whole messages.
+/// The version in the first byte of a frame that contains only unsplit messages.
 pub const FRAME_VERSION: u8 = 1;
-/// The version of a frame with a kind of message that version 1 does not have.
+/// The version of a frame that contains a message kind not in version 1.
 pub(super) const PARTS_VERSION: u8 = 2;
 
 const HEADER_BYTES: usize = 48;
-/// What a message takes beside its body.
+/// Per-message overhead in addition to the body.
 pub(super) const MESSAGE_BYTES: usize = 13;
 const MAC_BYTES: usize = 32;
-/// What a frame takes beside its messages.
+/// Per-frame overhead in addition to the messages.
 pub(super) const FRAME_BYTES: usize = HEADER_BYTES + MAC_BYTES;
 const FLAG_MAC: u8 = 1;
 
-/// What a message is.
+/// The type of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing is expected back.
+    /// No response is expected.
     OneWay,
-    /// Its correlation id comes back in the answer.
+    /// A request, whose correlation id is echoed in the response.
     Request,
-    /// An answer.
+    /// A response.
     Response,
-    /// An answer that refuses, with a reason in UTF-8.
+    /// A response that refuses the request, with a UTF-8 reason.
     Refusal,
     /// Announces a message that follows in parts.
     Large,
-    /// A part of it.
+    /// A part of a large message.
     Part,
-    /// Asks to be told when the frame has come.
+    /// Requests an acknowledgement of the frame.
     Mark,
-    /// Tells it.
+    /// Acknowledges a mark.
     Taken,
 }
 
@@ -56,7 +56,7 @@ impl Kind {
         Kind::Taken,
     ];
 
-    /// The first version of a frame that may have it.
+    /// Returns the lowest frame version that supports this kind.
     fn version(self) -> u8 {
         match self {
             Kind::OneWay | Kind::Request | Kind::Response | Kind::Refusal => FRAME_VERSION,
@@ -64,7 +64,7 @@ impl Kind {
         }
     }
 
-    /// Reads the kind of a message in a frame of a version.
+    /// Decodes a message kind in a frame of the given version.
     pub(super) fn read(byte: u8, version: u8) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| *kind as u8 == byte && kind.version() <= version)
     }
@@ -73,23 +73,23 @@ impl Kind {
 /// One message of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// What it is.
+    /// The message type.
     pub kind: Kind,
-    /// The requester's number for a request and its answer; 0 for a one-way message; for the other kinds see
+    /// The requester's id for a request and its response; 0 for a one-way message. For the other kinds, see
     /// `docs/formats/wire.md`.
     pub correlation: u64,
-    /// Its bytes.
+    /// The message body.
     pub body: Bytes,
 }
 
 impl Message {
-    /// The bytes it takes in a frame.
+    /// Returns the encoded size of the message in a frame.
     pub fn size(&self) -> usize {
         MESSAGE_BYTES + self.body.len()
     }
 }
 
-/// Who sends to whom.
+/// The frame header, which identifies the sender and receiver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Header {
     /// The class of all messages of the frame.
@@ -100,34 +100,34 @@ pub struct Header {
     pub from: PeerId,
     /// The receiver.
     pub to: PeerId,
-    /// The sender's start.
+    /// The sender's epoch.
     pub epoch: u64,
 }
 
-/// A frame that was read.
+/// A decoded frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decoded {
-    /// Who sends to whom.
+    /// The frame header.
     pub header: Header,
-    /// In the order in which they were sent.
+    /// The messages, in the order in which they were sent.
     pub messages: Vec<Message>,
 }
 
 /// Why a frame cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// Not a frame: too short, lengths that do not fit, an unknown class, kind or flag.
-    #[error("not a frame")]
+    /// Not a valid frame: too short, inconsistent lengths, or an unknown class, kind or flag.
+    #[error("malformed frame")]
     Garbage,
     /// A version that this node does not know.
-    #[error("frame version {0}, known are 1 and 2")]
+    #[error("unsupported frame version {0}; supported versions are 1 and 2")]
     Version(u8),
     /// The MAC is missing, unexpected or wrong.
     #[error("the MAC is missing or wrong")]
     Mac,
 }
 
-/// Writes a frame, of the lowest version that has all kinds of its messages. The first secret signs it.
+/// Encodes a frame with the lowest version that supports all its messages, signed with the first secret.
 pub fn encode(header: &Header, messages: &[Message], secrets: &Secrets) -> Bytes {
     let secret = secrets.signing();
     let version = messages.iter().map(|message| message.kind.version()).max().unwrap_or(FRAME_VERSION);
@@ -155,11 +155,12 @@ pub fn encode(header: &Header, messages: &[Message], secrets: &Secrets) -> Bytes
     out.freeze()
 }
 
-/// Reads a frame. With secrets, one without a MAC by one of them is refused, before anything in it is
-/// looked at; without any, a frame that has a MAC is refused too: the nodes do not agree.
+/// Decodes a frame. If secrets are set, a frame without a valid MAC from one of them is rejected before its
+/// contents are parsed. If none are set, a frame with a MAC is rejected, because the nodes are configured
+/// differently.
 ///
 /// # Errors
-/// Anything that is not a frame of this version.
+/// Fails for anything that is not a valid frame of a supported version.
 pub fn decode(mut frame: Bytes, secrets: &Secrets) -> Result<Decoded, Malformed> {
     if frame.len() < HEADER_BYTES {
         return Err(Malformed::Garbage);
@@ -194,7 +195,7 @@ pub fn decode(mut frame: Bytes, secrets: &Secrets) -> Result<Decoded, Malformed>
     Ok(Decoded { header, messages })
 }
 
-/// Checks the MAC and cuts it off.
+/// Verifies and strips the MAC.
 fn check_mac(frame: &mut Bytes, secrets: &Secrets) -> Result<(), Malformed> {
     match (secrets.is_empty(), frame[2] & FLAG_MAC != 0) {
         (true, false) => Ok(()),
@@ -296,7 +297,7 @@ mod tests {
         assert_eq!(signed.len(), HEADER_BYTES + MAC_BYTES);
         assert_eq!(hex(&signed[..4]), "01010100");
         let tag = mac(SECRET, &signed[..HEADER_BYTES]).finalize().into_bytes();
-        assert_eq!(signed[HEADER_BYTES..], tag[..], "the key is all that the file has");
+        assert_eq!(signed[HEADER_BYTES..], tag[..], "the key is the entire file content");
     }
 
     #[test]

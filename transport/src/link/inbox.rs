@@ -1,4 +1,4 @@
-//! What arrives: frames to the handler and to the requests that wait, and presence.
+//! Inbound traffic: dispatches frames to the handler and to pending requests, and tracks presence.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -13,8 +13,8 @@ use super::{Class, Decoded, Header, Incoming, Kind, Malformed, Message, PeerId, 
 use crate::session::{Declaration, LivenessHandler, SampleHandler};
 use crate::{Error, Result, Session};
 
-/// Declares the inboxes, then watches for peers, then announces this node. What a peer reads comes before its
-/// presence, so that the first that is sent to it may have parts.
+/// Declares the inboxes, watches for peers, and then announces this node. The supported frame version is
+/// announced before the presence, so that even the first message to a peer can be sent in parts.
 pub(super) fn declare(inner: &Arc<Inner>, session: &dyn Session) -> Result<Vec<Box<dyn Declaration>>> {
     let options = &inner.options;
     let mut declarations = Vec::new();
@@ -101,18 +101,18 @@ impl Inner {
         }
     }
 
-    /// Takes a whole message.
+    /// Handles a complete message.
     fn take(self: &Arc<Self>, header: &Header, message: Message) {
         match message.kind {
             Kind::Response => self.pending.complete(header.from, message.correlation, Ok(message.body)),
             Kind::Refusal => self.refused(header.from, message),
             Kind::OneWay | Kind::Request => self.deliver(header, message),
-            // Never whole.
+            // These kinds are never complete messages.
             Kind::Large | Kind::Part | Kind::Mark | Kind::Taken => {}
         }
     }
 
-    /// A part of a message was lost: its caller gets an error now, and not at the deadline.
+    /// Handles a message that lost a part: the caller gets an error now instead of at the deadline.
     fn lose(self: &Arc<Self>, header: &Header, message: &Message) {
         self.counters.broken.fetch_add(1, Ordering::Relaxed);
         let reason = "a part of the message was lost";
@@ -129,10 +129,10 @@ impl Inner {
         }
     }
 
-    /// Tells the sender of a mark that it has come, before everything else.
+    /// Acknowledges a mark with the highest priority.
     fn answer_mark(&self, from: PeerId, number: u64) {
         let taken = Message { kind: Kind::Taken, correlation: number, body: Bytes::new() };
-        // Without an answer the sender goes on after a while.
+        // Without an acknowledgement, the sender continues after a timeout.
         let _ = self.post(from, Class::Control, Line::Answers, taken);
     }
 
@@ -164,8 +164,8 @@ impl Inner {
         self.pending.complete(from, message.correlation, Err(Error::Refused(reason)));
     }
 
-    /// A frame of another cluster: nothing in it is delivered; its requests are told so, and a
-    /// refusal of ours is taken, so that neither side waits for a deadline.
+    /// Handles a frame from another cluster. Nothing in it is delivered, but its requests are refused and its
+    /// refusals of our requests are processed, so that neither side waits for a deadline.
     fn refuse_foreign(self: &Arc<Self>, decoded: Decoded) {
         for message in decoded.messages {
             match message.kind {

@@ -1,4 +1,4 @@
-//! What the links, their inbox and the messages that came share.
+//! State shared by the links, their inbox and received messages.
 
 use std::fmt;
 use std::sync::atomic::Ordering;
@@ -55,7 +55,8 @@ impl Inner {
         self.lanes.post(to, class, line, message)
     }
 
-    /// A number that changes as long as a request or its answer move; `None` when neither is on its way.
+    /// Returns a number that changes while a request or its response makes progress, or `None` if neither is
+    /// in transit.
     pub(super) fn progress(&self, to: PeerId, flow: Flow, correlation: u64) -> Option<u64> {
         let answered = self.joiner.progress(to, correlation).map(|bytes| bytes as u64);
         answered.or_else(|| self.lanes.progress(to, flow, correlation))
@@ -65,25 +66,25 @@ impl Inner {
 /// A message from a peer.
 #[derive(Debug)]
 pub struct Incoming {
-    /// Who sent it.
+    /// The sender.
     pub from: PeerId,
-    /// The sender's start: differs after each restart of the peer.
+    /// The sender's epoch, which changes with each restart of the peer.
     pub epoch: u64,
-    /// The sender's cluster; nil before its bootstrap. Never another one than ours, when we have one.
+    /// The sender's cluster; nil before its bootstrap. Never a foreign cluster once ours is set.
     pub cluster: Uuid,
-    /// The class it came in; a reply takes the same.
+    /// The class of the message; a reply uses the same class.
     pub class: Class,
     /// The message.
     pub payload: Bytes,
-    /// How to answer; `None` for a one-way message.
+    /// The token for replying; `None` for a one-way message.
     pub reply: Option<ReplyToken>,
 }
 
 /// Called for each message, on the session's receiving thread: it must not block.
 pub type IncomingHandler = Arc<dyn Fn(Incoming) + Send + Sync>;
 
-/// Answers one request. Dropped unanswered, it refuses, so that the requester need not wait for its
-/// deadline. Never blocks; an answer that finds its queue full is lost and counted.
+/// Replies to one request. Dropping it without a reply refuses the request, so that the requester need not
+/// wait for its deadline. Never blocks; if the queue is full, the reply is dropped and counted.
 #[derive(Debug)]
 pub struct ReplyToken {
     pub(super) inner: Arc<Inner>,
@@ -94,12 +95,12 @@ pub struct ReplyToken {
 }
 
 impl ReplyToken {
-    /// Answers.
+    /// Sends the response.
     pub fn send(mut self, body: Bytes) {
         self.answer(Kind::Response, body);
     }
 
-    /// Refuses: the requester gets [`Error::Refused`] with the reason.
+    /// Refuses the request: the requester gets [`Error::Refused`] with the reason.
     pub fn refuse(mut self, reason: String) {
         self.answer(Kind::Refusal, Bytes::from(reason));
     }

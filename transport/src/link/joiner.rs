@@ -1,5 +1,5 @@
-//! Puts large messages together again from their parts. One of which a part is missing, or comes twice or out of its
-//! place, is dropped whole.
+//! Reassembles large messages from their parts. If a part is missing, duplicated or out of order, the entire
+//! message is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -10,24 +10,24 @@ use super::frame::{FRAME_VERSION, MESSAGE_BYTES};
 use super::{Class, Header, Kind, Message, PeerId};
 use crate::unpoisoned::Unpoisoned;
 
-/// What a part led to.
+/// The result of adding a part.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Joined {
-    /// More are to come, or nothing is known of its message.
+    /// More parts are expected, or the message is unknown.
     Nothing,
     /// The message is complete.
     Whole(Message),
-    /// Its message cannot be completed any more: what it was, without its bytes.
+    /// The message can no longer be completed; it is returned without its body.
     Broken(Message),
 }
 
-/// The messages that are on their way to this node in parts.
+/// The large messages that are being reassembled on this node.
 #[derive(Debug)]
 pub(super) struct Joiner {
     open: Mutex<BTreeMap<MessageId, Joining>>,
-    /// How large one may be.
+    /// Maximum size of one message.
     message_bytes: usize,
-    /// How large those of one sender may be together.
+    /// Maximum total size of one sender's messages.
     sender_bytes: usize,
 }
 
@@ -62,8 +62,8 @@ impl Joiner {
         self.open.lock().unpoisoned()
     }
 
-    /// A message is announced. What else its sender left unfinished gives way when it is too much: an honest sender has
-    /// no more under way than its queues hold.
+    /// Handles the announcement of a message. Evicts the sender's other unfinished messages if they exceed
+    /// the limit; a well-behaved sender never has more in flight than its queues hold.
     pub(super) fn begin(&self, header: &Header, number: u64, mut head: Bytes) {
         let Ok(number) = u32::try_from(number) else { return };
         if head.len() != MESSAGE_BYTES {
@@ -85,14 +85,14 @@ impl Joiner {
                 _ => break,
             }
         }
-        // Memory is taken by the kernel as the bytes come.
+        // The kernel commits the memory only as the bytes arrive.
         let bytes = BytesMut::with_capacity(length);
         open.insert(MessageId::new(header, number), Joining { kind, correlation, length, bytes });
     }
 
-    /// A part came: `place` is the number of its message and its offset.
+    /// Adds a part; `place` encodes the message number and the offset.
     pub(super) fn part(&self, header: &Header, place: u64, bytes: &Bytes) -> Joined {
-        let number = u32::try_from(place >> 32).expect("half of it is left");
+        let number = u32::try_from(place >> 32).expect("the upper half of a u64 fits in a u32");
         let (id, offset) = (MessageId::new(header, number), (place & u64::from(u32::MAX)) as usize);
         let mut open = self.lock();
         let Some(joining) = open.get_mut(&id) else { return Joined::Nothing };
@@ -113,7 +113,7 @@ impl Joiner {
         }
     }
 
-    /// How much of an answer has come.
+    /// Returns how many bytes of a response have arrived.
     pub(super) fn progress(&self, from: PeerId, correlation: u64) -> Option<usize> {
         let open = self.lock();
         let answer = open.iter().find(|(id, joining)| {
@@ -122,7 +122,7 @@ impl Joiner {
         answer.map(|(_, joining)| joining.bytes.len())
     }
 
-    /// Nothing more comes from this start of a peer.
+    /// Discards the unfinished messages from this epoch of a peer.
     pub(super) fn forget(&self, from: PeerId, epoch: u64) {
         self.lock().retain(|id, _| (id.from, id.epoch) != (from, epoch));
     }
@@ -145,7 +145,7 @@ mod tests {
         Message { kind: Kind::Request, correlation, body }
     }
 
-    /// What goes over the link for messages of flows of their own.
+    /// Returns what is sent over the link when each message has its own flow.
     fn sent(messages: &[Message], room: usize) -> Vec<Message> {
         let mut queue = Queue::default();
         for message in messages {

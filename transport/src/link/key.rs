@@ -20,32 +20,33 @@ fn key(text: String) -> Result<KeyExpr<'static>> {
         .map_err(|error| Error::InvalidKey { key: text, reason: error.to_string() })
 }
 
-/// Where a node takes messages of a class.
+/// Returns the key on which a node receives messages of a class.
 pub(super) fn inbox(cluster: &str, to: PeerId, class: Class) -> Result<KeyExpr<'static>> {
     key(format!("@odgm/{cluster}/link/{to}/{}", class.chunk()))
 }
 
-/// The presence of this start of this node.
+/// Returns the presence key for this epoch of this node.
 pub(super) fn presence(options: &LinkOptions) -> Result<KeyExpr<'static>> {
     key(format!("@odgm/{}/node/{}/{}/{:x}", options.cluster, options.me, options.name, options.epoch))
 }
 
-/// The presence of every node.
+/// Returns the key expression that matches the presence of every node.
 pub(super) fn presences(cluster: &str) -> Result<KeyExpr<'static>> {
     key(format!("@odgm/{cluster}/node/*/*/*"))
 }
 
-/// What this start of this node reads: frames up to a version.
+/// Returns the key that announces the highest frame version that this epoch of this node reads.
 pub(super) fn frames(options: &LinkOptions, version: u8) -> Result<KeyExpr<'static>> {
     key(format!("@odgm/{}/frames/{}/{:x}/{version}", options.cluster, options.me, options.epoch))
 }
 
-/// What every node reads. One that is not here reads version 1.
+/// Returns the key expression that matches all frame version announcements. A node without one reads version
+/// 1.
 pub(super) fn all_frames(cluster: &str) -> Result<KeyExpr<'static>> {
     key(format!("@odgm/{cluster}/frames/*/*/*"))
 }
 
-/// Reads what a node reads: the node, its epoch, the version.
+/// Parses a frame version announcement into the node, its epoch and the version.
 pub(super) fn parse_frames(key: &str) -> Option<(PeerId, u64, u8)> {
     let mut chunks = key.rsplit('/');
     let version = chunks.next()?.parse().ok()?;
@@ -54,7 +55,7 @@ pub(super) fn parse_frames(key: &str) -> Option<(PeerId, u64, u8)> {
     (chunks.next()? == "frames").then_some((PeerId(id), epoch, version))
 }
 
-/// Reads a presence: the node, its name, its epoch.
+/// Parses a presence key into the node, its name and its epoch.
 pub(super) fn parse_presence(key: &str) -> Option<(PeerId, &str, u64)> {
     let mut chunks = key.rsplit('/');
     let epoch = u64::from_str_radix(chunks.next()?, 16).ok()?;

@@ -1,4 +1,4 @@
-//! All senders of a node: for each peer one for control, and one for log and bulk.
+//! The senders of a node. Each peer has one for control, and one for log and bulk.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{self, Receiver, TryRecvError};
@@ -23,7 +23,7 @@ pub(super) struct Lanes {
     timer: Arc<dyn Timer>,
     shared: Arc<Shared>,
     open: Mutex<BTreeMap<(PeerId, Lane), Arc<Outbox>>>,
-    /// One for each sender that the session may block. It is disconnected when that has ended.
+    /// One channel per sender that the session may block; it disconnects when the sender finishes.
     running: Mutex<Vec<Receiver<()>>>,
 }
 
@@ -57,14 +57,14 @@ impl Lanes {
         self.outbox(to, Lane::of(class))?.push(class, line, message, self.shared.queue_bytes)
     }
 
-    /// The peer has received a mark.
+    /// Handles a peer's acknowledgement of a mark.
     pub(super) fn taken(&self, by: PeerId, number: u64) {
         if let Some(outbox) = self.opened(by, Lane::Data) {
             outbox.taken(number, self.timer.now());
         }
     }
 
-    /// A number that changes with what is sent, as long as a request waits here.
+    /// While a request is queued here, returns a number that changes with each frame sent.
     pub(super) fn progress(&self, to: PeerId, flow: Flow, correlation: u64) -> Option<u64> {
         let outbox = self.opened(to, Lane::of(flow.class))?;
         let state = outbox.lock();
@@ -72,7 +72,7 @@ impl Lanes {
         waits.then_some(u64::from(state.frames))
     }
 
-    /// Takes back a request, as far as it was not sent.
+    /// Withdraws the unsent portion of a request.
     pub(super) fn forget(&self, to: PeerId, flow: Flow, correlation: u64) {
         if let Some(outbox) = self.opened(to, Lane::of(flow.class)) {
             outbox.lock().queues[flow.class as usize].forget(Line::Flow(flow.number), correlation);
@@ -120,7 +120,7 @@ impl Lanes {
                 sender.run_thread();
                 drop(runs);
             });
-            started.map_err(|error| Error::Session(format!("no thread for a link: {error}")))?;
+            started.map_err(|error| Error::Session(format!("failed to start link thread: {error}")))?;
         }
         let mut running = self.running.lock().unpoisoned();
         running.retain(|sender| sender.try_recv() == Err(TryRecvError::Empty));
@@ -128,7 +128,7 @@ impl Lanes {
         Ok(())
     }
 
-    /// Forgets what waits for a peer and ends its senders.
+    /// Discards the messages queued for a peer and stops its senders.
     pub(super) fn close(&self, to: PeerId) {
         let mut open = self.open.lock().unpoisoned();
         for lane in [Lane::Control, Lane::Data] {
@@ -143,7 +143,7 @@ impl Lanes {
         open.values().for_each(|outbox| outbox.close());
     }
 
-    /// Waits for the senders that were closed.
+    /// Waits for closed senders to finish.
     pub(super) fn join(&self) {
         let running = std::mem::take(&mut *self.running.lock().unpoisoned());
         for sender in running {

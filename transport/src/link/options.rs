@@ -4,7 +4,7 @@ use super::PeerId;
 use crate::secrets::Secrets;
 use crate::{Error, Result, keyexpr};
 
-/// How the links of one node are opened.
+/// Options for opening the links of one node.
 #[derive(Clone)]
 pub struct LinkOptions {
     /// The name of the cluster: one chunk of a key expression.
@@ -13,24 +13,24 @@ pub struct LinkOptions {
     pub me: PeerId,
     /// The name of this node, shown to its peers: one chunk of a key expression.
     pub name: String,
-    /// Tells this start of the node from every other one: a random number.
+    /// A random number that distinguishes this start of the node from all others.
     pub epoch: u64,
-    /// The secrets of the cluster; with any, frames without a MAC by one of them are refused.
+    /// The cluster secrets. If any are set, frames without a valid MAC from one of them are rejected.
     pub secrets: Secrets,
-    /// How many bytes may wait per peer and class; one message always fits an empty queue, and small ones have as much
-    /// room again.
+    /// Maximum queued bytes per peer and class. One message always fits in an empty queue, and small messages
+    /// may use twice this limit.
     pub queue_bytes: usize,
-    /// How many bytes of waiting messages go into one frame at most, fewer on a slow link; a larger message travels in
-    /// parts.
+    /// Maximum bytes of queued messages per frame, reduced on a slow link. A larger message is sent in parts.
     pub frame_bytes: usize,
-    /// The largest message.
+    /// Maximum message size.
     pub max_message_bytes: usize,
-    /// How many requests may be under way.
+    /// Maximum number of requests in flight.
     pub max_pending: usize,
 }
 
 impl LinkOptions {
-    /// The defaults: 64 MiB queues, 256 KiB frames, messages to 48 MiB, 65,536 requests, no secrets.
+    /// Returns the defaults: 64 MiB queues, 256 KiB frames, messages up to 48 MiB, 65,536 requests, no
+    /// secrets.
     pub fn new(cluster: impl Into<String>, me: PeerId, name: impl Into<String>, epoch: u64) -> Self {
         LinkOptions {
             cluster: cluster.into(),
@@ -45,12 +45,12 @@ impl LinkOptions {
         }
     }
 
-    /// Refuses names that are no chunk, and sizes of zero.
+    /// Rejects names that are not a single key expression chunk, and sizes of zero.
     pub fn validate(&self) -> Result<()> {
         for (what, chunk) in [("cluster", &self.cluster), ("name", &self.name)] {
             let one = !chunk.contains('/') && !chunk.contains('*') && !chunk.starts_with('@');
             if !one || keyexpr::new(chunk.as_str()).is_err() {
-                let reason = format!("the {what} of a link is one chunk without wildcards");
+                let reason = format!("the {what} of a link must be a single chunk without wildcards");
                 return Err(Error::InvalidKey { key: chunk.clone(), reason });
             }
         }
@@ -61,7 +61,7 @@ impl LinkOptions {
             ("max_pending", self.max_pending),
         ] {
             if size == 0 {
-                return Err(Error::Configuration(format!("{what} of the links is 0")));
+                return Err(Error::Configuration(format!("link option {what} must not be 0")));
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! What waits to be sent to a peer: a bounded queue for each class, and whose turn it is.
+//! Outgoing messages for a peer: a bounded queue per class, and the scheduling between classes.
 
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
@@ -13,15 +13,15 @@ use super::{Class, Kind, Message, PeerId};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Every such frame is one of bulk while the others are full of log entries.
+/// Every fourth frame carries bulk traffic while log entries are also queued.
 const BULK_TURN: u32 = 4;
 
 /// The classes of one sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
-    /// Never waits for anything else.
+    /// Control messages, which never wait for other classes.
     Control,
-    /// Log and bulk: shares one window.
+    /// Log and bulk messages, which share one window.
     Data,
 }
 
@@ -45,15 +45,15 @@ pub(super) struct Outbox {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    /// By class.
+    /// Indexed by class.
     pub(super) queues: [Queue; 3],
-    /// Of [`Lane::Data`].
+    /// The send window of [`Lane::Data`].
     window: Window,
-    /// Frames that were sent.
+    /// Number of frames sent.
     pub(super) frames: u32,
-    /// The sender waits for the window, not for messages.
+    /// The sender is waiting for the window rather than for messages.
     held: bool,
-    /// The sender waits for messages, and was not woken yet.
+    /// The sender is waiting for messages and has not been woken yet.
     rests: bool,
     closed: bool,
 }
@@ -62,9 +62,9 @@ pub(super) struct State {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Send(Class, Vec<Message>),
-    /// Until something is queued.
+    /// Wait until a message is queued.
     Rest,
-    /// Until what is under way has come, for so long at most.
+    /// Wait for an acknowledgement of the data in flight, at most this long.
     Hold(Duration),
     End,
 }
@@ -117,7 +117,8 @@ impl Outbox {
 }
 
 impl State {
-    /// What goes next to a peer that reads parts, or none; `frame_bytes` is the most for one frame.
+    /// Returns the sender's next step. `parts` is whether the peer supports messages in parts, and
+    /// `frame_bytes` is the maximum frame size.
     pub(super) fn next(&mut self, lane: Lane, parts: bool, frame_bytes: usize, now: Duration) -> Step {
         self.held = false;
         if self.closed {
@@ -147,7 +148,7 @@ impl State {
         Step::Send(class, messages)
     }
 
-    /// Whose turn it is: the first class that has some, and now and then the one behind it.
+    /// Picks the next class: the first with queued messages, or periodically the one after it.
     fn class(&self) -> Option<Class> {
         let mut waiting = Class::ALL.into_iter().filter(|class| !self.queues[*class as usize].is_empty());
         let first = waiting.next()?;

@@ -1,4 +1,4 @@
-//! The peers that are present, and the frame versions that they read, by liveliness tokens.
+//! Tracks the present peers and their supported frame versions through liveliness tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
@@ -8,15 +8,15 @@ use tokio::sync::watch;
 use super::PeerId;
 use crate::unpoisoned::Unpoisoned;
 
-/// The present starts of each peer, the newest last: a restarted node may be seen before its
-/// predecessor is given up.
+/// The present epochs of each peer, newest last. A restarted node may appear before its predecessor times
+/// out.
 type Present = BTreeMap<PeerId, Vec<(u64, String)>>;
 
 #[derive(Debug)]
 pub(super) struct Peers {
     present: Mutex<Present>,
-    /// Every start of a peer that ever said that it reads parts: as a process it always will, and it may come back after
-    /// a cut network.
+    /// Every peer epoch that has announced support for parts. Support never changes for a process, which may
+    /// reappear after a network partition.
     parts: Mutex<BTreeSet<(PeerId, u64)>>,
     names: watch::Sender<BTreeMap<PeerId, String>>,
 }
@@ -36,7 +36,7 @@ impl Peers {
         self.present.lock().unpoisoned()
     }
 
-    /// The newest start of a peer; `None` when it is not present.
+    /// Returns the newest epoch of a peer, or `None` if the peer is not present.
     pub(super) fn epoch(&self, peer: PeerId) -> Option<u64> {
         self.lock().get(&peer).and_then(|starts| starts.last()).map(|(epoch, _)| *epoch)
     }
@@ -45,12 +45,12 @@ impl Peers {
         self.lock().get(&peer).is_some_and(|starts| starts.iter().any(|start| start.0 == epoch))
     }
 
-    /// This start of a peer reads messages in parts.
+    /// Records that this epoch of a peer supports messages in parts.
     pub(super) fn note_parts(&self, peer: PeerId, epoch: u64) {
         self.parts.lock().unpoisoned().insert((peer, epoch));
     }
 
-    /// Whether the newest start of a peer reads messages in parts.
+    /// Returns whether the newest epoch of a peer supports messages in parts.
     pub(super) fn reads_parts(&self, peer: PeerId) -> bool {
         let Some(epoch) = self.epoch(peer) else { return false };
         self.parts.lock().unpoisoned().contains(&(peer, epoch))
@@ -69,7 +69,7 @@ impl Peers {
         self.publish(&present);
     }
 
-    /// Whether no start of the peer is left.
+    /// Removes an epoch of a peer and returns whether none is left.
     pub(super) fn vanished(&self, peer: PeerId, epoch: u64) -> bool {
         let mut present = self.lock();
         let Some(starts) = present.get_mut(&peer) else { return true };
@@ -88,7 +88,7 @@ impl Peers {
         self.publish(&present);
     }
 
-    /// Under the lock, so that observers see the changes in order.
+    /// Called under the lock, so that observers see the changes in order.
     fn publish(&self, present: &Present) {
         let names: BTreeMap<PeerId, String> = present
             .iter()

@@ -1,4 +1,4 @@
-//! The table of the requests that wait for an answer: bounded, each with its peer's start.
+//! The bounded table of requests awaiting a response, each with its peer's epoch.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -16,7 +16,7 @@ pub(super) struct Pending {
     limit: usize,
 }
 
-/// Ordered, so that what fails together fails in the same order in each run of a simulation.
+/// Ordered, so that requests that fail together do so in the same order in every simulation run.
 #[derive(Debug)]
 struct Table {
     next: u64,
@@ -31,8 +31,8 @@ struct Request {
 }
 
 impl Pending {
-    /// Correlation ids count up from the node's epoch, so that an answer to a request of an earlier
-    /// start finds nothing.
+    /// Correlation ids count up from the node's epoch, so that a response to a request from an earlier start
+    /// matches nothing.
     pub(super) fn new(epoch: u64, limit: usize) -> Self {
         Pending { table: Mutex::new(Table { next: epoch, requests: BTreeMap::new() }), limit }
     }
@@ -41,7 +41,7 @@ impl Pending {
         self.table.lock().unpoisoned()
     }
 
-    /// Expects an answer: under which number, and where it comes out.
+    /// Registers a request; returns its correlation id and the receiver for its response.
     pub(super) fn register(&self, to: PeerId, epoch: u64) -> Result<(u64, oneshot::Receiver<Result<Bytes>>)> {
         let (sender, answer) = oneshot::channel();
         let mut table = self.lock();
@@ -54,23 +54,23 @@ impl Pending {
         Ok((correlation, answer))
     }
 
-    /// Expects an answer no longer; says whether it had not come.
+    /// Unregisters a request; returns whether it was still pending.
     pub(super) fn forget(&self, correlation: u64) -> bool {
         self.lock().requests.remove(&correlation).is_some()
     }
 
-    /// Answers a request of ours, when the answer comes from the peer that was asked.
+    /// Completes one of our requests, if the response comes from the peer it was sent to.
     pub(super) fn complete(&self, from: PeerId, correlation: u64, answer: Result<Bytes>) {
         let mut table = self.lock();
         if table.requests.get(&correlation).is_some_and(|request| request.to == from) {
-            let request = table.requests.remove(&correlation).expect("it was there under this lock");
+            let request = table.requests.remove(&correlation).expect("the request was found under this lock");
             drop(table);
-            // The requester may have gone.
+            // The requester may have been dropped.
             let _ = request.answer.send(answer);
         }
     }
 
-    /// Fails what waits for a start of a peer whose presence has ended.
+    /// Fails the requests to a peer epoch whose presence has ended.
     pub(super) fn fail(&self, to: PeerId, epoch: u64) {
         self.fail_where(|request| request.to == to && request.epoch == epoch);
     }

@@ -1,5 +1,5 @@
-//! What waits for a peer in one class: a line for each flow, served in turns, so that a large message holds up its own
-//! flow only.
+//! The send queue for one peer and class. Each flow has its own line, and lines are served round-robin, so a
+//! large message delays only its own flow.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -10,45 +10,45 @@ use super::window::{FRAMES, LEAST_BYTES};
 use super::{Kind, Message};
 use crate::{Error, Result};
 
-/// Bytes of a line that go into a frame before it is another one's turn.
+/// Bytes taken from one line before moving on to the next.
 const SHARE: usize = 4096;
 
-/// The largest message that is never cut, and that finds room beside a large one.
+/// Size of the largest message that is never split and can still be queued alongside a large one.
 pub(super) const SMALL: usize = LEAST_BYTES / FRAMES - FRAME_BYTES;
 
-/// What keeps an order of its own.
+/// An independently ordered sequence of messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Line {
-    /// What is sent in a flow.
+    /// The messages of a flow.
     Flow(u64),
-    /// Small answers.
+    /// Small responses.
     Answers,
-    /// A large answer, by its correlation id.
+    /// A large response, by its correlation id.
     Answer(u64),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// Those in which something waits.
+    /// The non-empty lines.
     lines: HashMap<Line, VecDeque<Waiting>>,
-    /// Whose turn it is.
+    /// The round-robin order of the lines.
     turns: VecDeque<Line>,
     bytes: usize,
-    /// The number of the last message that was cut.
+    /// The number of the last message that was split.
     last: u32,
 }
 
 #[derive(Debug)]
 struct Waiting {
     message: Message,
-    /// Once its first part was sent.
+    /// Set once the first part has been sent.
     cut: Option<Cut>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Cut {
     number: u32,
-    /// Bytes of it that were sent.
+    /// Bytes sent so far.
     sent: usize,
 }
 
@@ -57,11 +57,11 @@ impl Queue {
         self.turns.is_empty()
     }
 
-    /// Queues a message behind those of its line.
+    /// Queues a message at the end of its line.
     ///
     /// # Errors
-    /// [`Error::Full`] for what does not fit beside what waits; small messages have as much room again, so that
-    /// a large one does not have them refused.
+    /// [`Error::Full`] if the message does not fit in the queue. Small messages may use twice the limit, so
+    /// that a large message does not cause them to be rejected.
     pub(super) fn push(&mut self, line: Line, message: Message, limit: usize) -> Result<()> {
         let size = message.size();
         let limit = if size <= SMALL { limit.saturating_mul(2) } else { limit };
@@ -77,19 +77,19 @@ impl Queue {
         Ok(())
     }
 
-    /// The messages of the next frame: as many as fit `room`, at least one when there is any. What is larger goes in
-    /// parts, or, to a peer that reads none, alone.
+    /// Returns the messages for the next frame: as many as fit in `room`, but at least one if any is queued.
+    /// A larger message is split into parts, or sent alone if the peer does not support parts.
     pub(super) fn take(&mut self, room: usize, parts: bool) -> Vec<Message> {
         let (mut taken, mut left) = (Vec::new(), room);
         while let Some(line) = self.turns.front().copied() {
-            let waiting = self.lines.get_mut(&line).expect("a line has its turn while something waits in it");
+            let waiting = self.lines.get_mut(&line).expect("only non-empty lines are scheduled");
             let mut given = 0;
             while given < SHARE
                 && let Some(first) = waiting.front_mut()
             {
                 let size = first.message.size();
                 if parts && (first.cut.is_some() || size > room) {
-                    // Too little for a part: the next frame begins with it.
+                    // Too little space for a part; the next frame starts with it.
                     if left < room / 2 {
                         return taken;
                     }
@@ -110,7 +110,8 @@ impl Queue {
                     left = left.saturating_sub(size);
                     given += size;
                 }
-                // The rest of one that was cut for an earlier start of the peer is of no use to one that reads no parts.
+                // The remainder of a message that was split for an earlier epoch of the peer is dropped if
+                // the peer no longer supports parts.
                 self.bytes -= size;
             }
             self.turns.pop_front();
@@ -123,18 +124,18 @@ impl Queue {
         taken
     }
 
-    /// Whether a request waits here, or a part of it.
+    /// Returns whether a request, or part of it, is still queued.
     pub(super) fn has(&self, line: Line, correlation: u64) -> bool {
         self.lines.get(&line).is_some_and(|waiting| waiting.iter().any(|one| one.asks(correlation)))
     }
 
-    /// Takes back a request, as far as it was not sent.
+    /// Withdraws the unsent portion of a request.
     pub(super) fn forget(&mut self, line: Line, correlation: u64) {
         let Some(waiting) = self.lines.get_mut(&line) else { return };
         let Some(at) = waiting.iter().position(|one| one.asks(correlation)) else { return };
         self.bytes -= waiting[at].message.size();
         if let Some(cut) = waiting[at].cut.take() {
-            // One that does not fit lets the receiver drop the others.
+            // Send an invalid part, so that the receiver drops the earlier ones.
             waiting[at].message = part(cut.number, waiting[at].message.body.len(), Bytes::new());
             self.bytes += waiting[at].message.size();
             return;
@@ -153,7 +154,7 @@ impl Waiting {
     }
 }
 
-/// Adds the next part of a message, and before the first one its announcement; gives what they take.
+/// Adds the next part of a message, preceded by the announcement if it is the first. Returns the bytes used.
 fn next_part(message: &Message, cut: &mut Cut, room: usize, taken: &mut Vec<Message>) -> usize {
     let mut size = MESSAGE_BYTES;
     if cut.sent == 0 {

@@ -1,5 +1,5 @@
-//! Sends what waits for a peer, in frames. zenoh may block a sender. So it is a task only where tasks may block, or the
-//! session never does; else it is a thread.
+//! Sends the queued messages for a peer in frames. zenoh may block a sender, so the sender runs as a task
+//! only if tasks may block or the session never blocks; otherwise it runs on its own thread.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -17,7 +17,7 @@ use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result, Session};
 
-/// What every sender reads.
+/// State shared by all senders.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) me: PeerId,
@@ -38,12 +38,12 @@ pub(super) struct Sender {
     pub(super) shared: Arc<Shared>,
     pub(super) lane: Lane,
     pub(super) outbox: Arc<Outbox>,
-    /// By class, declared with the first message.
+    /// Indexed by class; each is declared with its first message.
     pub(super) publishers: [Option<Box<dyn Publisher>>; 3],
 }
 
 impl Sender {
-    /// What to do next, with the state that says so: nothing is queued in between.
+    /// Returns the next step together with the state lock, so that nothing can be queued in between.
     fn next<'a>(&self, outbox: &'a Outbox) -> (Step, MutexGuard<'a, State>) {
         let parts = self.lane == Lane::Data && self.shared.peers.reads_parts(outbox.to);
         let now = self.timer.now();
@@ -104,7 +104,7 @@ impl Sender {
             }
             Err(error) => {
                 counters.send_failures.fetch_add(1, Ordering::Relaxed);
-                tracing::debug!(to = %self.outbox.to, %error, "a frame was not sent");
+                tracing::debug!(to = %self.outbox.to, %error, "failed to send frame");
             }
         }
     }

@@ -1,31 +1,31 @@
-//! What the links have counted.
+//! Link statistics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What the links have counted since they were opened.
+/// Counters since the links were opened.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LinkStats {
     /// Frames sent.
     pub frames_sent: u64,
-    /// Messages in them.
+    /// Messages sent.
     pub messages_sent: u64,
-    /// Bytes in them.
+    /// Bytes sent.
     pub bytes_sent: u64,
     /// Frames received and accepted.
     pub frames_received: u64,
-    /// Frames that could not be read, or were not for this node.
+    /// Frames that could not be decoded or were not addressed to this node.
     pub malformed: u64,
-    /// Frames without the right MAC.
+    /// Frames without a valid MAC.
     pub unauthentic: u64,
-    /// Frames of another cluster.
+    /// Frames from another cluster.
     pub foreign: u64,
-    /// Frames that zenoh did not take.
+    /// Frames that zenoh rejected.
     pub send_failures: u64,
-    /// Replies that found their queue full or their peer gone.
+    /// Replies dropped because the queue was full or the peer was gone.
     pub replies_lost: u64,
-    /// Messages that came before a handler was set.
+    /// Messages that arrived before a handler was set.
     pub unserved: u64,
-    /// Large messages that were dropped because a part was missing, or their sender gave them up.
+    /// Large messages dropped because a part was missing or the sender abandoned them.
     pub broken: u64,
 }
 

@@ -1,4 +1,4 @@
-//! A request that waits for its answer.
+//! A request awaiting its response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::queue::SMALL;
 use crate::timer::Timer;
 use crate::{Error, Result};
 
-/// How often within its time a request is looked after. The peer has its whole time from the last look at which the
-/// request was still on its way, and not only what sending it left of it.
+/// Number of progress checks per timeout. The peer gets the full timeout from the last check at which the
+/// request was still in transit, not just the time left over after sending.
 const LOOKS: u32 = 4;
 
-/// A request that waits; forgotten when dropped.
+/// A pending request; cancelled when dropped.
 #[derive(Debug)]
 pub(super) struct Waiting {
     inner: Arc<Inner>,
@@ -25,12 +25,12 @@ pub(super) struct Waiting {
     answer: oneshot::Receiver<Result<Bytes>>,
     to: PeerId,
     flow: Flow,
-    /// It takes time to send.
+    /// The request is large enough to take time to send.
     large: bool,
 }
 
 impl Waiting {
-    /// Expects the answer to a request of so many bytes.
+    /// Registers a pending request of `bytes` bytes.
     pub(super) fn register(
         inner: &Arc<Inner>,
         to: PeerId,
@@ -46,7 +46,8 @@ impl Waiting {
         self.correlation
     }
 
-    /// Waits for the answer. As long as the request or its answer are on their way and move, the time begins anew.
+    /// Waits for the response. The timeout restarts as long as the request or response is in transit and
+    /// makes progress.
     pub(super) async fn wait(mut self, timer: &dyn Timer, timeout: Duration) -> Result<Bytes> {
         let (mut last, mut idle) = (None, 0);
         while idle < LOOKS {

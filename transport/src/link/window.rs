@@ -1,8 +1,10 @@
-//! The window: how many bytes may be under way to a peer, so that a heartbeat never waits long behind them.
+//! The send window, which limits the bytes in flight to a peer so that a heartbeat never waits long behind
+//! them.
 //!
-//! Bytes that zenoh has can't be overtaken any more: they wait in zenoh's queue, in the sockets and in every router on the
-//! way, and the next heartbeat waits behind them. So the sender puts marks between its frames, the receiver acknowledges each
-//! mark at once, and the sender sends no more than the link lately carried within [`WAIT`].
+//! Bytes handed to zenoh can no longer be overtaken: they wait in zenoh's queue, in the sockets and in every
+//! router on the path, and the next heartbeat waits behind them. The sender therefore inserts marks between
+//! its frames, the receiver acknowledges each mark immediately, and the sender sends no more than the link
+//! recently carried within [`WAIT`].
 
 #[cfg(test)]
 mod model;
@@ -10,80 +12,81 @@ mod model;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// The slowest link between two nodes on which a cluster works, in bytes per second: 10 Mbit/s.
+/// The minimum supported bandwidth between two nodes, in bytes per second: 10 Mbit/s.
 pub const LEAST_RATE: u64 = 10_000_000 / 8;
 
-/// How long a heartbeat may wait behind what was sent before it. It has one interval for its way there and back, 100 ms
-/// unless configured, and on both ways something may be under way.
+/// How long a heartbeat may wait behind earlier data. Its round trip must fit in one interval (100 ms by
+/// default), and data may be in flight in both directions.
 const WAIT: Duration = Duration::from_millis(20);
 
-/// Bytes that may always be under way: what the slowest link carries within [`WAIT`].
+/// Minimum window size: the bytes that the slowest link carries within [`WAIT`].
 pub(super) const LEAST_BYTES: usize = (LEAST_RATE as usize * WAIT.as_millis() as usize) / 1000;
 
-/// A window holds so many full frames: while one is answered, the others keep the link busy.
+/// Number of full frames per window. While one is being acknowledged, the others keep the link busy.
 pub(super) const FRAMES: usize = 4;
 
-/// Bytes that may wait on the way, however fast the link was: when it suddenly is as slow as can be, they delay
-/// heartbeats by 0.3 s, and no election starts within 0.4 s.
+/// Maximum bytes queued along the path, however fast the link was. If the link suddenly drops to the minimum
+/// rate, they delay heartbeats by 0.3 s, and no election starts within 0.4 s.
 const MOST_WAITING: f64 = 393_216.0;
 
-/// For how long a measured rate counts, at least; at most twice as long. On a busy machine an answer is often late though the
-/// link is as fast as before.
+/// Minimum time that a measured rate is remembered; the maximum is twice this. On a busy machine,
+/// acknowledgements are often late even though the link is as fast as before.
 const MEMORY: Duration = Duration::from_millis(500);
 
-/// The part of one answer in [`Window::late`].
+/// Weight of one acknowledgement in the moving average [`Window::late`].
 const SHARE: f64 = 0.125;
 
-/// After how long without an answer a mark was lost, with its connection.
+/// Time without an acknowledgement after which a mark is considered lost with its connection.
 const LOST: Duration = Duration::from_millis(500);
 
-/// How long bytes may take over the slowest link that is served, when other messages take a half of it.
+/// Returns the transfer time of `bytes` over the slowest supported link when other messages use half of it.
 pub fn longest_way(bytes: usize) -> Duration {
     Duration::from_secs_f64(2.0 * bytes as f64 / LEAST_RATE as f64)
 }
 
-/// What is under way to one peer. Times come from one monotone clock.
+/// The data in flight to one peer. All times come from one monotonic clock.
 #[derive(Debug)]
 pub(super) struct Window {
-    /// Bytes that may be under way.
+    /// Maximum bytes in flight.
     size: usize,
     sent: Sent,
     taken: Taken,
-    /// Up to where the last mark reaches.
+    /// Byte position of the last mark.
     marked: u64,
-    /// Marks that were not answered, the oldest first.
+    /// Unacknowledged marks, oldest first.
     marks: VecDeque<Mark>,
-    /// The shortest time that an answer ever took: the way without any waiting.
+    /// The shortest round-trip time observed, i.e. without any queueing.
     shortest: Duration,
-    /// How much longer answers take lately, in seconds, for which what is under way is no reason: the machines are busy.
+    /// Recent extra delay of acknowledgements in seconds that is caused by busy machines rather than by the
+    /// data in flight.
     late: f64,
-    /// The highest rates since [`Window::turned`], and in the time before it, in bytes per second.
+    /// The highest rates since [`Window::turned`] and in the preceding period, in bytes per second.
     rates: [f64; 2],
     turned: Duration,
 }
 
-/// All bytes that were sent, and when the last of them.
+/// Total bytes sent, and the time of the last send.
 #[derive(Debug, Clone, Copy, Default)]
 struct Sent {
     bytes: u64,
     at: Duration,
 }
 
-/// How many bytes have come, as far as is known.
+/// Total bytes known to have arrived.
 #[derive(Debug, Clone, Copy, Default)]
 struct Taken {
     bytes: u64,
     /// When the last of them was sent.
     sent_at: Duration,
-    /// Since when it is known.
+    /// When their arrival became known.
     known_at: Duration,
 }
 
 #[derive(Debug)]
 struct Mark {
-    /// With its frame.
+    /// The bytes sent, including the mark's frame.
     sent: Sent,
-    /// What was known then.
+    /// The bytes known to have arrived when the mark was sent.
     taken: Taken,
 }
 
@@ -104,13 +107,13 @@ impl Default for Window {
 }
 
 impl Window {
-    /// How large the next frame may be.
+    /// Returns the maximum size of the next frame.
     ///
     /// # Errors
-    /// Until when to wait at the longest, when no more may be sent before an answer.
+    /// If the window is full, returns the deadline for waiting for an acknowledgement.
     pub(super) fn room(&mut self, now: Duration) -> Result<usize, Duration> {
         let frame = self.size / FRAMES;
-        // Only what is marked can hold anything back: its answer comes, or it was lost.
+        // Only marked data can block the sender: its mark is either acknowledged or considered lost.
         let full = self.sent.bytes - self.taken.bytes > (self.size - frame) as u64;
         let Some(oldest) = self.marks.front().filter(|_| full) else { return Ok(frame) };
         let end = oldest.sent.at + LOST;
@@ -124,14 +127,14 @@ impl Window {
         Ok(self.size / FRAMES)
     }
 
-    /// A frame is about to be sent: gives the number of the mark that it has to carry, if any.
+    /// Records a frame that is about to be sent. Returns the number of the mark that it must carry, if any.
     pub(super) fn send(&mut self, bytes: usize, now: Duration) -> Option<u64> {
         if self.marks.is_empty() && now.saturating_sub(self.sent.at) > WAIT {
-            // The little without a mark has come meanwhile.
+            // The small amount of unmarked data has arrived by now.
             self.taken = Taken { bytes: self.sent.bytes, sent_at: now, known_at: now };
         }
         self.sent = Sent { bytes: self.sent.bytes + bytes as u64, at: now };
-        // Often enough that the window is never full without a mark in it.
+        // Mark often enough that a full window always contains a mark.
         if self.sent.bytes - self.marked < (self.size / FRAMES) as u64 {
             return None;
         }
@@ -140,7 +143,8 @@ impl Window {
         Some(self.marked)
     }
 
-    /// The receiver has a mark, and so all before it. Unknown numbers are of an earlier connection.
+    /// Handles the acknowledgement of a mark, which covers all earlier data. Unknown numbers belong to an
+    /// earlier connection.
     pub(super) fn taken(&mut self, number: u64, now: Duration) {
         let Some(at) = self.marks.iter().position(|mark| mark.sent.bytes == number) else { return };
         let Some(mark) = self.marks.drain(..=at).next_back() else { return };
@@ -151,17 +155,17 @@ impl Window {
         let passage = (mark.sent.bytes - mark.taken.bytes) as f64 / rate;
         let late = (took.as_secs_f64() - passage - shortest).max(0.0);
         self.late += (late - self.late) * SHARE;
-        // So much moves on the way, and so much may wait on it: the slower the answers, the more, or a busy machine would
-        // carry next to nothing over a fast link.
+        // The window is the data in transit plus the data allowed to queue. The latter grows with the
+        // acknowledgement delay; otherwise a busy machine would send almost nothing over a fast link.
         let rate = rate.max(LEAST_RATE as f64);
         let waiting = rate * (WAIT.as_secs_f64() + self.late);
         self.size = ((rate * shortest + waiting.min(MOST_WAITING)) as usize).max(LEAST_BYTES);
     }
 
-    /// What the link carries, by the best of the last answers.
+    /// Estimates the link rate as the highest rate among recent acknowledgements.
     fn rate(&mut self, mark: &Mark, now: Duration) -> f64 {
-        // What came between two answers, the later of them to what was sent after the first; and no faster than it was
-        // sent, since late answers come at once.
+        // The delivery rate between two acknowledgements, where the second is for data sent after the first.
+        // It is capped at the send rate, since delayed acknowledgements arrive in bursts.
         let came = now.saturating_sub(mark.taken.known_at);
         let went = mark.sent.at.saturating_sub(mark.taken.sent_at);
         let time = came.max(went).max(Duration::from_micros(1));
@@ -180,8 +184,8 @@ impl Window {
 mod tests {
     use super::*;
 
-    /// A link of a rate, with a way that takes some time, which is kept full for ten seconds: the bytes that it
-    /// carried, and the longest that anything waited in its last second.
+    /// Saturates a link with the given rate and latency for ten seconds. Returns the throughput, and the
+    /// longest wait during the last second.
     fn fill(rate: f64, way: Duration) -> (f64, Duration) {
         let mut window = Window::default();
         let (mut now, end) = (Duration::ZERO, Duration::from_secs(10));
@@ -199,7 +203,7 @@ mod tests {
                     answers.push_back((free + way, number));
                 }
             } else {
-                let (at, number) = answers.pop_front().expect("it waits for an answer");
+                let (at, number) = answers.pop_front().expect("an acknowledgement is pending");
                 now = now.max(at);
                 window.taken(number, now);
             }
@@ -233,7 +237,7 @@ mod tests {
                 let late = Duration::from_millis(50 + carried as u64 % 101);
                 answers.extend(window.send(bytes, now).map(|number| (now + late, number)));
             } else {
-                let (at, number) = answers.pop_front().expect("it waits for an answer");
+                let (at, number) = answers.pop_front().expect("an acknowledgement is pending");
                 now = now.max(at);
                 window.taken(number, now);
             }
@@ -272,7 +276,7 @@ mod tests {
     #[test]
     fn a_few_small_messages_do_not_make_a_slow_link_look_fast() {
         let mut window = Window::default();
-        // 200 kB a second, each message a millisecond under way.
+        // 200 kB per second, with each message in flight for one millisecond.
         for at in 0..10_000 {
             if let Some(number) = window.send(200, Duration::from_millis(at)) {
                 window.taken(number, Duration::from_millis(at + 1));

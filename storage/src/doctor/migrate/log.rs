@@ -1,5 +1,5 @@
-//! The log of all groups. Both backends write to the same directory, under names of their own: the new log is
-//! written beside the old one, closed, and compared with it.
+//! Migration of the log of all groups. Both backends use the same directory with distinct file names: the new
+//! log is written next to the old one, closed, and compared with it.
 
 use std::sync::Arc;
 
@@ -13,30 +13,30 @@ use crate::doctor::{Doctor, Severity, log};
 use crate::log::{AppendOnlyLogStorage, GroupId, RaftLogStorage, wait_durable};
 use crate::{Error, Result};
 
-/// Payload that is held at a time.
+/// Maximum payload held in memory at a time.
 const CHUNK_BYTES: u64 = 4 << 20;
 
-/// What a move of the log did.
+/// Result of a log migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LogMigration {
-    /// What it was.
+    /// The previous backend.
     pub from: LogBackend,
-    /// What it is.
+    /// The new backend.
     pub to: LogBackend,
-    /// Groups moved.
+    /// Number of groups migrated.
     pub groups: u64,
-    /// Entries moved.
+    /// Number of entries migrated.
     pub entries: u64,
 }
 
 impl Doctor {
-    /// Moves all groups of the log, with votes, entries and positions, to another backend. Durable when it
-    /// returns; interrupted, the node goes on with the log that it had, and the move can be run again. With
-    /// the backend that is in force already it removes what an interrupted move left.
+    /// Migrates all groups of the log, with their votes, entries and positions, to another backend. Durable
+    /// on return. If interrupted, the node keeps its old log and the migration can be run again. If `to` is
+    /// already the current backend, removes the leftovers of an interrupted migration.
     ///
     /// # Errors
-    /// [`Error::Refused`] for a log that keeps nothing, that is damaged, or that was not closed cleanly: start
-    /// the node and stop it first. Then nothing changed. Or what a log answers.
+    /// [`Error::Refused`] if the log is not persistent, is damaged, or was not closed cleanly (start and stop
+    /// the node first); nothing is changed in that case. Otherwise, any error from either log.
     pub fn migrate_log(&self, to: LogBackend, options: &LogLayer) -> Result<LogMigration> {
         let layers = self.listed()?;
         let from = layers.log;
@@ -55,10 +55,10 @@ impl Doctor {
         if from == to {
             return Ok(moved);
         }
-        // Nothing is written to the old log: what it says of its end stays true.
+        // Nothing is written to the old log, so its record of a clean close stays valid.
         let (source, closed) = log::open(from, &dir, options)?;
         if closed == Some(false) {
-            return Err(refused("the log was not closed cleanly: start the node and stop it"));
+            return Err(refused("the log was not closed cleanly: start and stop the node first"));
         }
         let (target, _) = log::open(to, &dir, options)?;
         for group in source.groups() {
@@ -96,7 +96,7 @@ fn other(backend: LogBackend) -> LogBackend {
     }
 }
 
-/// Copies a group; says how many entries it has.
+/// Copies a group and returns its number of entries.
 fn copy(group: GroupId, from: &dyn RaftLogStorage, to: &dyn RaftLogStorage) -> Result<u64> {
     if let Some(vote) = from.vote() {
         wait_durable(|durable| to.save_vote(vote, durable))?;
@@ -112,7 +112,7 @@ fn copy(group: GroupId, from: &dyn RaftLogStorage, to: &dyn RaftLogStorage) -> R
     to.save_committed(from.committed())?;
     let held = from.statistics().entries;
     if entries != held {
-        let what = format!("entries: {entries} of {held} of group {} were read", group.0);
+        let what = format!("read only {entries} of {held} entries of group {}", group.0);
         return Err(Error::Engine(what));
     }
     Ok(entries)
@@ -131,11 +131,11 @@ fn each_chunk(
     }
 }
 
-/// Reads both logs and holds one against the other.
+/// Reads both logs and compares them.
 fn compare(one: &dyn AppendOnlyLogStorage, other: &dyn AppendOnlyLogStorage) -> Result<()> {
-    let differs = |what: String| Error::Engine(format!("the moved log differs from the old one: {what}"));
+    let differs = |what: String| Error::Engine(format!("the migrated log differs from the original: {what}"));
     if one.groups() != other.groups() {
-        return Err(differs("its groups".to_owned()));
+        return Err(differs("list of groups".to_owned()));
     }
     for group in one.groups() {
         let logs: [Arc<dyn RaftLogStorage>; 2] = [one.group(group)?, other.group(group)?];

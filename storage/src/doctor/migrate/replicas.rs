@@ -1,8 +1,8 @@
-//! Data and snapshots of all replicas.
+//! Migration of the data and snapshots of all replicas.
 //!
-//! A replica with a log begins from the newest of its data and its stored snapshots, and applies the log behind.
-//! So nothing has to be copied row by row: a move sees to it that what stays on disk reaches as far as what goes,
-//! and the next start does the rest.
+//! A replica with a log starts from its data or its stored snapshot, whichever is newer, and then replays the
+//! log. Nothing has to be copied row by row: a migration only ensures that what remains on disk is at least
+//! as recent as what is removed, and the next start does the rest.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,31 +18,31 @@ use crate::doctor::Doctor;
 use crate::doctor::replica::{self, Replica, unnamed};
 use crate::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
 
-/// Says of the rows of a replica what a snapshot of them has to say, under a new id; `None` when no log was
-/// applied to them. Only the layer above can read that.
+/// Returns the snapshot metadata for the rows of a replica, with a new id, or `None` if no log entry was
+/// applied to them. Only the layer above can interpret the rows.
 pub type Describe<'a> = &'a dyn Fn(Arc<dyn ApplicationDataStorage>) -> Result<Option<SnapshotMeta>>;
 
-/// What a move of data or snapshots did.
+/// Result of a data or snapshot migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ReplicaMigration {
-    /// The backends before.
+    /// The previous backends.
     pub from: Layers,
-    /// The backends now.
+    /// The new backends.
     pub to: Layers,
     /// Replicas on the node.
     pub replicas: u64,
-    /// What the largest replica takes in memory; 0 when the data did not go there.
+    /// Memory usage of the largest replica; 0 unless the data was migrated to memory.
     pub largest_bytes: u64,
 }
 
 impl Doctor {
-    /// Moves the data of all replicas to another backend. Into memory: each is written as a snapshot, and
-    /// read again as the next start will. Out of it: the next start writes them. Durable when it returns, and
-    /// can be run again when it was interrupted.
+    /// Migrates the data of all replicas to another backend. When migrating to memory, each replica is
+    /// written as a snapshot and read back as the next start will read it. When migrating from memory, the
+    /// next start writes the data. Durable on return; can be run again if interrupted.
     ///
     /// # Errors
-    /// [`Error::Refused`](crate::Error::Refused) when something would be lost by it, or when the node is not
-    /// healthy; then nothing changed. Or what a layer answers.
+    /// [`Error::Refused`](crate::Error::Refused) if data would be lost or the node is not healthy; nothing is
+    /// changed in that case. Otherwise, any error from a layer.
     pub fn migrate_data(
         &self,
         to: DataBackend,
@@ -52,7 +52,7 @@ impl Doctor {
         let from = self.listed()?;
         if to == DataBackend::Memory && from.snapshot == SnapshotBackend::MemorySnapshot {
             return Err(refused(
-                "data in memory begin from the stored snapshots: move these to compressed_file first",
+                "in-memory data is loaded from stored snapshots: migrate the snapshots to compressed_file first",
             ));
         }
         self.migrate_replicas(from, Layers { data: to, ..from }, |replicas| match to {
@@ -61,17 +61,16 @@ impl Doctor {
         })
     }
 
-    /// Moves the snapshots of all replicas to another backend: into memory by letting go of the files, as
-    /// replicas take new ones when they need them. Durable when it returns, and can be run again when it was
-    /// interrupted.
+    /// Migrates the snapshots of all replicas to another backend. Migrating to memory deletes the files,
+    /// since replicas take new snapshots on demand. Durable on return; can be run again if interrupted.
     ///
     /// # Errors
-    /// As [`Doctor::migrate_data`].
+    /// Same as [`Doctor::migrate_data`].
     pub fn migrate_snapshots(&self, to: SnapshotBackend, describe: Describe<'_>) -> Result<ReplicaMigration> {
         let from = self.listed()?;
         if to == SnapshotBackend::MemorySnapshot && from.data == DataBackend::Memory {
             return Err(refused(
-                "data in memory begin from the stored snapshots: nothing would be left; move the data to fjall first",
+                "in-memory data is loaded from stored snapshots and would be lost: migrate the data to fjall first",
             ));
         }
         self.migrate_replicas(from, Layers { snapshot: to, ..from }, |replicas| {
@@ -82,7 +81,7 @@ impl Doctor {
         })
     }
 
-    /// Replaces the list of backends, after `prepare` made what the new ones begin from.
+    /// Replaces the backend list after `prepare` has created the initial state of the new backends.
     fn migrate_replicas(
         &self,
         from: Layers,
@@ -97,7 +96,7 @@ impl Doctor {
         if from != to {
             self.refuse_unhealthy()?;
         }
-        // What an interrupted move left is no beginning for anybody.
+        // No backend may start from the leftovers of an interrupted migration.
         remove_unnamed(&replicas, from)?;
         if from != to {
             moved.largest_bytes = prepare(&replicas)?;
@@ -110,7 +109,9 @@ impl Doctor {
     fn refuse_unhealthy(&self) -> Result<()> {
         let report = self.check()?;
         match report.findings.first() {
-            Some(finding) if !report.is_healthy() => Err(refused(format!("not healthy: {finding}"))),
+            Some(finding) if !report.is_healthy() => {
+                Err(refused(format!("the node is not healthy: {finding}")))
+            }
             _ => Ok(()),
         }
     }
@@ -124,7 +125,7 @@ fn engine() -> Result<Arc<FjallEngine>> {
     FjallEngine::new(&DataStoreOptions::default())
 }
 
-/// The data of a replica on Fjall; `None` for one that never had any.
+/// Opens the Fjall data of a replica; `None` if the replica never had any.
 fn data(engine: &Arc<FjallEngine>, replica: &Replica) -> Result<Option<Arc<dyn ApplicationDataStorage>>> {
     let dir = replica.dir.join("data");
     Ok(if dir.exists() { Some(engine.open(&dir)?) } else { None })
@@ -134,8 +135,8 @@ fn snapshots(replica: &Replica) -> Result<Arc<FileSnapshots>> {
     FileSnapshots::open(Arc::new(RealDisk), &replica.dir.join("snapshots"), SnapshotStoreOptions::default())
 }
 
-/// Writes the data of each replica as a snapshot, where it has none that reaches as far; says what the largest
-/// takes in memory.
+/// Writes the data of each replica as a snapshot, unless an equally recent one exists. Returns the memory
+/// usage of the largest replica.
 fn store_all(replicas: &[Replica], describe: Describe<'_>, now_unix_ms: u64) -> Result<u64> {
     let engine = engine()?;
     for replica in replicas {
@@ -144,8 +145,9 @@ fn store_all(replicas: &[Replica], describe: Describe<'_>, now_unix_ms: u64) -> 
             && has_rows(&*data)?
         {
             return Err(refused(format!(
-                "{} has no log (its collection is of replication none, mst or eventual), and would lose everything \
-                 at each stop of the node: delete the collection first, or leave the data where they are",
+                "{} has no log (its collection uses replication none, mst or eventual) and would lose all \
+                 data whenever the node stops: delete the collection first, or keep the current data \
+                 backend",
                 replica.dir.display()
             )));
         }
@@ -183,7 +185,8 @@ fn has_rows(data: &dyn ApplicationDataStorage) -> Result<bool> {
     Ok(false)
 }
 
-/// After the data came out of memory, and until the node was started, the snapshots are all that there is.
+/// Between a data migration from memory and the next start of the node, the snapshots are the only copy of
+/// the data.
 fn refuse_older_data(replicas: &[Replica], describe: Describe<'_>) -> Result<()> {
     let engine = engine()?;
     for replica in replicas {
@@ -191,14 +194,14 @@ fn refuse_older_data(replicas: &[Replica], describe: Describe<'_>) -> Result<()>
         let held = match data(&engine, replica)? {
             None => None,
             Some(data) => {
-                // What was only in the snapshot until now.
+                // Persist rows that were only in the snapshot until now.
                 data.sync()?;
                 describe(data)?.and_then(|meta| meta.position)
             }
         };
         if held < latest {
             return Err(refused(format!(
-                "the data of {} are older than its snapshot: start the node, which reads it, and stop it",
+                "the data of {} is older than its snapshot: start the node so that it loads the snapshot, then stop it",
                 replica.dir.display()
             )));
         }

@@ -1,4 +1,4 @@
-//! The committer: writes what is queued, frame by frame, and tells those who wait.
+//! The committer: writes queued changes frame by frame and notifies the waiters.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -9,19 +9,19 @@ use crate::Error;
 use crate::log::commit::{IDLE, Taken, refuse};
 use crate::unpoisoned::Unpoisoned;
 
-/// Writes for one log. The lock of its writer is taken before all others.
+/// The committer of one log. Its writer lock is acquired before all other locks.
 #[derive(Debug)]
 pub(super) struct Committer {
     shared: Arc<LogShared>,
     writer: Mutex<Writer>,
 }
 
-/// What came of a step.
+/// The outcome of a step.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Outcome {
     pub wrote: bool,
     pub stalled: bool,
-    /// Something still waits.
+    /// More changes are pending.
     pub more: bool,
     /// The log is closed, abandoned or poisoned.
     pub over: bool,
@@ -36,7 +36,7 @@ impl Committer {
         self.writer.lock().unpoisoned()
     }
 
-    /// Its thread.
+    /// Main loop of the committer thread.
     pub(super) fn run(&self) {
         let mut idle = false;
         loop {
@@ -53,7 +53,7 @@ impl Committer {
         }
     }
 
-    /// Takes what is queued, writes one frame, and calls back.
+    /// Drains the queue, writes one frame and invokes the callbacks.
     pub(super) fn step(&self, idle: bool) -> Outcome {
         let shared = &*self.shared;
         let mut writer = self.writer();
@@ -63,7 +63,7 @@ impl Committer {
             return self.end(writer, &error);
         }
         match writer.step(shared, idle) {
-            // Whoever closes on a full disk is told so, and does not wait until there is room.
+            // Closing on a full disk fails instead of waiting for free space.
             Ok(Step { stalled: true, .. }) if closed && shared.segments.disk_is_full() => {
                 let error = shared.queue.fail(Error::Full { path: writer.segment.path.clone() });
                 self.end(writer, &error)

@@ -1,14 +1,14 @@
-//! Turns what is queued into the records of a frame.
+//! Encodes queued changes as the records of a frame.
 
 use super::frame::{BodySum, Slot};
 use super::queue::{Change, Queued};
 use super::record::{self, Record, RecordKind};
 use crate::log::LogPosition;
 
-/// The records of a frame while they are encoded.
+/// Encoder for the records of a frame.
 pub(super) struct Records<'a> {
     slots: &'a [Slot],
-    /// The slot of the last record and its number: mostly that of the next one too.
+    /// The slot of the last record and its number; the next record usually has the same slot.
     last: Option<(Slot, usize)>,
     frame: &'a mut Vec<u8>,
 }
@@ -60,7 +60,8 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Enters the checksums of a frame's records. All at once, since bytes that were just copied are slow to read back.
+/// Writes the checksums of a frame's records. This is a separate pass because bytes that were just copied are
+/// slow to read back.
 pub(super) fn seal(mut records: &mut [u8], slots: &[Slot], sums: &mut BodySum) {
     let ties: Vec<u64> = slots.iter().map(|slot| slot.tie()).collect();
     while let Some(slot) = record::slot_of(records) {

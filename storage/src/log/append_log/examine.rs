@@ -1,4 +1,4 @@
-//! Reads a log that nobody has open, and changes nothing.
+//! Read-only inspection of a log that is not open.
 
 use std::path::{Path, PathBuf};
 
@@ -9,27 +9,27 @@ use crate::disk::Disk;
 use crate::log::GroupId;
 use crate::{Error, Result};
 
-/// What an open would find.
+/// The state that opening the log would find.
 #[derive(Debug)]
 pub(crate) struct Examined {
-    /// Segments that hold frames.
+    /// Number of segments that hold frames.
     pub(crate) segments: u64,
-    /// The size of the newest one.
+    /// Size of the newest segment.
     pub(crate) segment_bytes: Option<u64>,
-    /// Groups that are whole.
+    /// Number of intact groups.
     pub(crate) groups: u64,
-    /// Groups that are not.
+    /// Damaged groups.
     pub(crate) damaged: Vec<(GroupId, Error)>,
-    /// Damage that hit nothing.
+    /// Damage that affects no live data.
     pub(crate) blemishes: Vec<Error>,
-    /// Where a frame begins that was never acknowledged, when its header can be read.
+    /// Start of a frame that was never acknowledged, if its header is readable.
     pub(crate) tail: Option<(PathBuf, u64)>,
 }
 
 /// Reads every frame of the log in a directory.
 ///
 /// # Errors
-/// What an open would answer.
+/// The same errors as opening the log.
 pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> Result<Examined> {
     let found = segments::find(disk, dir)?;
     let Recovered { groups, damaged, blemishes, used, end, .. } = recovery::recover(disk, &found)?;
@@ -50,7 +50,7 @@ pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> Result<Examined> {
     })
 }
 
-/// The files of a log in a directory, its lock left out.
+/// Returns the files of the log in a directory, excluding the lock file.
 pub(crate) fn files(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>> {
     match segments::find(disk, dir) {
         Err(Error::NotFound { .. }) => Ok(Vec::new()),

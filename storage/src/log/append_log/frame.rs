@@ -1,28 +1,28 @@
-//! The bytes of segment headers and frames. docs/formats/log.md draws them.
+//! Encoding of segment headers and frames. See docs/formats/log.md for the byte layout.
 //!
-//! Pure: bytes in, structures out. All integers are little-endian, all checksums xxh3.
+//! This module does no I/O. All integers are little-endian and all checksums are xxh3.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::record;
 use crate::log::GroupId;
 
-/// Frames begin at multiples of this, and so do segment headers end.
+/// Alignment of frames, and size of a segment header.
 pub(super) const BLOCK: usize = 512;
-/// Header of a frame before its slots.
+/// Size of a frame header, excluding its slots.
 pub(super) const FRAME_HEADER: usize = 96;
-/// A slot: a group and a term.
+/// Size of a slot, which holds a group and a term.
 const SLOT: usize = 16;
-/// The format written and read.
+/// The format version that is written and read.
 pub(super) const VERSION: u32 = 2;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"odgm-log";
 const FRAME_MAGIC: [u8; 8] = *b"odgmfrm2";
 
-/// Flag: written by `close`, nothing was written after it.
+/// Flag of a frame written by `close`; nothing was written after it.
 pub(super) const CLOSED: u32 = 1;
 
-/// A place in the log. Everything below one is older.
+/// A location in the log. Smaller offsets are older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(super) struct LogOffset {
     pub sequence: u64,
@@ -37,7 +37,7 @@ pub(super) struct SegmentHeader {
     pub bytes: u64,
 }
 
-/// What is wrong with a segment header.
+/// Why a segment header is invalid.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum BadSegment {
     Checksum,
@@ -81,8 +81,8 @@ impl SegmentHeader {
     }
 }
 
-/// A group and the term of its entries in a frame; what is no entry of a log stands under term 0 or that of
-/// its position.
+/// A group and the term of its entries in a frame. Records other than entries use term 0 or the term of their
+/// position.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Slot {
     pub group: GroupId,
@@ -97,18 +97,19 @@ impl Slot {
         bytes
     }
 
-    /// `bytes` are as many as [`SLOT`] says.
+    /// `bytes` must be [`SLOT`] bytes long.
     fn decode(bytes: &[u8]) -> Slot {
         Slot { group: GroupId(u64_at(bytes, 0)), term: u64_at(bytes, 8) }
     }
 
-    /// Enters the checksum of each record, which so cannot pass for one of another group or term.
+    /// Returns a value that is mixed into each record's checksum, so that a record cannot be mistaken for one
+    /// of another group or term.
     pub(super) fn tie(self) -> u64 {
         xxh3_64(&self.encode())
     }
 }
 
-/// The checksum of a frame's records: of their own checksums in full, so that no byte is read twice.
+/// The checksum of a frame's records, computed over their full checksums so that no byte is read twice.
 #[derive(Debug, Default)]
 pub(super) struct BodySum(Vec<u8>);
 
@@ -126,7 +127,7 @@ impl BodySum {
     }
 }
 
-/// A record that was verified: whose it is and where it stands in the segment.
+/// A verified record, with its slot and its offset in the segment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Placed<'a> {
     pub slot: Slot,
@@ -139,19 +140,19 @@ pub(super) struct Placed<'a> {
 pub(super) struct FrameHeader {
     pub nonce: u64,
     pub place: LogOffset,
-    /// Checksum of the header of the frame before; 0 for the first of a log.
+    /// Checksum of the previous frame's header; 0 for the first frame of a log.
     pub previous: u64,
-    /// All frames below this were durable when this one was written.
+    /// All frames below this offset were durable when this frame was written.
     pub durable: LogOffset,
     /// The oldest segment that was still needed.
     pub oldest: u64,
-    /// Of the checksums of all records.
+    /// Checksum over the checksums of all records.
     pub body_checksum: u64,
     pub body_bytes: u32,
     pub flags: u32,
-    /// What the records name by its number, rising.
+    /// The slots in ascending order; records refer to them by number.
     pub slots: Vec<Slot>,
-    /// Of this header: it names the frame.
+    /// Checksum of this header, which identifies the frame.
     pub checksum: u64,
 }
 
@@ -160,24 +161,24 @@ impl FrameHeader {
         FRAME_HEADER + SLOT * slots
     }
 
-    /// Bytes on disk of a frame.
+    /// Returns the size of a frame on disk.
     pub(super) fn frame_bytes(slots: usize, body: usize) -> usize {
         (Self::header_bytes(slots) + body).next_multiple_of(BLOCK)
     }
 
-    /// The groups of its records, rising.
+    /// Returns the groups of the frame's records in ascending order.
     pub(super) fn groups(&self) -> Vec<GroupId> {
         let mut groups: Vec<GroupId> = self.slots.iter().map(|slot| slot.group).collect();
         groups.dedup();
         groups
     }
 
-    /// Where the next frame begins.
+    /// Returns the offset of the next frame.
     pub(super) fn end(&self) -> u64 {
         self.place.offset + Self::frame_bytes(self.slots.len(), self.body_bytes as usize) as u64
     }
 
-    /// Fills the beginning of `frame`, whose body is in place, and says the checksum.
+    /// Writes the header at the start of `frame`, whose body is already in place, and returns the checksum.
     pub(super) fn seal(&mut self, frame: &mut [u8]) -> u64 {
         let header = Self::header_bytes(self.slots.len());
         frame[..8].copy_from_slice(&FRAME_MAGIC);
@@ -208,8 +209,8 @@ impl FrameHeader {
         self.checksum
     }
 
-    /// Reads the header that begins at `place` of a segment whose whole content is `segment`.
-    /// `None` when there is none, or a bad one, or one of an earlier life of the file.
+    /// Reads the header at `place`; `segment` is the entire segment. Returns `None` if the header is missing,
+    /// invalid, or left from an earlier use of the file.
     pub(super) fn decode(segment: &[u8], nonce: u64, place: LogOffset) -> Option<FrameHeader> {
         let at = usize::try_from(place.offset).ok()?;
         let bytes = segment.get(at..)?;
@@ -241,7 +242,7 @@ impl FrameHeader {
         })
     }
 
-    /// The records, when all their checksums hold and they are those that were written.
+    /// Returns the records if all their checksums are valid and match the body checksum.
     pub(super) fn records<'a>(&self, segment: &'a [u8]) -> Option<Vec<Placed<'a>>> {
         let mut offset = self.body_offset();
         let mut rest = segment.get(offset..offset + self.body_bytes as usize)?;
@@ -257,14 +258,14 @@ impl FrameHeader {
         (sums.checksum() == self.body_checksum).then_some(records)
     }
 
-    /// Where the bytes between the records and the next frame stop being zero, if they do.
+    /// Returns the offset of the first non-zero byte in the padding after the records, if any.
     pub(super) fn spoiled_padding(&self, segment: &[u8]) -> Option<u64> {
         let from = self.body_offset() + self.body_bytes as usize;
         let padding = segment.get(from..self.end() as usize)?;
         padding.iter().position(|byte| *byte != 0).map(|at| (from + at) as u64)
     }
 
-    /// Where the records begin in the segment.
+    /// Returns the offset of the first record in the segment.
     pub(super) fn body_offset(&self) -> usize {
         self.place.offset as usize + Self::header_bytes(self.slots.len())
     }

@@ -1,4 +1,4 @@
-//! Where the records of a group stand in the segments.
+//! Locations of a group's records in the segments.
 
 use super::frame::LogOffset;
 use super::record::RECORD_HEADER;
@@ -10,14 +10,14 @@ pub(super) type EntryRef = crate::log::window::EntryRef<EntryPlace>;
 pub(super) type Group = group::Group<EntryPlace, StateSegments>;
 pub(super) type GroupState = group::GroupState<EntryPlace, StateSegments>;
 
-/// A record in a segment; half as large as a [`LogOffset`].
+/// The location of a record in a segment; half the size of a [`LogOffset`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EntryPlace {
     pub sequence: u64,
     pub offset: u32,
 }
 
-/// The segments with the last vote and positions of a group.
+/// The segments that hold the latest vote and positions of a group.
 #[derive(Debug, Default)]
 pub(super) struct StateSegments {
     pub vote: u64,
@@ -26,17 +26,17 @@ pub(super) struct StateSegments {
 }
 
 impl GroupState {
-    /// Bytes of the records of all entries.
+    /// Returns the total record size of all entries.
     pub(super) fn live_bytes(&self) -> u64 {
         self.window.payload_bytes + self.window.entries.len() as u64 * RECORD_HEADER as u64
     }
 
-    /// Whether anything that a reader or an open needs stands in the segment.
+    /// Returns whether the segment holds anything that readers or recovery need.
     pub(super) fn needs(&self, sequence: u64) -> bool {
         self.state_in(sequence) || self.window.entries.iter().any(|entry| stands_in(entry, sequence))
     }
 
-    /// Whether vote, purged or committed position stand in the segment.
+    /// Returns whether the segment holds the vote, the purged position or the committed position.
     pub(super) fn state_in(&self, sequence: u64) -> bool {
         (self.vote.is_some() && self.own.vote == sequence)
             || (self.window.purged.is_some() && self.own.purged == sequence)

@@ -1,4 +1,4 @@
-//! The log of one group, as its consensus sees it.
+//! The log of one group, as used by consensus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use crate::log::window::check_truncates;
 use crate::log::{Durable, LogEntry, LogPosition, LogState, LogStatistics, RaftLogStorage};
 use crate::{Error, Result};
 
-/// The log of one group in the log of the node.
+/// A handle to one group in the node log.
 #[derive(Debug)]
 pub(super) struct GroupLog {
     shared: Arc<LogShared>,

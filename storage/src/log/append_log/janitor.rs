@@ -1,8 +1,8 @@
-//! Keeps segments ready, frees those that hold nothing live, and moves the last live entries out of
-//! old ones.
+//! The janitor: prepares segments, frees those without live data, and moves the last live entries out of old
+//! segments.
 //!
-//! Only the oldest segment is ever freed, so that what is left is one unbroken chain. Before that the
-//! log says durably where it begins from now on.
+//! Only the oldest segment is ever freed, so the remaining segments form an unbroken chain. The log durably
+//! records its new start before freeing a segment.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,12 +19,12 @@ use crate::log::{LogEntry, LogPosition};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// About what the vote and the positions of a group take.
+/// Approximate size of the vote and positions of a group.
 const GROUP_BYTES: u64 = 256;
-/// What is moved at a time, so that nobody waits long behind it.
+/// Maximum bytes moved at a time, so that other writes are not delayed for long.
 const MOVE_BYTES: u64 = 256 << 10;
 
-/// Its thread.
+/// Main loop of the janitor thread.
 pub(super) fn run(shared: &Arc<LogShared>) {
     let mut was_full = false;
     loop {
@@ -40,7 +40,7 @@ pub(super) fn run(shared: &Arc<LogShared>) {
             }
             Err(Error::Full { path }) => {
                 if !std::mem::replace(&mut was_full, true) {
-                    tracing::warn!(path = %path.display(), "disk is full, the log lives on its reserve");
+                    tracing::warn!(path = %path.display(), "disk is full; the log is using its reserve");
                 }
                 call = shared.janitor_wake.wait_timeout(call, 5 * IDLE).unpoisoned().0;
             }
@@ -57,11 +57,11 @@ pub(super) fn run(shared: &Arc<LogShared>) {
     }
 }
 
-/// Does one piece of work; says whether there may be more. On a full disk what can be freed is freed all the
-/// same: it becomes the next segments.
+/// Runs one unit of work and returns whether there may be more. Segments are freed even on a full disk,
+/// because they are reused as the next segments.
 ///
 /// # Errors
-/// [`Error::Full`] when nothing is left to do but to wait for room.
+/// [`Error::Full`] if no progress is possible until disk space is freed.
 pub(super) fn round(shared: &Arc<LogShared>) -> Result<bool> {
     shared.segments.reclaim()?;
     let is_stalled = shared.stalled.load(Ordering::Relaxed);
@@ -79,7 +79,7 @@ pub(super) fn round(shared: &Arc<LogShared>) -> Result<bool> {
     }
 }
 
-/// Takes one step towards freeing the oldest segment; says whether it did.
+/// Performs one step toward freeing the oldest segment; returns whether it made progress.
 fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
     let (oldest, active) = shared.segments.ends();
     if oldest < shared.durable_oldest.load(Ordering::Acquire) && oldest < active {
@@ -109,14 +109,14 @@ fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
             again.janitor_wanted();
         }
     });
-    // Closed or poisoned: then nothing is left to do here.
+    // This fails if the log is closed or poisoned, which leaves nothing to do.
     let queued = shared.enqueue_global(Queued::new(None, Change::Oldest(dead_below), Some(done)));
     Ok(queued.is_ok())
 }
 
-/// Whether moving pays: clearly more segments are in use than what is live would fill. A segment that
-/// is filled by moving is at least about half full, so moving everything always ends below the bound,
-/// and the janitor comes to rest.
+/// Returns whether moving entries is worthwhile, i.e. clearly more segments are in use than the live data
+/// would fill. A segment filled by moving is at least about half full, so moving everything always ends below
+/// the threshold and the janitor becomes idle.
 fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
     let used = shared.segments.used_count() as u64;
     let live: u64 = groups.iter().map(|group| group.lock().live_bytes() + GROUP_BYTES).sum();
@@ -125,7 +125,7 @@ fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
     used > filled + filled / 2 + 2
 }
 
-/// Queues copies of what is live in a segment, up to a bound.
+/// Queues copies of the live records in a segment, up to a size limit.
 fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<()> {
     let mut budget = MOVE_BYTES.min(shared.options.segment_bytes / 4);
     for group in groups {
@@ -137,7 +137,7 @@ fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<
             let mut state = group.lock();
             if state.state_in(sequence) {
                 let items = state_items(group, &mut state);
-                // A removed group, or a log that takes no more, needs nothing moved.
+                // Nothing needs to be moved if the group was removed or the log rejects writes.
                 let _ = shared.enqueue(&mut state, |_| items);
             }
             for (index, entry) in (state.window.first..).zip(&state.window.entries) {
@@ -169,7 +169,7 @@ fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<
     Ok(())
 }
 
-/// The vote and the positions of a group, to be written once more.
+/// Returns the changes that rewrite the vote and positions of a group.
 fn state_items(group: &Arc<Group>, state: &mut GroupState) -> Vec<Queued> {
     let vote = state.vote.clone().map(Change::Vote);
     let purged = state.window.purged.map(Change::Purge);

@@ -1,4 +1,4 @@
-//! What waits for the committer, in the order of the calls.
+//! Changes queued for the committer, in call order.
 
 use std::sync::Arc;
 
@@ -9,41 +9,41 @@ use super::record::record_bytes;
 use crate::log::commit::Waiting;
 use crate::log::{Durable, GroupId, LogEntry, LogPosition, always_synced};
 
-/// A change on its way to the disk.
+/// A change to be written to disk.
 #[derive(Debug)]
 pub(super) enum Change {
     Append {
         entries: Arc<Vec<LogEntry>>,
         stamp: u32,
     },
-    /// Live entries of a segment that is to be freed, with their present places.
+    /// Live entries of a segment that is to be freed, with their current locations.
     Move {
         entries: Vec<(LogEntry, EntryPlace)>,
     },
     Vote(Bytes),
     Truncate(Option<u64>),
     Purge(LogPosition),
-    /// The committed position that the group has when this is written: then it becomes the next.
+    /// The group's committed position at the time of writing; the writer turns it into `CommittedAt`.
     Committed,
-    /// The committed position as it is written.
+    /// The committed position to write.
     CommittedAt(Option<LogPosition>),
     Remove,
-    /// Everything before it is to be durable.
+    /// Makes all earlier changes durable.
     Sync,
-    /// Older segments than this hold nothing that is needed once this is durable.
+    /// Once this change is durable, segments below this sequence are no longer needed.
     Oldest(u64),
     Close,
 }
 
-/// A change, whom it concerns and who waits for it.
+/// A queued change with its group and callback.
 pub(super) struct Queued {
-    /// `None` for what concerns the whole log.
+    /// `None` for changes that apply to the whole log.
     pub group: Option<Arc<Group>>,
     pub change: Change,
     pub durable: Option<Durable>,
-    /// Bytes of its records.
+    /// Total size of its records.
     pub bytes: usize,
-    /// How many slots of a frame its records may take.
+    /// Maximum number of frame slots that its records need.
     pub slots: usize,
 }
 
@@ -96,7 +96,7 @@ impl Change {
         }
     }
 
-    /// The terms of its records, those that follow each other once; none for what has no record.
+    /// Returns the terms of the change's records without consecutive duplicates; empty if it has no records.
     pub(super) fn terms(&self) -> Vec<u64> {
         fn runs(of: impl Iterator<Item = u64>) -> Vec<u64> {
             let mut terms = Vec::new();
@@ -120,7 +120,7 @@ impl Change {
         }
     }
 
-    /// Whether it waits for the disk whatever the policy says.
+    /// Returns whether the change must be synced regardless of the sync policy.
     pub(super) fn always_synced(&self, group: Option<GroupId>) -> bool {
         match self {
             Change::Append { entries, .. } => always_synced(group, entries),

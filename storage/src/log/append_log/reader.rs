@@ -1,4 +1,4 @@
-//! Reads entries back: from the cache of their group, else from the segments, verified.
+//! Reads entries from the group's cache or, with verification, from the segments.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::log::window::Whereabouts;
 use crate::log::{GroupId, LogEntry, LogPosition};
 use crate::{Error, Result};
 
-/// Read at once at most this, so that records of other groups in between do not swell memory.
+/// Maximum size of one read, so that interleaved records of other groups do not inflate memory usage.
 const SPAN_BYTES: usize = 1 << 20;
-/// A hole between two wanted records that is cheaper to read than to seek over.
+/// Largest gap between two requested records that is cheaper to read than to skip.
 const HOLE_BYTES: usize = 16 << 10;
 
-/// Entries of `from..to` that exist, up to `max_bytes` of payload but at least one.
+/// Returns the existing entries in `from..to`, up to `max_bytes` of payload but at least one entry.
 pub(super) fn read(
     shared: &LogShared,
     group: &Group,
@@ -34,7 +34,7 @@ pub(super) fn read(
         let wanted = {
             let state = &group.lock().window;
             if begun.is_some_and(|begun| begun != state.stamp) {
-                // Truncated since: what was read may be gone.
+                // Truncated in the meantime: the entries read so far may no longer exist.
                 (entries, begun) = (Vec::new(), None);
                 (next, room) = (from, max_bytes);
                 continue;
@@ -67,7 +67,7 @@ pub(super) fn read(
         next = last.index + 1;
         match read_records(shared, group.id, &wanted)? {
             Some(read) => entries.extend(read),
-            // Moved or purged since: ask again where they are.
+            // Moved or purged in the meantime: look up their locations again.
             None => {
                 next = entries.last().map_or(from, |entry: &LogEntry| entry.position.index + 1);
                 let taken: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
@@ -80,7 +80,7 @@ pub(super) fn read(
     }
 }
 
-/// Reads written records. `None` when one of their segments is gone by now.
+/// Reads written records. Returns `None` if one of their segments no longer exists.
 pub(super) fn read_records(
     shared: &LogShared,
     group: GroupId,

@@ -1,18 +1,19 @@
-//! The bytes of a record. docs/formats/log.md draws them.
+//! Encoding of records. See docs/formats/log.md for the byte layout.
 //!
-//! Group and term stand in the frame's header, as a slot that the record names by its number; they enter
-//! its checksum. So a record that is read alone can be checked by whoever knows what should be there.
+//! The group and term are stored in the frame header, in a slot that the record refers to by number, and are
+//! included in the record's checksum. A reader that knows which record to expect can therefore verify it on
+//! its own.
 
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::log::{EntryKind, LogEntry};
 
-/// Header of a record before its payload.
+/// Size of the record header that precedes the payload.
 pub(super) const RECORD_HEADER: usize = 20;
-/// Slots that the records of a frame can name.
+/// Maximum number of slots in a frame.
 pub(super) const SLOTS: usize = 1 << 24;
 
-/// What a record says.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum RecordKind {
@@ -20,10 +21,10 @@ pub(super) enum RecordKind {
     /// An entry that was moved here so that an old segment could be freed.
     Moved = 2,
     Vote = 3,
-    /// All entries above the index go; with flag 1 all of them.
+    /// Removes all entries above the index, or all entries if the flag is 1.
     Truncate = 4,
     Purge = 5,
-    /// With flag 1: nothing is committed.
+    /// Flag 1 means that nothing is committed.
     Committed = 6,
     Remove = 7,
 }
@@ -42,19 +43,19 @@ pub(super) struct Record<'a> {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct UnknownKind(pub u8);
 
-/// Bytes of a record with so long a payload.
+/// Returns the size of a record with the given payload length.
 pub(super) fn record_bytes(payload: usize) -> usize {
     RECORD_HEADER + payload
 }
 
-/// The number of the slot of the record at the beginning of `bytes`.
+/// Returns the slot number of the record at the start of `bytes`.
 pub(super) fn slot_of(bytes: &[u8]) -> Option<usize> {
     let bytes = bytes.get(8..11)?;
     Some(usize::from(bytes[0]) | usize::from(bytes[1]) << 8 | usize::from(bytes[2]) << 16)
 }
 
-/// The full checksum of the record at the beginning of `bytes` and its length, when the checksum holds
-/// for the tie of its slot.
+/// Returns the full checksum and the length of the record at the start of `bytes`, if the checksum is valid
+/// for the `tie` of its slot.
 pub(super) fn verified(bytes: &[u8], tie: u64) -> Option<(u64, usize)> {
     let len = u32::from_le_bytes(bytes.first_chunk().copied()?) as usize;
     let record = bytes.get(..RECORD_HEADER.checked_add(len)?)?;
@@ -62,8 +63,8 @@ pub(super) fn verified(bytes: &[u8], tie: u64) -> Option<(u64, usize)> {
     (low_half(sum).to_le_bytes() == record[4..8]).then_some((sum, record.len()))
 }
 
-/// Enters the checksum of the record at the beginning of `bytes`, of which the record itself holds the low half;
-/// says the whole one, and the record's length.
+/// Writes the low half of the checksum into the record at the start of `bytes`. Returns the full checksum and
+/// the record length.
 pub(super) fn seal(bytes: &mut [u8], tie: u64) -> (u64, usize) {
     let len = RECORD_HEADER + u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
     let sum = xxh3_64(&bytes[8..len]) ^ tie;
@@ -72,12 +73,12 @@ pub(super) fn seal(bytes: &mut [u8], tie: u64) -> (u64, usize) {
 }
 
 impl<'a> Record<'a> {
-    /// Writes it, without the checksum that [`seal`] adds.
+    /// Encodes the record without the checksum, which [`seal`] adds.
     pub(super) fn encode(&self, slot: usize, into: &mut Vec<u8>) {
         debug_assert!(slot < SLOTS && self.detail < 16);
         let len = u32::try_from(self.payload.len()).expect("a record fits into a segment");
         let kind = u32::from(self.kind as u8 | self.detail << 4);
-        // By whole words: what was put together of small pieces is slow to copy.
+        // Write whole words: data assembled from small pieces is slow to copy.
         into.reserve(RECORD_HEADER + self.payload.len());
         into.extend_from_slice(&u64::from(len).to_le_bytes());
         into.extend_from_slice(&(slot as u32 | kind << 24).to_le_bytes());
@@ -85,7 +86,7 @@ impl<'a> Record<'a> {
         into.extend_from_slice(self.payload);
     }
 
-    /// Reads a whole record that was [`verified`].
+    /// Decodes a complete record that has been [`verified`].
     pub(super) fn decode(record: &'a [u8]) -> Result<Record<'a>, UnknownKind> {
         let (head, payload) = record.split_at(RECORD_HEADER);
         let kind = match head[11] & 15 {
@@ -107,12 +108,12 @@ impl<'a> Record<'a> {
     }
 }
 
-/// A single record is also covered by its frame, in full.
+/// Half suffices for a single record, because the frame checksum covers the full value.
 fn low_half(sum: u64) -> u32 {
     (sum & u64::from(u32::MAX)) as u32
 }
 
-/// The entry kind of a record's detail.
+/// Returns the entry kind encoded in a record's detail.
 pub(super) fn entry_kind(detail: u8) -> Option<EntryKind> {
     match detail {
         0 => Some(EntryKind::Normal),

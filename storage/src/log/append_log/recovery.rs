@@ -1,8 +1,8 @@
-//! Reads the log at open: what is the tail, what is damage, and what every group then holds.
+//! Log recovery: distinguishes a torn tail from damage and rebuilds the state of every group.
 //!
-//! A bad frame below the durable position of any later valid frame is damage. When its header can be
-//! read, the groups that it names are damaged and the others go on; when not, the open fails. Any
-//! other bad frame is the tail: it and all after it were never acknowledged.
+//! An invalid frame below the durable position of any later valid frame is damage. If its header is readable,
+//! only the groups listed there are damaged; otherwise the open fails. Any other invalid frame is the torn
+//! tail: neither it nor any later frame was acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -19,25 +19,25 @@ use crate::log::window::{Whereabouts, Window};
 use crate::log::{GroupId, LogPosition};
 use crate::{Error, Result};
 
-/// What an open found.
+/// The result of recovery.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
     pub groups: BTreeMap<GroupId, GroupState>,
     pub damaged: BTreeMap<GroupId, Error>,
-    /// Damage that hit nothing.
+    /// Damage that affects no live data.
     pub blemishes: Vec<Error>,
     /// Segments with valid frames, by sequence.
     pub used: BTreeMap<u64, Arc<Segment>>,
-    /// Segments behind the tail: nothing in them counts.
+    /// Segments after the tail, whose contents are ignored.
     pub unused: Vec<PathBuf>,
     /// The end of the last valid frame.
     pub end: LogOffset,
-    /// Frames below this are known to be durable: later ones say so.
+    /// Frames below this offset are known to be durable, as recorded by later frames.
     pub durable: LogOffset,
-    /// The checksum of its header.
+    /// The header checksum of the last valid frame.
     pub previous: u64,
     pub oldest: u64,
-    /// `close` was the last to write.
+    /// The last frame was written by `close`.
     pub closed: bool,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn recover(disk: &dyn Disk, found: &Found) -> Result<Recovered> {
             }
             Err(index) => {
                 let path = out.used.values().next().map_or_else(PathBuf::new, |s| s.path.clone());
-                let what = format!("entry {index}, which is missing, of group {}", id.0);
+                let what = format!("log (missing entry {index} of group {})", id.0);
                 out.damaged.insert(id, Error::Corrupt { path, offset: 0, what });
             }
         }
@@ -69,7 +69,7 @@ struct Scan<'a> {
     found: &'a Found,
     out: Recovered,
     replay: BTreeMap<GroupId, Replay>,
-    /// No frame was met yet: the oldest one may follow any.
+    /// No frame has been read yet; the oldest frame may have any predecessor.
     first: bool,
 }
 
@@ -82,12 +82,13 @@ impl Scan<'_> {
             let path = &self.found.segments[&sequence];
             let segment = open_segment(self.disk, path, sequence, &mut bytes)?;
             if segment.spoiled {
-                self.note_blemish(path, 0, "one byte of a segment's header, groups: none");
+                self.note_blemish(path, 0, "byte in a segment header, groups: none");
             }
             let head =
                 FrameHeader::decode(&bytes, segment.nonce, LogOffset { sequence, offset: BLOCK as u64 });
             if !head.is_some_and(|head| self.follows(&head)) {
-                // Either never written, or the end of the segment before was not the end.
+                // Either this segment was never written, or frames are missing at the end of the previous
+                // one.
                 self.refuse_if_covered(&sequences[n..])?;
                 cut = Some(n);
                 break;
@@ -117,7 +118,7 @@ impl Scan<'_> {
         self.first || frame.previous == self.out.previous
     }
 
-    /// Takes the frames of a segment. `Some` when a frame with a readable header is the torn tail.
+    /// Replays the frames of a segment. Returns `Some` if the torn tail is a frame with a readable header.
     fn scan_segment(&mut self, segment: &Segment, bytes: &[u8], later: &[u64]) -> Result<Option<LogOffset>> {
         let mut place = LogOffset { sequence: segment.sequence, offset: BLOCK as u64 };
         while let Some(frame) = FrameHeader::decode(bytes, segment.nonce, place) {
@@ -131,7 +132,7 @@ impl Scan<'_> {
                 }
                 None => {
                     if self.next_follows(later, frame.previous)? {
-                        // An earlier open cut it and went on in the next segment.
+                        // An earlier open discarded this frame and continued in the next segment.
                         return Ok(None);
                     }
                     let covered = covering(bytes, segment, frame.end(), place)
@@ -159,7 +160,7 @@ impl Scan<'_> {
         }
     }
 
-    /// Whether the next segment begins with the frame that follows the one of this checksum.
+    /// Returns whether the next segment starts with the successor of the frame with this checksum.
     fn next_follows(&self, later: &[u64], previous: u64) -> Result<bool> {
         let Some(&sequence) = later.first() else { return Ok(false) };
         let mut bytes = Vec::new();
@@ -168,11 +169,11 @@ impl Scan<'_> {
         Ok(head.is_some_and(|head| head.previous == previous))
     }
 
-    /// Fails when a frame in one of these segments says that the log went on durably after its end.
+    /// Fails if a frame in one of these segments shows that durable frames existed past the recovered end.
     fn refuse_if_covered(&self, sequences: &[u64]) -> Result<()> {
         match self.covered_by(sequences, self.out.end)? {
             Some(at) if at.offset == BLOCK as u64 => {
-                // The first frame there is whole but follows another than our last.
+                // The first frame of that segment is intact but does not follow our last frame.
                 let path = self.out.used.values().next_back().map(|s| s.path.clone());
                 let path = path.unwrap_or_else(|| self.found.segments[&at.sequence].clone());
                 Err(unreadable(path, self.out.end))
@@ -198,12 +199,12 @@ impl Scan<'_> {
 
     fn check_padding(&mut self, segment: &Segment, frame: &FrameHeader, bytes: &[u8]) {
         let Some(offset) = frame.spoiled_padding(bytes) else { return };
-        self.note_blemish(&segment.path, offset, "padding of a frame, groups: none");
+        self.note_blemish(&segment.path, offset, "frame padding, groups: none");
     }
 
     fn note_blemish(&mut self, path: &Path, offset: u64, what: &str) {
         let error = Error::Corrupt { path: path.to_owned(), offset, what: what.to_owned() };
-        tracing::warn!(%error, "the disk spoils bytes");
+        tracing::warn!(%error, "detected disk corruption; no live data is affected");
         self.out.blemishes.push(error);
     }
 
@@ -240,7 +241,7 @@ fn unreadable(path: PathBuf, place: LogOffset) -> Error {
     Error::Corrupt { path, offset: place.offset, what: "frame header, groups: all".to_owned() }
 }
 
-/// Where the first frame from `from` on stands that was written when `place` was durable.
+/// Returns the location of the first frame at or after `from` that was written after `place` became durable.
 fn covering(bytes: &[u8], segment: &Segment, from: u64, place: LogOffset) -> Option<LogOffset> {
     let mut offset = from.next_multiple_of(BLOCK as u64);
     while (offset as usize) < bytes.len() {
@@ -253,7 +254,7 @@ fn covering(bytes: &[u8], segment: &Segment, from: u64, place: LogOffset) -> Opt
     None
 }
 
-/// A group while the log is read.
+/// The state of a group during replay.
 #[derive(Debug, Default)]
 struct Replay {
     state: GroupState,
@@ -300,7 +301,7 @@ impl Replay {
         }
     }
 
-    /// The state, or the index at which entries are missing.
+    /// Returns the state, or the first missing index.
     fn finish(self) -> Result<GroupState, u64> {
         let Replay { mut state, purged, entries } = self;
         let first = match purged {
@@ -309,14 +310,14 @@ impl Replay {
         };
         let mut refs = VecDeque::with_capacity(entries.len());
         for ((index, entry), expected) in entries.into_iter().zip(first..=u64::MAX) {
-            // The greatest index is nobody's: an append refuses it.
+            // `u64::MAX` is never a valid index: appends reject it.
             if index != expected || index == u64::MAX {
                 return Err(expected);
             }
             refs.push_back(entry);
         }
         state.window = Window::recovered(purged, first, refs);
-        // A hint that ran ahead of what survived would name entries that are not there.
+        // Discard a committed hint that points past the surviving entries.
         let last: Option<LogPosition> = state.window.bounds().last;
         if state.committed.is_some_and(|committed| last.is_none_or(|last| committed.index > last.index)) {
             state.committed = None;

@@ -1,7 +1,7 @@
-//! The segment files: those in use, those prepared ahead, and those that wait to be used again.
+//! Segment files: in use, prepared in advance, or kept for reuse.
 //!
-//! A file is zero-filled once. Used again it keeps its old bytes: a new random nonce in its header
-//! makes them foreign. A file carries a segment's name only after its header is durable.
+//! A file is zero-filled only once. A reused file keeps its old bytes, which a new random nonce in its header
+//! invalidates. A file is given a segment name only after its header is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -16,12 +16,13 @@ use crate::mend::one_byte;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Ends the name of a segment; before it stands the sequence in 16 hex digits.
+/// File name suffix of a segment, preceded by the sequence as 16 hex digits.
 const SEGMENT: &str = ".log";
-/// Ends the name of a file to be used again; before it stands what makes it unique.
+/// File name suffix of a file kept for reuse, preceded by a unique id.
 const SPARE: &str = ".spare";
 const ZEROES: usize = 1 << 20;
-/// What a log begins with on a full disk, at most: more than votes and deletes take until there is room.
+/// Maximum size of the first segment when opening on a full disk; enough for votes and deletes until space is
+/// freed.
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// A segment in use.
@@ -32,20 +33,20 @@ pub(super) struct Segment {
     pub bytes: u64,
     pub path: PathBuf,
     pub file: Arc<dyn DiskFile>,
-    /// One byte of its header was wrong when it was read.
+    /// One byte of the header was corrupt when it was read.
     pub spoiled: bool,
 }
 
 impl Segment {
-    /// Writes its header once more.
+    /// Rewrites the header.
     pub(super) fn write_header(&self) -> Result<()> {
         let Segment { sequence, nonce, bytes, .. } = *self;
         self.file.write_at(&SegmentHeader { sequence, nonce, bytes }.encode(), 0)
     }
 
-    /// Writes what it holds between two places of the log as it is read, so that a sync takes it to the disk.
-    /// In place and through the cache is enough: the file was zero-filled and synced before, so that its file system knows
-    /// every block as written.
+    /// Rewrites the segment's contents between two log offsets, so that a sync flushes them to disk. Writing
+    /// in place through the page cache is sufficient: the file was zero-filled and synced earlier, so the
+    /// file system already treats every block as written.
     pub(super) fn write_again(&self, from: LogOffset, to: LogOffset) -> Result<()> {
         let mut at = match self.sequence.cmp(&from.sequence) {
             std::cmp::Ordering::Less => return Ok(()),
@@ -72,19 +73,19 @@ impl Segment {
 pub(super) struct Segments {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// How the one that is written is open.
+    /// The open mode of the active segment.
     mode: OpenMode,
     bytes: u64,
     reserve: usize,
-    /// What others need of the disk.
+    /// Free space to leave for other writers on the disk.
     keep: AtomicU64,
-    /// Retired files that are kept beyond what the reserve needs.
+    /// Number of retired files to keep in addition to the reserve.
     spare: usize,
     /// By sequence, the active one last.
     used: RwLock<BTreeMap<u64, Arc<Segment>>>,
     pool: Mutex<Pool>,
     ready: Condvar,
-    /// Held by whoever prepares.
+    /// Held while a segment is being prepared.
     preparing: Mutex<()>,
 }
 
@@ -92,14 +93,14 @@ pub(super) struct Segments {
 struct Pool {
     ready: VecDeque<Arc<Segment>>,
     spares: Vec<PathBuf>,
-    /// Already named as spares, but someone may still read them.
+    /// Already renamed to spares, but possibly still being read.
     retired: Vec<(Arc<Segment>, PathBuf)>,
     next_sequence: u64,
-    /// The last attempt to prepare a segment met a full disk.
+    /// The last attempt to prepare a segment failed because the disk was full.
     full: bool,
 }
 
-/// What a directory holds.
+/// The log files in a directory.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// By sequence.
@@ -107,7 +108,7 @@ pub(super) struct Found {
     pub spares: Vec<PathBuf>,
 }
 
-/// Lists the files of a log; others are left alone.
+/// Lists the files of a log, ignoring other files.
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found> {
     let mut found = Found::default();
     for name in disk.list(dir)? {
@@ -126,8 +127,8 @@ fn random() -> u64 {
 }
 
 impl Segments {
-    /// `used` are the segments that an open found in use; files named `spares` are taken as they are
-    /// when their size fits, and removed when not.
+    /// `used` are the segments that recovery found in use. The `spares` are kept if they have the right size
+    /// and removed otherwise.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         dir: PathBuf,
@@ -150,7 +151,7 @@ impl Segments {
             dir,
             mode: match options.sync {
                 SyncPolicy::Batch | SyncPolicy::Always => OpenMode::WriteDirect,
-                // Whoever waits for no disk is better off with the cache.
+                // The page cache is faster for writers that do not wait for the disk.
                 SyncPolicy::None => OpenMode::Write,
             },
             bytes,
@@ -172,12 +173,12 @@ impl Segments {
         self.pool.lock().unpoisoned()
     }
 
-    /// A segment in use.
+    /// Returns a segment in use.
     pub(super) fn get(&self, sequence: u64) -> Option<Arc<Segment>> {
         self.used.read().unpoisoned().get(&sequence).cloned()
     }
 
-    /// The oldest and the newest sequence in use.
+    /// Returns the oldest and newest sequence in use.
     pub(super) fn ends(&self) -> (u64, u64) {
         let used = self.used.read().unpoisoned();
         let first = used.keys().next().copied().unwrap_or(0);
@@ -192,14 +193,14 @@ impl Segments {
         self.pool().ready.len()
     }
 
-    /// Bytes of all files.
+    /// Returns the total size of all files.
     pub(super) fn disk_bytes(&self) -> u64 {
         let used: u64 = self.used.read().unpoisoned().values().map(|s| s.bytes).sum();
         let pool = self.pool();
         used + (pool.ready.len() + pool.spares.len() + pool.retired.len()) as u64 * self.bytes
     }
 
-    /// Takes the next prepared segment into use.
+    /// Activates the next prepared segment.
     pub(super) fn take(&self) -> Option<Arc<Segment>> {
         let segment = self.pool().ready.pop_front()?;
         let mut used = self.used.write().unpoisoned();
@@ -207,7 +208,7 @@ impl Segments {
         Some(segment)
     }
 
-    /// Takes a segment into use again that an open found at the end of a closed log.
+    /// Reactivates the last segment of a cleanly closed log.
     pub(super) fn go_on_in(&self, found: &Segment) -> Result<Arc<Segment>> {
         let file = self.disk.open(&found.path, self.mode)?;
         let segment = Arc::new(Segment { path: found.path.clone(), file, ..*found });
@@ -216,7 +217,7 @@ impl Segments {
         Ok(segment)
     }
 
-    /// Waits a moment for a prepared segment.
+    /// Waits up to `moment` for a prepared segment.
     pub(super) fn wait_ready(&self, moment: Duration) {
         let pool = self.pool();
         if pool.ready.is_empty() {
@@ -224,18 +225,18 @@ impl Segments {
         }
     }
 
-    /// Whether the last attempt to prepare a segment met a full disk.
+    /// Returns whether the last attempt to prepare a segment failed because the disk was full.
     pub(super) fn disk_is_full(&self) -> bool {
         self.pool().full
     }
 
-    /// Prepares one segment when fewer than the reserve are ready; says whether it did.
+    /// Prepares one segment if the reserve is not complete; returns whether it did.
     pub(super) fn prepare(&self) -> Result<bool> {
         self.prepare_leaving(self.keep.load(Ordering::Relaxed))
     }
 
-    /// The same for a writer that waits. It may take what others need: until it goes on nothing is purged, and no delete
-    /// is written, so that nobody could give room back.
+    /// Like `prepare`, but for a stalled writer. May use the space kept for other writers: while the writer
+    /// is stalled, no purge or delete is written, so no space could ever be reclaimed.
     pub(super) fn prepare_for_writer(&self) -> Result<bool> {
         if self.pool().ready.is_empty() {
             self.prepare_leaving(Margin::Log.space().bytes)
@@ -267,7 +268,7 @@ impl Segments {
         Ok(true)
     }
 
-    /// Prepares a segment for a disk without room for a whole one.
+    /// Prepares a small segment when the disk has no space for a full-sized one.
     pub(super) fn prepare_small(&self) -> Result<()> {
         let _alone = self.preparing.lock().unpoisoned();
         let bytes = SMALL_BYTES.min(self.bytes);
@@ -293,32 +294,33 @@ impl Segments {
         Ok(())
     }
 
-    /// A new zero-filled file, or nothing when it would leave less than `keep`.
+    /// Creates a zero-filled file, or fails if that would leave less than `keep` bytes free.
     fn fill_new(&self, bytes: u64, keep: u64) -> Result<PathBuf> {
-        // Not tried out: what it takes until it fails would be missing to others at that moment.
+        // Check instead of trying: a failing attempt would temporarily use space that other writers need.
         if !self.has_free(bytes.saturating_add(keep)) {
             return Err(Error::Full { path: self.dir.clone() });
         }
         let path = self.dir.join(format!("{:016x}{SPARE}", random()));
         let filled = self.fill(&path, bytes);
         if filled.is_err() {
-            // What is left behind is removed at the next open, because its size is wrong.
+            // A leftover file is removed at the next open because its size is wrong.
             let _ = self.disk.remove(&path);
         }
         filled.map(|()| path)
     }
 
-    /// Whether the others have what they need.
+    /// Returns whether enough space is free for other writers.
     fn leaves_enough(&self) -> bool {
         self.has_free(self.keep.load(Ordering::Relaxed))
     }
 
     fn has_free(&self, wanted: u64) -> bool {
-        // A disk that does not say is tried.
+        // If the free space is unknown, attempt the write.
         self.disk.free_bytes(&self.dir).map_or(true, |free| free >= wanted)
     }
 
-    /// Sets what others need of the disk; says whether the log has something to give back for it.
+    /// Sets the free space to leave for other writers; returns whether the log should release spare files to
+    /// reach it.
     pub(super) fn keep_free(&self, bytes: u64) -> bool {
         self.keep.store(bytes, Ordering::Relaxed);
         !self.pool().spares.is_empty() && !self.leaves_enough()
@@ -336,7 +338,7 @@ impl Segments {
         file.sync_all()
     }
 
-    /// Takes a segment out of use: its name is durably gone when this returns.
+    /// Retires a segment. The rename is durable on return.
     pub(super) fn retire(&self, sequence: u64) -> Result<()> {
         let segment = self.used.write().unpoisoned().remove(&sequence);
         let Some(segment) = segment else { return Ok(()) };
@@ -347,7 +349,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Makes retired files that nobody reads any more ready to be used again; a few are kept, others go.
+    /// Turns retired files that have no more readers into spares; keeps a few and removes the rest.
     pub(super) fn reclaim(&self) -> Result<()> {
         let mut surplus = Vec::new();
         let spare = if self.leaves_enough() { self.spare } else { 0 };
@@ -376,12 +378,13 @@ impl Segments {
     }
 }
 
-/// A name for a file to be used again.
+/// Returns a unique path for a spare file.
 pub(super) fn spare_path(dir: &Path) -> PathBuf {
     dir.join(format!("{:016x}{SPARE}", random()))
 }
 
-/// Refuses a file whose header does not say what its name says. One wrong byte of it is put right, but not on the disk.
+/// Opens a segment, rejecting a file whose header does not match its name. A single corrupt header byte is
+/// corrected in memory only.
 pub(super) fn open_segment(
     disk: &dyn Disk,
     path: &Path,

@@ -1,6 +1,6 @@
-//! The state that the callers, the committer and the janitor of a log share.
+//! State shared by the callers, the committer and the janitor of a log.
 //!
-//! Order of locks: groups, a group, the queue.
+//! Lock order: groups, a group, the queue.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,19 +24,19 @@ pub(super) struct LogShared {
     pub damaged: Mutex<BTreeMap<GroupId, Error>>,
     pub queue: CommitQueue<Queued>,
     pub cached_bytes: AtomicU64,
-    /// Bytes of records that are queued and not written.
+    /// Bytes of records that are queued but not yet written.
     pub waiting_bytes: AtomicU64,
-    /// What waits does not fit into the segment in use, and no other is ready.
+    /// The pending changes do not fit in the active segment, and no other segment is ready.
     pub stalled: AtomicBool,
-    /// Segments below this hold nothing that an open needs.
+    /// Segments below this sequence are not needed for recovery.
     pub durable_oldest: AtomicU64,
-    /// The janitor waits for something it queued.
+    /// The janitor is waiting for a change that it queued.
     pub collecting: AtomicBool,
     janitor: Mutex<JanitorCall>,
     pub janitor_wake: Condvar,
 }
 
-/// What the janitor is asked for.
+/// Requests to the janitor.
 #[derive(Debug, Default)]
 pub(super) struct JanitorCall {
     pub wanted: bool,
@@ -67,7 +67,7 @@ impl LogShared {
         }
     }
 
-    /// As [`CommitQueue::enqueue`].
+    /// See [`CommitQueue::enqueue`].
     pub(super) fn enqueue<I: IntoIterator<Item = Queued>>(
         &self,
         state: &mut GroupState,
@@ -79,7 +79,7 @@ impl LogShared {
         self.queue.enqueue(state, |state| apply(state).into_iter().inspect(count))
     }
 
-    /// Queues a change of the whole log.
+    /// Queues a change that applies to the whole log.
     pub(super) fn enqueue_global(&self, item: Queued) -> Result<()> {
         let mut queue = self.queue.intake()?;
         self.waiting_bytes.fetch_add(item.bytes as u64, Ordering::Relaxed);
@@ -87,7 +87,7 @@ impl LogShared {
         Ok(())
     }
 
-    /// Queues the removal of a group, or gives the callback back.
+    /// Queues the removal of a group. On failure, returns the callback with the error.
     pub(super) fn remove(&self, group: &Arc<Group>, durable: Durable) -> Result<(), (Error, Durable)> {
         let mut state = group.lock();
         let mut queue = match self.queue.intake() {
@@ -102,7 +102,7 @@ impl LogShared {
         Ok(())
     }
 
-    /// Whether the disk leaves room.
+    /// Returns the state of the disk space.
     pub(super) fn space(&self) -> LogSpace {
         match (self.segments.disk_is_full(), self.stalled.load(Ordering::Relaxed)) {
             (false, _) => LogSpace::Ample,
@@ -111,7 +111,7 @@ impl LogShared {
         }
     }
 
-    /// Refuses an append while the disk is full and as much as a segment holds waits already.
+    /// Rejects an append if the disk is full and more than a segment of data is already pending.
     pub(super) fn check_room(&self) -> Result<()> {
         let much = self.waiting_bytes.load(Ordering::Relaxed) > self.options.segment_bytes;
         if much && self.space() == LogSpace::Exhausted {
@@ -120,14 +120,14 @@ impl LogShared {
         Ok(())
     }
 
-    /// Ends the committer without writing what is queued.
+    /// Stops the committer without writing queued changes.
     pub(super) fn abandon(&self) {
         self.queue.abandon();
         self.janitor().over = true;
         self.janitor_wake.notify_all();
     }
 
-    /// Asks the janitor to look.
+    /// Wakes the janitor.
     pub(super) fn janitor_wanted(&self) {
         self.janitor().wanted = true;
         self.janitor_wake.notify_one();
@@ -137,7 +137,7 @@ impl LogShared {
         self.janitor.lock().unpoisoned()
     }
 
-    /// Ends the janitor's thread.
+    /// Stops the janitor thread.
     pub(super) fn dismiss_janitor(&self) {
         self.janitor().over = true;
         self.janitor_wake.notify_all();

@@ -1,6 +1,6 @@
-//! Forms frames from what is queued, writes and syncs them, and says who may go on.
+//! Builds frames from queued changes, writes and syncs them, and returns the callbacks to invoke.
 //!
-//! One frame at a time: the next is formed from all that came while this one was synced.
+//! One frame is written at a time. The next frame contains everything that was queued during the sync.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,23 +19,24 @@ use crate::log::Durable;
 use crate::log::eviction::Evictable;
 use crate::log::options::SyncPolicy;
 
-/// The end of a segment that only frames without records use, so that a full one can still be marked.
+/// Space at the end of a segment that is reserved for frames without records, so that a full segment can
+/// still receive a durability marker.
 pub(super) const MARK_ROOM: u64 = 4096;
-/// A frame takes no further item beyond this.
+/// No more items are added to a frame beyond this size.
 const FRAME_TARGET: usize = 8 << 20;
 
-/// The only one that writes.
+/// The single writer of a log.
 #[derive(Debug)]
 pub(super) struct Writer {
     pub segment: Arc<Segment>,
-    /// Where the next frame begins.
+    /// Offset of the next frame.
     pub offset: u64,
     /// Checksum of the last frame's header.
     pub previous: u64,
-    /// All below is synced.
+    /// Everything below this offset is synced.
     pub durable: LogOffset,
     pub oldest: u64,
-    /// A frame was written whose durability no later frame attests.
+    /// A frame was written, and no later frame records that it is durable.
     pub unmarked: bool,
     pub closed: bool,
     backlog: VecDeque<Queued>,
@@ -45,14 +46,14 @@ pub(super) struct Writer {
     evictable: Evictable<Group>,
 }
 
-/// What a step did.
+/// The result of a step.
 #[derive(Default)]
 pub(super) struct Step {
     /// A frame was written.
     pub wrote: bool,
     /// No segment is ready.
     pub stalled: bool,
-    /// To be called in this order, without any lock.
+    /// Callbacks to invoke in this order, without holding any lock.
     pub fired: Vec<Durable>,
 }
 
@@ -88,7 +89,7 @@ impl Writer {
         !self.backlog.is_empty()
     }
 
-    /// Writes one frame of what waits; when nothing does and the log is `idle`, a durability mark.
+    /// Writes one frame of pending changes, or a durability marker if there are none and the log is `idle`.
     pub(super) fn step(&mut self, shared: &LogShared, idle: bool) -> Result<Step> {
         if self.backlog.is_empty() {
             if idle && self.unmarked {
@@ -106,7 +107,7 @@ impl Writer {
             self.rotate(next)?;
             shared.janitor_wanted();
             count = self.fitting(policy);
-            assert!(count > 0, "an item that is larger than a segment was refused when it came");
+            assert!(count > 0, "items larger than a segment are rejected when queued");
         }
         self.current.extend(self.backlog.drain(..count));
         let sync = idle
@@ -123,13 +124,13 @@ impl Writer {
         Ok(Step { wrote: true, stalled: false, fired })
     }
 
-    /// All that waits, for the one who tells them that it is over.
+    /// Removes and returns all pending items, so that the caller can fail them.
     pub(super) fn abandon(&mut self) -> Vec<Queued> {
         self.evictable.clear();
         self.current.drain(..).chain(self.backlog.drain(..)).collect()
     }
 
-    /// How many waiting items go into the next frame.
+    /// Returns how many pending items fit in the next frame.
     fn fitting(&self, policy: SyncPolicy) -> usize {
         let (mut slots, mut body, mut waited_for) = (0, 0, false);
         for (n, item) in self.backlog.iter().enumerate() {
@@ -146,7 +147,7 @@ impl Writer {
         self.backlog.len()
     }
 
-    /// Goes on in another segment. The one left is durable first.
+    /// Syncs the current segment and switches to the next one.
     fn rotate(&mut self, next: Arc<Segment>) -> Result<()> {
         self.sync()?;
         self.segment = next;
@@ -166,7 +167,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Says on disk that all frames so far are durable.
+    /// Records on disk that all frames so far are durable.
     pub(super) fn mark(&mut self) -> Result<()> {
         self.sync()?;
         self.unmarked = false;
@@ -177,7 +178,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes `current` as a frame and says where its records begin in the segment.
+    /// Writes `current` as a frame and returns the segment offset of its first record.
     fn write(&mut self, sync: bool) -> Result<u64> {
         let slots = self.slots();
         let body: usize = self.current.iter().map(|item| item.bytes).sum();
@@ -222,7 +223,7 @@ impl Writer {
         Ok(sealed.place.offset + (records_at - start) as u64)
     }
 
-    /// Makes room for a frame of so many bytes; says where it begins.
+    /// Reserves buffer space for a frame of `bytes` bytes and returns its aligned start.
     fn begin_frame(&mut self, bytes: usize) -> usize {
         self.frame.clear();
         self.frame.reserve(ALIGNED + bytes);
@@ -231,7 +232,7 @@ impl Writer {
         start
     }
 
-    /// What the records of `current` belong to; fixes the committed positions that they say.
+    /// Returns the slots of the records in `current`, and captures the committed positions to write.
     fn slots(&mut self) -> Vec<Slot> {
         let mut slots = Vec::new();
         for item in &mut self.current {
@@ -248,7 +249,7 @@ impl Writer {
         slots
     }
 
-    /// Notes where the records of `current` stand, and takes their callbacks.
+    /// Updates the index with the locations of the records in `current` and returns their callbacks.
     fn complete(&mut self, body_offset: u64) -> Vec<Durable> {
         let sequence = self.segment.sequence;
         let mut at = LogOffset { sequence, offset: body_offset };

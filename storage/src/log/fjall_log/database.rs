@@ -1,4 +1,5 @@
-//! The Fjall database below the log, with every call that Fjall's public documentation does not promise.
+//! The Fjall database underlying the log. All calls that rely on undocumented Fjall behavior are in this
+//! module.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,13 +15,13 @@ use crate::data::fjall::{check_current_dir, engine_error};
 use crate::log::GroupId;
 use crate::{Error, Result};
 
-/// Fjall's own rotation never starts below this.
+/// Memtable size limit, set so high that Fjall's own rotation never starts.
 const NEVER_ROTATE_BYTES: u64 = 1 << 50;
-/// Above this Fjall would ask its workers to rotate; the committer has rotated long before.
+/// Journal size above which Fjall would have its workers rotate; the committer rotates long before that.
 const JOURNALS_BYTES: u64 = 64 << 30;
-/// Sealed memtables that wait for the disk; Fjall makes writers sleep for 100 ms at four.
+/// Maximum number of sealed memtables awaiting flush. At four, Fjall makes writers sleep for 100 ms.
 const SEALED_LIMIT: usize = 2;
-/// How long a flush may take before it counts as stuck.
+/// Time after which a flush is considered stuck.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(60);
 const FORMAT: &[u8] = b"format";
 const BATCH: &[u8] = b"batch";
@@ -34,7 +35,7 @@ pub(super) struct Database {
     entries: Keyspace,
     groups: Keyspace,
     meta: Keyspace,
-    /// Dropped last: it waits for the workers.
+    /// Dropped last, because dropping it waits for the workers.
     db: Fjall,
 }
 
@@ -45,7 +46,7 @@ impl fmt::Debug for Database {
 }
 
 impl Database {
-    /// Opens a database, making it when absent.
+    /// Opens a database, creating it if needed.
     pub(super) fn open(path: &Path) -> Result<Self> {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
@@ -91,7 +92,7 @@ impl Database {
         Ok(value.map_err(|error| engine_error("read", &self.path, error))?.map(|value| value.to_vec()))
     }
 
-    /// The number of the last batch; 0 when none was written.
+    /// Returns the number of the last batch, or 0 if none was written.
     pub(super) fn batch(&self) -> Result<u64> {
         let Some(value) = self.meta(BATCH)? else { return Ok(0) };
         let value: Option<[u8; 8]> = value.try_into().ok();
@@ -100,7 +101,7 @@ impl Database {
         value.map(u64::from_le_bytes).ok_or(corrupt)
     }
 
-    /// Writes a batch: all of it or nothing. Durable on return with `sync`, else some time later.
+    /// Writes a batch atomically. With `sync` it is durable on return, otherwise later.
     pub(super) fn write(
         &self,
         number: u64,
@@ -131,14 +132,14 @@ impl Database {
         self.db.persist(PersistMode::SyncData).map_err(|error| engine_error("fsync", &self.path, error))
     }
 
-    /// The rows of a group's entries with `from <= index < to`, of one moment.
+    /// Returns the rows of a group's entries with `from <= index < to`, from a consistent snapshot.
     pub(super) fn entries(&self, group: GroupId, from: u64, to: u64) -> impl Iterator<Item = Result<Row>> {
         let range = (from < to).then(|| entry_key(group, from)..entry_key(group, to));
         let rows = range.map(|range| self.db.snapshot().range(&self.entries, range));
         rows.into_iter().flatten().map(|guard| self.row(guard))
     }
 
-    /// The rows of all groups.
+    /// Returns the rows of all groups.
     pub(super) fn groups(&self) -> impl Iterator<Item = Result<Row>> {
         self.db.snapshot().iter(&self.groups).map(|guard| self.row(guard))
     }
@@ -151,8 +152,8 @@ impl Database {
         self.db.disk_space().unwrap_or(0)
     }
 
-    /// Hands the active memtables to the workers, which write tables, when they hold `bytes`. Waits
-    /// while the workers are behind.
+    /// Hands the active memtables to the flush workers once they hold `bytes`. Blocks while the workers are
+    /// behind.
     #[allow(clippy::disallowed_methods, reason = "fjall has no signal for the end of a flush")]
     pub(super) fn rotate_at(&self, bytes: u64) -> Result<()> {
         let all = [&self.entries, &self.groups, &self.meta];
@@ -163,7 +164,7 @@ impl Database {
         let deadline = Instant::now() + FLUSH_DEADLINE;
         while all.iter().any(|keyspace| keyspace.sealed_memtable_count() >= SEALED_LIMIT) {
             if Instant::now() > deadline {
-                return Err(Error::Engine(format!("flush of {} does not end", self.path.display())));
+                return Err(Error::Engine(format!("flush of {} timed out", self.path.display())));
             }
             std::thread::sleep(Duration::from_micros(200));
         }

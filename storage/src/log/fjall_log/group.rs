@@ -1,13 +1,13 @@
-//! What this log knows of a group besides: whether it was found damaged.
+//! Backend-specific state of a group: whether it was found damaged.
 
 use crate::log::group;
 
-/// A written entry is in its row: there is nothing to remember of the place.
+/// A written entry is found by its key, so no location is stored.
 pub(super) type Group = group::Group<(), Damage>;
 pub(super) type GroupState = group::GroupState<(), Damage>;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Damage {
-    /// The row of the group may not name the rows of all its entries.
+    /// The group's row may not cover all of its entry rows.
     pub found: bool,
 }

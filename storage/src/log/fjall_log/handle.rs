@@ -1,4 +1,4 @@
-//! The log of one group, as its consensus sees it.
+//! The log of one group, as used by consensus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,10 +14,10 @@ use crate::log::window::check_truncates;
 use crate::log::{Durable, LogEntry, LogPosition, LogState, LogStatistics, RaftLogStorage};
 use crate::{Error, Result};
 
-/// A payload, an append of several and a vote are at most this: Fjall holds a batch in memory.
+/// Maximum size of a payload, an append or a vote, since Fjall holds a batch in memory.
 const LIMIT: u64 = 1 << 30;
 
-/// The log of one group in the log of the node.
+/// A handle to one group in the node log.
 #[derive(Debug)]
 pub(super) struct GroupLog {
     shared: Arc<FjallLogShared>,
@@ -37,7 +37,7 @@ impl GroupLog {
         self.shared.cached_bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Reads rows that exist by the index; `None` when the index changed meanwhile.
+    /// Reads rows that the index lists; returns `None` if the index changed in the meantime.
     fn read_rows(&self, from: u64, to: u64, stamp: u32) -> Result<Option<Vec<LogEntry>>> {
         let mut entries: Vec<LogEntry> = Vec::new();
         for row in self.shared.database.entries(self.group.id, from, to) {
@@ -107,7 +107,7 @@ impl RaftLogStorage for GroupLog {
             let (start, end, full, stamp) = {
                 let window = &self.group.lock().window;
                 if begun.is_some_and(|begun| begun != window.stamp) {
-                    // Truncated since: what was read may be gone.
+                    // Truncated in the meantime: the entries read so far may no longer exist.
                     (entries, begun) = (Vec::new(), None);
                     continue;
                 }
@@ -135,7 +135,7 @@ impl RaftLogStorage for GroupLog {
                 }
                 (start, stop, full, window.stamp)
             };
-            // Else purged or truncated since: what there is now is asked for again.
+            // `None` means purged or truncated in the meantime: retry with the current state.
             if let Some(read) = self.read_rows(start, end, stamp)? {
                 entries.extend(read);
                 if full {

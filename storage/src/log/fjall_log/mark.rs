@@ -1,8 +1,9 @@
-//! The durability mark: which batch of the log is durable, said outside the database.
+//! The durability marker, which records the last durable batch of the log outside the database.
 //!
-//! A file of two slots, each on a page of its own, written in turn: a torn write spoils at most the newer
-//! one. A slot is written when its batch was synced, so that it never runs ahead. It is synced itself when
-//! the log rests, is closed, or every 100 ms: after a loss of power it may be that much behind.
+//! The file has two slots on separate pages that are written alternately, so a torn write damages at most the
+//! newer one. A slot is written only after its batch was synced, so it never runs ahead. The marker itself is
+//! synced when the log is idle, when it is closed, and every 100 ms; after a power loss it may be that far
+//! behind.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ const CLOSED: u32 = 1;
 #[derive(Debug)]
 pub(super) struct Mark {
     file: Arc<dyn DiskFile>,
-    /// Rises with each slot written; says which of the two is next.
+    /// Incremented with each write; selects which of the two slots is next.
     counter: u64,
     /// Batches up to this one are durable.
     pub batch: u64,
@@ -32,7 +33,7 @@ pub(super) struct Mark {
     unsynced: bool,
 }
 
-/// What a slot says.
+/// The contents of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Slot {
     counter: u64,
@@ -53,7 +54,7 @@ impl Slot {
         bytes
     }
 
-    /// `Ok(None)` when it is damaged, the version when it is another.
+    /// Returns `Ok(None)` if the slot is damaged, and `Err` with the version if that is unsupported.
     fn decode(bytes: &[u8; SLOT]) -> Result<Option<Slot>, u32> {
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
@@ -67,7 +68,7 @@ impl Slot {
     }
 }
 
-/// The newer sound slot, and where those are that are damaged.
+/// Returns the newest valid slot and the offsets of damaged slots.
 fn slots(file: &dyn DiskFile, path: &Path) -> Result<(Option<Slot>, Vec<u64>)> {
     let mut newest: Option<Slot> = None;
     let mut bad = Vec::new();
@@ -91,14 +92,14 @@ fn corrupt(path: &Path, offset: u64, what: &str) -> Error {
     Error::Corrupt { path: path.to_owned(), offset, what: format!("{what}, groups: all") }
 }
 
-/// The damaged slots of a log's mark whose other slot is sound; changes nothing.
+/// Returns the damaged slots of a durability marker whose other slot is valid. Read-only.
 ///
 /// # Errors
-/// [`Error::Corrupt`] when there is no sound slot, [`Error::Format`], or what the disk answers.
+/// [`Error::Corrupt`] if there is no valid slot, [`Error::Format`], or any disk error.
 pub(crate) fn spoiled_marks(disk: &dyn Disk, dir: &Path) -> Result<Vec<Error>> {
     let path = dir.join(NAME);
     let file = match disk.open(&path, OpenMode::Read) {
-        Err(Error::NotFound { .. }) => return Err(corrupt(&path, 0, "durability mark, which is missing")),
+        Err(Error::NotFound { .. }) => return Err(corrupt(&path, 0, "durability mark (missing)")),
         opened => opened?,
     };
     match slots(&*file, &path)? {
@@ -110,8 +111,7 @@ pub(crate) fn spoiled_marks(disk: &dyn Disk, dir: &Path) -> Result<Vec<Error>> {
 }
 
 impl Mark {
-    /// Opens the mark in a log's directory; makes one when the database is `fresh`, which means that it
-    /// was never there.
+    /// Opens the marker in a log directory. Creates it if the database is `fresh`, i.e. does not exist yet.
     pub(super) fn open(disk: &dyn Disk, dir: &Path, fresh: bool) -> Result<Mark> {
         let path = dir.join(NAME);
         let corrupt = |offset: u64, what: &str| corrupt(&path, offset, what);
@@ -121,14 +121,14 @@ impl Mark {
                 disk.sync_dir(dir)?;
                 file
             }
-            Err(Error::NotFound { .. }) => return Err(corrupt(0, "durability mark, which is missing")),
+            Err(Error::NotFound { .. }) => return Err(corrupt(0, "durability mark (missing)")),
             opened => opened?,
         };
         let (newest, bad) = slots(&*file, &path)?;
         let slot = match (newest, bad.first()) {
             (Some(slot), Some(&offset)) => {
                 let error = corrupt(offset, "slot of the durability mark");
-                tracing::warn!(%error, batch = slot.batch, "the other slot is used");
+                tracing::warn!(%error, batch = slot.batch, "durability mark has a corrupt slot; using the other slot");
                 slot
             }
             (Some(slot), None) => slot,
@@ -150,8 +150,8 @@ impl Mark {
         Ok(mark)
     }
 
-    /// Says that batches up to `batch` are durable. Survives the process; a loss of power after
-    /// [`Mark::sync`].
+    /// Records that batches up to `batch` are durable. Survives a process crash immediately, and a power loss
+    /// after [`Mark::sync`].
     pub(super) fn write(&mut self, batch: u64, closed: bool) -> Result<()> {
         assert!(batch >= self.batch, "a durable batch stays durable: {batch} after {}", self.batch);
         self.counter += 1;
@@ -161,7 +161,7 @@ impl Mark {
         Ok(())
     }
 
-    /// Makes what was written durable.
+    /// Makes the last write durable.
     pub(super) fn sync(&mut self) -> Result<()> {
         if std::mem::take(&mut self.unsynced) {
             self.file.sync_data()?;

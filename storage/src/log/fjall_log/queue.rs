@@ -1,4 +1,4 @@
-//! What waits for the committer, in the order of the calls.
+//! Changes queued for the committer, in call order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use crate::log::commit::Waiting;
 use crate::log::options::SyncPolicy;
 use crate::log::{Durable, GroupId, LogEntry, LogPosition, always_synced};
 
-/// A batch takes no further item beyond this.
+/// No more items are added to a batch beyond this size.
 const BATCH_TARGET: usize = 8 << 20;
 
-/// A change on its way to the database.
+/// A change to be written to the database.
 #[derive(Debug)]
 pub(super) enum Change {
     Append {
@@ -23,16 +23,16 @@ pub(super) enum Change {
     Vote(Bytes),
     Truncate(Option<u64>),
     Purge(LogPosition),
-    /// The committed position that the group has when this is written.
+    /// The group's committed position at the time of writing.
     Committed,
     Remove,
     Sync,
     Close,
 }
 
-/// A change, whom it concerns and who waits for it.
+/// A queued change with its group and callback.
 pub(super) struct Queued {
-    /// `None` for what concerns the whole log.
+    /// `None` for changes that apply to the whole log.
     pub group: Option<Arc<Group>>,
     pub change: Change,
     pub durable: Option<Durable>,
@@ -53,7 +53,7 @@ impl Waiting for Queued {
 }
 
 impl Change {
-    /// Whether it waits for the disk whatever the policy says.
+    /// Returns whether the change must be synced regardless of the sync policy.
     pub(super) fn always_synced(&self, group: Option<GroupId>) -> bool {
         match self {
             Change::Append { entries, .. } => always_synced(group, entries),
@@ -70,7 +70,7 @@ impl Change {
     }
 }
 
-/// How many waiting items go into the next batch.
+/// Returns how many pending items go into the next batch.
 pub(super) fn batch_of(backlog: &VecDeque<Queued>, policy: SyncPolicy) -> usize {
     let (mut bytes, mut waited_for) = (0, false);
     for (n, item) in backlog.iter().enumerate() {

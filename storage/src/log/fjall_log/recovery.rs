@@ -1,4 +1,4 @@
-//! Reads the database at open: what every group holds, and whether all of it is there.
+//! Log recovery: rebuilds the state of every group from the database and checks that it is complete.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use crate::log::window::{EntryRef, Whereabouts, Window};
 use crate::log::{GroupId, LogPosition};
 use crate::{Error, Result};
 
-/// What an open found.
+/// The result of recovery.
 #[derive(Debug, Default)]
 pub(super) struct Recovered {
     pub groups: BTreeMap<GroupId, Arc<Group>>,
     pub damaged: BTreeMap<GroupId, Error>,
-    /// Of damaged groups too, where they can be read.
+    /// Includes the rows of damaged groups, if readable.
     pub rows: BTreeMap<GroupId, GroupRow>,
 }
 
-/// Reads all groups. A row that cannot be read damages its group; when it cannot be told whose it is, the
+/// Reads all groups. An unreadable row marks its group as damaged; if the group cannot be determined, the
 /// open fails.
 pub(super) fn recover(database: &Database) -> Result<Recovered> {
     let mut recovered = Recovered::default();
@@ -52,14 +52,13 @@ pub(super) fn recover(database: &Database) -> Result<Recovered> {
 }
 
 fn read_group(database: &Database, id: GroupId, row: &GroupRow) -> Result<GroupState> {
-    let missing =
-        |index: u64| corrupt(database, format!("entry {index}, which is missing, of group {}", id.0));
+    let missing = |index: u64| corrupt(database, format!("log (missing entry {index} of group {})", id.0));
     let mut entries = VecDeque::new();
     let mut expected = row.first;
     for found in database.entries(id, row.first, u64::MAX) {
         let (key, value) = found?;
         if expected == row.end {
-            let what = format!("entry above the last one, {}, of group {}", row.end, id.0);
+            let what = format!("log (entry past the end, {}, of group {})", row.end, id.0);
             return Err(corrupt(database, what));
         }
         let decoded = decode_entry(&value).filter(|_| index_of(&key) == Some(expected));
@@ -74,7 +73,7 @@ fn read_group(database: &Database, id: GroupId, row: &GroupRow) -> Result<GroupS
     let window = Window::recovered(row.purged, row.first, entries);
     let last: Option<LogPosition> = window.bounds().last;
     Ok(GroupState {
-        // A hint that ran ahead of what survived would name entries that are not there.
+        // Discard a committed hint that points past the surviving entries.
         committed: row.committed.filter(|committed| last.is_some_and(|last| committed.index <= last.index)),
         window,
         vote: row.vote.clone().map(Bytes::from),

@@ -1,15 +1,15 @@
-//! The rows of the database and their bytes. docs/formats/log.md draws them.
+//! Encoding of the database rows. See docs/formats/log.md for the byte layout.
 //!
-//! Pure: bytes in, structures out.
+//! This module does no I/O.
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::log::{EntryKind, GroupId, LogEntry, LogPosition};
 
-/// The format of database and rows, written and read.
+/// The format version of the database and its rows.
 pub(super) const VERSION: u8 = 1;
-/// Bytes of an entry's row before its payload.
+/// Size of the header that precedes the payload in an entry row.
 pub(super) const ENTRY_HEADER: usize = 10;
 
 /// The key of an entry: group and index, big-endian, so that a range of indexes is a range of keys.
@@ -44,7 +44,7 @@ pub(super) fn encode_entry(entry: &LogEntry) -> Vec<u8> {
     value
 }
 
-/// Term and kind of an entry's row; the payload is what follows [`ENTRY_HEADER`].
+/// Returns the term and kind of an entry row; the payload follows [`ENTRY_HEADER`].
 pub(super) fn decode_entry(value: &[u8]) -> Option<(u64, EntryKind)> {
     let header = value.get(..ENTRY_HEADER)?;
     let kind = match header[1] {
@@ -57,13 +57,13 @@ pub(super) fn decode_entry(value: &[u8]) -> Option<(u64, EntryKind)> {
     (header[0] == VERSION).then_some((term, kind))
 }
 
-/// What a group's row says.
+/// The contents of a group's row.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GroupRow {
     /// [`VERSION`].
     version: u8,
     pub purged: Option<LogPosition>,
-    /// The entries from here on exist; nothing is read below.
+    /// The first existing index; nothing below it is read.
     pub first: u64,
     /// The index after the last entry.
     pub end: u64,

@@ -1,6 +1,6 @@
-//! What callers and the committer share.
+//! State shared by the callers and the committer.
 //!
-//! Order of locks: groups, a group, the queue.
+//! Lock order: groups, a group, the queue.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use crate::log::{Durable, GroupId};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What the callers and the committer share.
+/// State shared by the callers and the committer.
 pub(super) struct FjallLogShared {
     pub options: FjallLogOptions,
     pub database: Database,
@@ -56,13 +56,13 @@ impl FjallLogShared {
         self.damaged.lock().unpoisoned()
     }
 
-    /// Queues a change of the whole log.
+    /// Queues a change that applies to the whole log.
     pub(super) fn enqueue_global(&self, item: Queued) -> Result<()> {
         self.queue.intake()?.push(item);
         Ok(())
     }
 
-    /// Queues the removal of a group, or gives the callback back.
+    /// Queues the removal of a group. On failure, returns the callback with the error.
     pub(super) fn remove(&self, group: &Arc<Group>, durable: Durable) -> Result<(), (Error, Durable)> {
         let mut state = group.lock();
         let mut queue = match self.queue.intake() {

@@ -1,4 +1,4 @@
-//! The committer: makes one batch of what is queued, marks it durable, and tells those who wait.
+//! The committer: writes queued changes as one batch, marks it durable and notifies the waiters.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::log::eviction::Evictable;
 use crate::log::options::SyncPolicy;
 use crate::{Error, Result};
 
-/// The only one that writes.
+/// The single writer of a log.
 pub(super) struct Writer {
     mark: Mark,
     mark_synced: Instant,
@@ -28,18 +28,19 @@ pub(super) struct Writer {
     evictable: Evictable<Group>,
 }
 
-/// A change and whom it concerns.
+/// A change and its group.
 type GroupChange = (Option<Arc<Group>>, Change);
-/// Rows of entries, each once: within a batch Fjall knows no order.
+/// Entry rows, one change per key, because Fjall does not order changes within a batch.
 type EntryChanges = BTreeMap<[u8; 16], database::Change>;
 
 impl Writer {
-    /// `batch` is the number of the last one, all of which are synced; `rows` are the groups' as they are.
+    /// `batch` is the number of the last batch, and all batches must be synced. `rows` are the current group
+    /// rows.
     pub(super) fn new(mark: Mark, batch: u64, rows: BTreeMap<GroupId, GroupRow>) -> Self {
         Writer { mark, mark_synced: Instant::now(), batch, synced: batch, rows, evictable: Evictable::new() }
     }
 
-    /// The committer's thread.
+    /// Main loop of the committer thread.
     pub(super) fn run(mut self, shared: &FjallLogShared) {
         let mut backlog = VecDeque::new();
         let mut idle = false;
@@ -70,15 +71,15 @@ impl Writer {
         }
     }
 
-    /// A batch was written that is not synced, or whose mark is not.
+    /// Returns whether a written batch or its marker is not yet synced.
     fn is_unmarked(&self) -> bool {
         self.mark.is_unsynced() || self.mark.batch < self.batch
     }
 
-    /// Writes one batch; without changes, what an idle log still has to sync.
+    /// Writes one batch. Without changes, syncs whatever the idle log has left unsynced.
     fn write(&mut self, shared: &FjallLogShared, changes: Vec<GroupChange>, closes: bool) -> Result<()> {
         if self.mark.closed && !changes.is_empty() && !closes {
-            // From now on the log is not closed cleanly, whatever is lost with the power.
+            // Durably clear the clean-close flag first, so that it is cleared whatever a power loss discards.
             self.mark.write(self.mark.batch, false)?;
             self.mark.sync()?;
         }
@@ -121,20 +122,21 @@ impl Writer {
         shared.database.rotate_at(shared.options.memtable_bytes)
     }
 
-    /// Notes for removal what is found of a damaged group, whose row may not name all of it.
+    /// Schedules the removal of all rows found for a damaged group, since its group row may not cover all of
+    /// them.
     fn find_rows(&self, shared: &FjallLogShared, id: GroupId, entries: &mut EntryChanges) {
         for row in shared.database.entries(id, 0, u64::MAX) {
             match row.map(|(key, _)| <[u8; 16]>::try_from(&*key).ok()) {
                 Ok(key) => entries.extend(key.map(|key| (key, None))),
                 Err(error) => {
-                    tracing::warn!(%error, group = id.0, "rows of a removed group cannot be read");
+                    tracing::warn!(%error, group = id.0, "failed to read the rows of a removed group");
                     return;
                 }
             }
         }
     }
 
-    /// Changes the row of a group, and notes which entries are written and removed.
+    /// Updates the row of a group and collects the entries to write and remove.
     fn apply(&mut self, group: &Arc<Group>, change: &Change, entries: &mut EntryChanges) {
         let id = group.id;
         let row = self.rows.entry(id).or_default();
@@ -178,7 +180,7 @@ impl Writer {
         }
     }
 
-    /// Notes that the entries of appends are in their rows.
+    /// Marks the appended entries as written.
     fn complete(&mut self, changes: Vec<GroupChange>) {
         for (group, change) in changes {
             let (Some(group), Change::Append { entries, stamp }) = (group, change) else { continue };

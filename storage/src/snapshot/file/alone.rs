@@ -1,4 +1,4 @@
-//! A snapshot file outside of any store: a backup.
+//! A standalone snapshot file outside any store, such as a backup.
 
 use std::fmt;
 use std::io::{self, Read};
@@ -11,8 +11,8 @@ use crate::Result;
 use crate::disk::{Disk, OpenMode};
 use crate::snapshot::SnapshotInfo;
 
-/// A snapshot file under any name; its content is read through [`Read`], each frame verified before its bytes
-/// are handed out.
+/// A snapshot file with any name. Its content is read through [`Read`], and each frame is verified before its
+/// bytes are returned.
 pub struct SnapshotFile {
     info: SnapshotInfo,
     reader: ContentReader,
@@ -22,7 +22,7 @@ impl SnapshotFile {
     /// Opens the file and checks its header, trailer and manifest.
     ///
     /// # Errors
-    /// [`crate::Error::Corrupt`] and [`crate::Error::Format`] for what cannot be used, or what the disk answers.
+    /// [`crate::Error::Corrupt`] or [`crate::Error::Format`] if the file is unusable, or any disk error.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self> {
         let file = disk.open(path, OpenMode::Read)?;
         let parser = Parser { file: &*file, path };
@@ -34,15 +34,15 @@ impl SnapshotFile {
         Ok(SnapshotFile { info: reader.info(bytes), reader })
     }
 
-    /// What its manifest says.
+    /// Returns the information in the manifest.
     pub fn info(&self) -> &SnapshotInfo {
         &self.info
     }
 
-    /// Reads all of it and compares every checksum.
+    /// Reads the entire file and verifies every checksum.
     ///
     /// # Errors
-    /// As [`SnapshotFile::open`].
+    /// Same as [`SnapshotFile::open`].
     pub fn verify(self) -> Result<SnapshotInfo> {
         self.reader.verify()
     }

@@ -1,4 +1,4 @@
-//! The codecs of frames. Each frame is coded on its own; one that does not shrink stays as it is.
+//! Frame codecs. Each frame is compressed independently; a frame that does not shrink is stored uncompressed.
 
 use std::io::{Read, Write};
 
@@ -9,7 +9,7 @@ use zstd::bulk::{Compressor, Decompressor};
 
 use crate::snapshot::{Compression, SnapshotStoreOptions};
 
-/// The codec of a frame; final numbers.
+/// The codec of a frame. The numbers must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 #[repr(u8)]
@@ -62,7 +62,7 @@ impl From<FrameCodec> for Compression {
     }
 }
 
-/// Compresses frames, one after the other.
+/// Compresses frames one at a time.
 pub(super) enum Packer {
     None,
     Zstd(Compressor<'static>),
@@ -71,7 +71,7 @@ pub(super) enum Packer {
 }
 
 impl Packer {
-    /// A packer for options that were validated.
+    /// Creates a packer from validated options.
     pub(super) fn new(options: &SnapshotStoreOptions) -> std::io::Result<Self> {
         Ok(match options.compression {
             Compression::None => Packer::None,
@@ -81,15 +81,16 @@ impl Packer {
         })
     }
 
-    /// The stored form of `content` behind `room` zero bytes, and its codec: `None` when packing gains nothing.
+    /// Returns the codec and the stored form of `content`, preceded by `room` zero bytes. The codec is `None`
+    /// if compression gains nothing.
     pub(super) fn pack(&mut self, content: &[u8], room: usize) -> (FrameCodec, Vec<u8>) {
         let raw = content.len();
         let mut out = Vec::new();
-        // Anything that goes wrong here leaves the content as it is, which is always right.
+        // On any failure the content is stored uncompressed, which is always valid.
         let packed = match self {
             Packer::None => None,
             Packer::Zstd(zstd) => {
-                // One byte less than the content: what does not shrink does not fit.
+                // One byte smaller than the content, so that output that does not shrink does not fit.
                 out.resize(room + raw - 1, 0);
                 let packed = zstd.compress_to_buffer(content, &mut out[room..]);
                 packed.ok().map(|stored| (FrameCodec::Zstd, stored))
@@ -119,15 +120,15 @@ impl Packer {
     }
 }
 
-/// Decompresses frames, one after the other.
+/// Decompresses frames one at a time.
 #[derive(Default)]
 pub(super) struct Unpacker {
     zstd: Option<Decompressor<'static>>,
 }
 
 impl Unpacker {
-    /// Puts the content of a frame into `content`, whatever was in it; `false` when `stored` is not the
-    /// packed form of exactly `raw` bytes. May take the buffer of `stored`.
+    /// Decompresses a frame into `content`, replacing its contents. Returns `false` if `stored` does not
+    /// decompress to exactly `raw` bytes. May take over the buffer of `stored`.
     pub(super) fn unpack(
         &mut self,
         codec: FrameCodec,
@@ -154,7 +155,7 @@ impl Unpacker {
             FrameCodec::Lz4 => lz4_flex::block::decompress_into(stored, content).ok() == Some(raw),
             FrameCodec::Gzip => {
                 let mut gzip = GzDecoder::new(&stored[..]);
-                // The second read meets the end, where the sum of the content is checked.
+                // The second read reaches the end of the stream, where the content checksum is verified.
                 gzip.read_exact(content).is_ok()
                     && matches!(gzip.read(&mut [0]), Ok(0))
                     && gzip.into_inner().is_empty()

@@ -1,8 +1,8 @@
-//! What stands between a writer and its file: threads that pack frames, and one that writes them.
+//! The pipeline between a writer and its file: threads that compress frames, and one thread that writes them.
 //!
-//! Frame `n` goes through lane `n % lanes`, and the thread that writes takes from the lanes in the same
-//! order, so that the file does not depend on which of them is faster. Each lane holds three frames at
-//! most, its queues are bounded: a producer that is ahead waits, and memory stays below 5 MiB a lane.
+//! Frame `n` goes through lane `n % lanes`, and the writing thread reads the lanes in the same order, so the
+//! file does not depend on which lane is faster. The queues are bounded and each lane holds at most three
+//! frames: a producer that runs ahead blocks, and memory stays below 5 MiB per lane.
 
 use std::io;
 use std::path::Path;
@@ -19,30 +19,30 @@ use crate::disk::DiskFile;
 use crate::snapshot::{Compression, FRAME_BYTES, SnapshotStoreOptions};
 use crate::{Error, Result};
 
-/// More lanes than this would take the machine from those who serve.
+/// More lanes would take too much CPU from serving requests.
 const MOST_LANES: usize = 4;
 
-/// What was written when all frames were.
+/// The result of writing all frames.
 pub(super) struct Written {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) manifest: Manifest,
     pub(super) end: u64,
 }
 
-/// A frame on its way to a lane.
+/// An uncompressed frame sent to a lane.
 struct Frame {
     number: u32,
     content: Vec<u8>,
 }
 
-/// A frame on its way to the file.
+/// A compressed frame sent to the writing thread.
 struct Packed {
     content: Vec<u8>,
     /// Header and stored bytes.
     sealed: Vec<u8>,
 }
 
-/// Packs and writes the frames of one snapshot.
+/// Compresses and writes the frames of one snapshot.
 pub(super) struct Encoder {
     lanes: Vec<SyncSender<Frame>>,
     frames: u32,
@@ -51,7 +51,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Starts the threads; the header is written by them.
+    /// Starts the threads, which also write the header.
     pub(super) fn start(
         file: Arc<dyn DiskFile>,
         path: &Path,
@@ -72,8 +72,8 @@ impl Encoder {
         Ok(Encoder { lanes, frames: 0, packing, writing })
     }
 
-    /// Hands on the next frame; waits while its lane is full. `false`: the threads have ended, and
-    /// [`Encoder::end`] says why.
+    /// Submits the next frame, blocking while its lane is full. Returns `false` if the threads have exited;
+    /// [`Encoder::end`] then returns the reason.
     pub(super) fn send(&mut self, content: Vec<u8>) -> Result<bool> {
         let number = self.frames;
         self.frames = number.checked_add(1).ok_or_else(|| Error::TooLarge {
@@ -85,18 +85,18 @@ impl Encoder {
         Ok(self.lanes[lane].send(Frame { number, content }).is_ok())
     }
 
-    /// Lets all that was handed on be written, and waits for it.
+    /// Waits until all submitted frames are written.
     pub(super) fn end(self) -> Result<Written> {
         drop(self.lanes);
-        let panicked = || Error::Engine("a thread of a snapshot panicked".to_owned());
-        // All are joined, whatever became of the first.
+        let panicked = || Error::Engine("snapshot thread panicked".to_owned());
+        // Join all threads, even if one of them failed.
         let packed: Vec<_> = self.packing.into_iter().map(JoinHandle::join).collect();
         let written = self.writing.join().map_err(|_| panicked())?;
         if packed.iter().any(Result::is_err) { Err(panicked()) } else { written }
     }
 }
 
-/// How many frames are packed at a time.
+/// Returns how many frames are compressed in parallel.
 fn lanes(compression: Compression) -> usize {
     match compression {
         Compression::None => 1,
@@ -112,11 +112,11 @@ fn spawn<T: Send + 'static>(
     started.map_err(|error: io::Error| Error::io("start thread", name, error))
 }
 
-/// A lane.
+/// Main loop of a lane.
 fn pack(mut packer: Packer, frames: &Receiver<Frame>, out: &SyncSender<Packed>) {
     for Frame { number, content } in frames {
         let (codec, mut sealed) = packer.pack(&content, FRAME_HEADER_BYTES);
-        // Neither is more than a frame's.
+        // Neither length exceeds the frame size.
         let (raw, stored) = (content.len() as u32, (sealed.len() - FRAME_HEADER_BYTES) as u32);
         FrameHeader { kind: FrameKind::Content, codec, number, raw, stored }.seal(&mut sealed);
         if out.send(Packed { content, sealed }).is_err() {
@@ -125,7 +125,7 @@ fn pack(mut packer: Packer, frames: &Receiver<Frame>, out: &SyncSender<Packed>) 
     }
 }
 
-/// The thread that writes. A lane that has ended has no further frame, and so has none after it.
+/// Main loop of the writing thread. Once a lane is exhausted, no later lane has another frame either.
 fn write(file: Arc<dyn DiskFile>, mut manifest: Manifest, lanes: &[Receiver<Packed>]) -> Result<Written> {
     file.write_at(&header(manifest.meta.id), 0)?;
     let mut end = HEADER_BYTES as u64;

@@ -1,7 +1,7 @@
 //! The layout of a snapshot file (docs/formats/snapshot.md): its header and frames.
 //!
-//! Every structure has its own checksum, so a damaged one is named with its offset. Nothing here
-//! believes a length before its checksum, nor allocates by one that is out of bounds.
+//! Every structure has its own checksum, so damage is reported with its offset. No length is trusted before
+//! its checksum is verified, and no out-of-bounds length is used to allocate.
 
 use std::path::Path;
 
@@ -13,9 +13,9 @@ use crate::disk::DiskFile;
 use crate::snapshot::FRAME_BYTES;
 use crate::{Error, Result};
 
-/// Its manifest ends with the frames, and its codecs are none and zstd.
+/// Format version 1: the manifest ends with the frame index, and the only codecs are none and zstd.
 pub(super) const VERSION_1: u32 = 1;
-/// What is written.
+/// The format version that is written.
 const VERSION: u32 = 2;
 const MAGIC: [u8; 8] = *b"odgmsnap";
 
@@ -23,7 +23,7 @@ pub(in crate::snapshot) const HEADER_BYTES: usize = 40;
 pub(super) const FRAME_HEADER_BYTES: usize = 24;
 pub(super) const TRAILER_BYTES: usize = 32;
 
-/// What a frame holds; final numbers.
+/// The type of a frame. The numbers must never change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum FrameKind {
@@ -31,7 +31,7 @@ pub(super) enum FrameKind {
     Manifest = 2,
 }
 
-/// What stands before the stored bytes of a frame.
+/// The header that precedes the stored bytes of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FrameHeader {
     pub(super) kind: FrameKind,
@@ -52,7 +52,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// Puts the header before `stored`, the bytes that follow it in the same buffer.
+    /// Writes the header at the start of `frame`, in front of the stored bytes in the same buffer.
     pub(super) fn seal(self, frame: &mut [u8]) {
         let fields = self.fields();
         let sum = checksum(&fields, &frame[FRAME_HEADER_BYTES..]);
@@ -61,12 +61,12 @@ impl FrameHeader {
     }
 }
 
-/// The checksum of a frame: of its fields and its stored bytes.
+/// Returns the checksum over a frame's header fields and stored bytes.
 fn checksum(fields: &[u8; 16], stored: &[u8]) -> u64 {
     xxh3_64(fields) ^ xxh3_64(stored).rotate_left(1)
 }
 
-/// The first bytes of a file.
+/// Encodes the file header.
 pub(super) fn header(id: Uuid) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);
@@ -77,7 +77,7 @@ pub(super) fn header(id: Uuid) -> [u8; HEADER_BYTES] {
     bytes
 }
 
-/// Version and id in the first bytes of a file, when they are sound.
+/// Returns the version and id in a file header, if the header is valid.
 pub(super) fn read_header(bytes: &[u8; HEADER_BYTES]) -> Option<(u32, Uuid)> {
     if bytes[..8] != MAGIC || xxh3_64(&bytes[..32]).to_le_bytes() != bytes[32..] {
         return None;
@@ -86,12 +86,12 @@ pub(super) fn read_header(bytes: &[u8; HEADER_BYTES]) -> Option<(u32, Uuid)> {
     Some((version, Uuid::from_bytes(bytes[16..32].try_into().expect("sixteen bytes"))))
 }
 
-/// The id in the first bytes of a stored form, when they are sound.
+/// Returns the id in the header of a stored snapshot, if the header is valid.
 pub(in crate::snapshot) fn id_of(header: &[u8; HEADER_BYTES]) -> Option<Uuid> {
     read_header(header).map(|(_, id)| id)
 }
 
-/// A file read by its structures.
+/// Reads the structures of a snapshot file.
 #[derive(Clone, Copy)]
 pub(super) struct Parser<'f> {
     pub(super) file: &'f dyn DiskFile,
@@ -113,11 +113,11 @@ impl Parser<'_> {
         if count == into.len() {
             Ok(())
         } else {
-            Err(self.corrupt(offset, format!("{what}: the file is cut short")))
+            Err(self.corrupt(offset, format!("{what} (the file is truncated)")))
         }
     }
 
-    /// Checks the header of the snapshot `id`, and says the version.
+    /// Checks the header of snapshot `id` and returns the format version.
     pub(super) fn header(&self, id: Uuid) -> Result<u32> {
         let mut bytes = [0; HEADER_BYTES];
         self.read(&mut bytes, 0, "header")?;
@@ -126,12 +126,12 @@ impl Parser<'_> {
             return Err(self.format(version));
         }
         if named != id {
-            return Err(self.corrupt(16, "header: it is another snapshot's"));
+            return Err(self.corrupt(16, "header (belongs to another snapshot)"));
         }
         Ok(version)
     }
 
-    /// Reads the frame at `offset`, its stored bytes into `into`, and checks it.
+    /// Reads and verifies the frame at `offset`, placing its stored bytes in `into`.
     pub(super) fn frame(
         &self,
         offset: u64,
@@ -148,7 +148,8 @@ impl Parser<'_> {
             return Err(self.corrupt(offset, what()));
         }
         into.resize(stored as usize, 0);
-        // A length that reaches behind the file is the header's damage, as one that does not is.
+        // A length that extends past the end of the file counts as header damage, like any other wrong
+        // length.
         let count = self.file.read_at(into, offset + FRAME_HEADER_BYTES as u64)?;
         let fields = head[..16].try_into().expect("sixteen bytes");
         if count != into.len() || checksum(fields, into).to_le_bytes() != head[16..] {
@@ -164,7 +165,7 @@ impl Parser<'_> {
         Ok(FrameHeader { kind, codec, number, raw, stored })
     }
 
-    /// Reads a frame of content.
+    /// Reads a content frame.
     pub(super) fn content(&self, offset: u64, number: u32, into: &mut Vec<u8>) -> Result<FrameHeader> {
         let header = self.frame(offset, number, FRAME_BYTES as u64, into)?;
         let sound = match header.codec {

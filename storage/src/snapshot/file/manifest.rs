@@ -1,4 +1,4 @@
-//! The end of a snapshot file, which says what all of it is: manifest and trailer.
+//! The manifest and trailer at the end of a snapshot file, which describe the whole file.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -11,19 +11,19 @@ use crate::snapshot::{SnapshotInfo, SnapshotMeta};
 use crate::{Error, Result, codec};
 
 const END_MAGIC: [u8; 8] = *b"odgm-end";
-/// A manifest holds 9 bytes a frame and the membership: this is a snapshot of many TiB.
+/// A manifest holds 9 bytes per frame plus the membership, so this limit allows snapshots of many TiB.
 const MANIFEST_LIMIT: u64 = 256 << 20;
 
-/// What the end of a file says about all of it.
+/// The description of a snapshot, stored at the end of its file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Manifest {
     pub(super) meta: SnapshotMeta,
     pub(super) created_unix_ms: u64,
     pub(super) content_bytes: u64,
     pub(super) content_hash: u128,
-    /// Where each frame begins.
+    /// The offset of each frame.
     pub(super) frames: Vec<u64>,
-    /// What its frames were to be packed with; files of version 1 do not say.
+    /// The configured codec; not recorded in version 1 files.
     pub(super) codec: Option<FrameCodec>,
     pub(super) entries: Option<u64>,
 }
@@ -77,7 +77,7 @@ impl Manifest {
         }
     }
 
-    /// The manifest as its frame, and the trailer; written at `offset`.
+    /// Encodes the manifest frame and the trailer, to be written at `offset`.
     pub(super) fn seal(&self, offset: u64) -> Vec<u8> {
         let body = codec::encode(self);
         let length = u32::try_from(body.len()).expect("a manifest of 4 GiB has 400 million frames");
@@ -104,11 +104,11 @@ impl Manifest {
 }
 
 impl Parser<'_> {
-    /// Reads trailer and manifest of a file of `version`; also says where the manifest begins.
+    /// Reads the trailer and manifest of a file of `version`. Also returns the offset of the manifest.
     pub(super) fn manifest(&self, version: u32) -> Result<(Manifest, u64)> {
         let length = self.file.len()?;
         let Some(at) = length.checked_sub(TRAILER_BYTES as u64) else {
-            return Err(self.corrupt(length, "trailer: the file is cut short"));
+            return Err(self.corrupt(length, "trailer (the file is truncated)"));
         };
         let mut trailer = [0; TRAILER_BYTES];
         self.read(&mut trailer, at, "trailer")?;

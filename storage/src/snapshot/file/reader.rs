@@ -1,4 +1,4 @@
-//! Reading a snapshot's content, frame by frame, each verified before its bytes are handed out.
+//! Reads a snapshot's content frame by frame, verifying each frame before returning its bytes.
 
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -14,35 +14,35 @@ use crate::disk::DiskFile;
 use crate::snapshot::{FRAME_BYTES, SnapshotInfo};
 use crate::{Error, Result};
 
-/// The content of one snapshot, from a place in it on.
+/// A reader of one snapshot's content, starting at some offset.
 pub(super) struct ContentReader {
     file: Arc<dyn DiskFile>,
-    /// While this lives, retention does not let the snapshot go.
+    /// Keeps retention from removing the snapshot while the reader exists.
     _held: Arc<()>,
     path: PathBuf,
     manifest: Manifest,
-    /// Where the manifest begins: the end of the frames.
+    /// Offset of the manifest, which is the end of the frames.
     end: u64,
     unpacker: Unpacker,
     stored: Vec<u8>,
-    /// The present frame's content, and how much of it was handed out.
+    /// The content of the current frame, and how much of it was returned.
     content: Vec<u8>,
     taken: usize,
     number: u32,
     offset: u64,
     bytes: u64,
-    /// Of all content so far; `None` when the start was left out.
+    /// Hash of the content read so far; `None` if the start was skipped.
     hash: Option<Xxh3>,
     complete: bool,
 }
 
 impl ContentReader {
-    /// Starts to read; header, trailer and manifest are checked at once.
+    /// Opens a reader, checking the header, trailer and manifest immediately.
     pub(super) fn open(file: Arc<dyn DiskFile>, held: Arc<()>, path: PathBuf, id: Uuid) -> Result<Self> {
         let parser = Parser { file: &*file, path: &path };
         let (manifest, end) = parser.manifest(parser.header(id)?)?;
         if manifest.meta.id != id {
-            return Err(parser.corrupt(end, "manifest: it is another snapshot's"));
+            return Err(parser.corrupt(end, "manifest (belongs to another snapshot)"));
         }
         Ok(ContentReader {
             file,
@@ -62,11 +62,11 @@ impl ContentReader {
         })
     }
 
-    /// Goes to a place of the content, by the manifest's index of frames: those before are not read.
+    /// Seeks to a content offset using the manifest's frame index, without reading earlier frames.
     pub(super) fn seek(mut self, to: u64) -> Result<Self> {
         let length = self.manifest.content_bytes;
         if to > length {
-            let reason = format!("{to}, but the content of the snapshot has {length} bytes");
+            let reason = format!("got {to}, but the snapshot content has only {length} bytes");
             return Err(Error::Options { option: "offset", reason });
         }
         let (frame, within) = (to / FRAME_BYTES as u64, (to % FRAME_BYTES as u64) as usize);
@@ -74,9 +74,11 @@ impl ContentReader {
             let parser = Parser { file: &*self.file, path: &self.path };
             let frames = &self.manifest.frames;
             if frames.len() as u64 != length.div_ceil(FRAME_BYTES as u64) {
-                return Err(parser.corrupt(self.end, "manifest: frames and content differ"));
+                return Err(
+                    parser.corrupt(self.end, "manifest (frame count does not match the content size)")
+                );
             }
-            // The end behind a full last frame is a place too, and no frame begins there.
+            // The end of a full last frame is a valid offset too, although no frame starts there.
             let frame = usize::try_from(frame).unwrap_or(usize::MAX);
             self.offset = frames.get(frame).copied().unwrap_or(self.end);
             self.number = frame as u32;
@@ -87,24 +89,24 @@ impl ContentReader {
         self.next_frame()?;
         if within > self.content.len() {
             let parser = Parser { file: &*self.file, path: &self.path };
-            return Err(parser.corrupt(offset, format!("frame {number}: it is not full")));
+            return Err(parser.corrupt(offset, format!("frame {number} (too short)")));
         }
         self.taken = within;
         Ok(self)
     }
 
-    /// What the manifest says of a file of so many bytes.
+    /// Returns the information in the manifest, for a file of `stored_bytes`.
     pub(super) fn info(&self, stored_bytes: u64) -> SnapshotInfo {
         self.manifest.info(stored_bytes)
     }
 
-    /// Reads everything.
+    /// Reads and verifies all frames.
     pub(super) fn verify(mut self) -> Result<SnapshotInfo> {
         while self.next_frame()? {}
         Ok(self.manifest.info(self.file.len()?))
     }
 
-    /// Takes in the next frame; `false` after the last, when all was as the manifest says.
+    /// Loads the next frame. Returns `false` after the last one, if the content matched the manifest.
     fn next_frame(&mut self) -> Result<bool> {
         let parser = Parser { file: &*self.file, path: &self.path };
         let corrupt = |what: String| parser.corrupt(self.offset, what);
@@ -113,7 +115,7 @@ impl ContentReader {
         let index = self.number as usize;
         if index == self.manifest.frames.len() {
             if self.offset != self.end {
-                return Err(corrupt(format!("frame {index}: the manifest does not know it")));
+                return Err(corrupt(format!("frame {index} (not listed in the manifest)")));
             }
             let hashed = self.hash.as_ref().is_none_or(|hash| hash.digest128() == self.manifest.content_hash);
             if self.bytes != self.manifest.content_bytes || !hashed {
@@ -123,16 +125,16 @@ impl ContentReader {
             return Ok(false);
         }
         if self.manifest.frames[index] != self.offset || self.offset >= self.end {
-            return Err(corrupt(format!("frame {index}: the manifest has it elsewhere")));
+            return Err(corrupt(format!("frame {index} (offset differs from the manifest)")));
         }
         let frame = parser.content(self.offset, self.number, &mut self.stored)?;
         let last = index + 1 == self.manifest.frames.len();
         if !last && frame.raw as usize != FRAME_BYTES {
-            return Err(corrupt(format!("frame {index}: it is not full")));
+            return Err(corrupt(format!("frame {index} (too short)")));
         }
         let raw = frame.raw as usize;
         if !self.unpacker.unpack(frame.codec, &mut self.stored, raw, &mut self.content) {
-            return Err(corrupt(format!("frame {index}: it does not decompress")));
+            return Err(corrupt(format!("frame {index} (failed to decompress)")));
         }
         if let Some(hash) = &mut self.hash {
             hash.update(&self.content);

@@ -1,5 +1,5 @@
-//! Receiving the stored form of a snapshot. What came before a break is kept under the snapshot's id
-//! and taken up at the end of its last sound frame.
+//! Receives the stored form of a snapshot. An interrupted transfer is kept under the snapshot's id and
+//! resumes after its last valid frame.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,12 +21,12 @@ pub(super) struct FileReceiver {
     file: Arc<dyn DiskFile>,
     offset: u64,
     stored_bytes: u64,
-    /// It is in the store already: nothing is to be named.
+    /// The snapshot is already in the store, so there is nothing to publish.
     known: bool,
 }
 
 impl FileReceiver {
-    /// Takes up what a broken transfer left at `path`.
+    /// Resumes the interrupted transfer at `path`.
     pub(super) fn resume(shared: Arc<Shared>, id: Uuid, path: PathBuf, stored_bytes: u64) -> Result<Self> {
         let file = shared.disk.open(&path, OpenMode::Create)?;
         let offset = match sound_bytes(&*file, &path, id)? {
@@ -37,7 +37,7 @@ impl FileReceiver {
         Ok(FileReceiver { shared, id, path, file, offset, stored_bytes, known: false })
     }
 
-    /// A transfer that has nothing left to do.
+    /// Creates a receiver for a snapshot that is already complete.
     pub(super) fn complete(
         shared: Arc<Shared>,
         id: Uuid,
@@ -49,11 +49,11 @@ impl FileReceiver {
     }
 }
 
-/// Where the last sound frame of a broken transfer ends.
+/// Returns the end of the last valid frame of an interrupted transfer.
 fn sound_bytes(file: &dyn DiskFile, path: &Path, id: Uuid) -> Result<u64> {
     let parser = Parser { file, path };
     let damaged = |error| match error {
-        // Bytes that were not synced may be anything after a crash: they come again.
+        // Unsynced bytes may be garbage after a crash; they are transferred again.
         Error::Corrupt { .. } | Error::Format { .. } => Ok(()),
         other => Err(other),
     };
@@ -99,12 +99,12 @@ impl SnapshotReceiver for FileReceiver {
             return verified;
         }
         if let Err(Error::Corrupt { .. } | Error::Format { .. }) = verified {
-            // Kept, it would be taken up again and fail again.
+            // If the file were kept, the transfer would resume from it and fail again.
             self.shared.disk.remove(&self.path)?;
         }
         let info = verified?;
         if let Err(error) = self.file.sync_all() {
-            // It reads well and may never reach the disk: it must not be taken up, and synced, again.
+            // The data is readable but may never reach the disk, so it must not be resumed and synced again.
             self.shared.disk.remove(&self.path)?;
             return Err(error);
         }

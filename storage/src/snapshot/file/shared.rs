@@ -1,4 +1,4 @@
-//! What a store of files shares with its writers, receivers and readers: the index and the names.
+//! State that a file store shares with its writers, receivers and readers: the index and the file names.
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -13,36 +13,36 @@ use crate::snapshot::{RetainPolicy, SnapshotInfo, SnapshotStoreOptions};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// What the file of a complete snapshot ends in.
+/// File extension of a complete snapshot.
 pub(super) const COMPLETE: &str = "snapshot";
-/// What the file of one that is being received ends in.
+/// File extension of a snapshot being received.
 pub(super) const RECEIVED: &str = "received";
 
-/// What is behind a store.
+/// The shared state of a store.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) dir: PathBuf,
     pub(super) options: SnapshotStoreOptions,
     index: Mutex<Index>,
-    /// A removed name may come back with a loss of power, because a sync of the directory failed.
+    /// A directory sync failed, so a removed file may reappear after a power loss.
     unsynced: AtomicBool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
     pub(super) complete: BTreeMap<Uuid, Entry>,
-    /// Being written or received.
+    /// Snapshots being written or received.
     busy: HashSet<Uuid>,
 }
 
 /// A file with a snapshot's final name.
 #[derive(Debug, Clone)]
 pub(super) struct Entry {
-    /// Why it cannot be used, when header, trailer or manifest are damaged.
+    /// An error if the header, trailer or manifest is damaged.
     pub(super) info: Result<SnapshotInfo>,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Cloned by whoever reads: with more than one the snapshot is held.
+    /// Cloned by each reader; the snapshot is held while there is more than one reference.
     pub(super) held: Arc<()>,
 }
 
@@ -51,14 +51,14 @@ impl Entry {
         Entry { info, file, held: Arc::default() }
     }
 
-    /// Reads what a file says of itself.
+    /// Reads the metadata of a snapshot file.
     ///
     /// # Errors
-    /// What the disk answers; damage becomes part of the entry.
+    /// Any disk error. Damage is recorded in the entry instead.
     pub(super) fn examine(file: Arc<dyn DiskFile>, path: &Path, id: Uuid) -> Result<Self> {
         let info = match examine(&*file, path, id) {
             Err(error @ (Error::Corrupt { .. } | Error::Format { .. })) => {
-                tracing::error!(%error, "a snapshot cannot be used");
+                tracing::error!(%error, "snapshot is unusable");
                 Err(error)
             }
             other => Ok(other?),
@@ -71,13 +71,13 @@ fn examine(file: &dyn DiskFile, path: &Path, id: Uuid) -> Result<SnapshotInfo> {
     let parser = Parser { file, path };
     let (manifest, at) = parser.manifest(parser.header(id)?)?;
     if manifest.meta.id != id {
-        return Err(parser.corrupt(at, "manifest: it is another snapshot's"));
+        return Err(parser.corrupt(at, "manifest (belongs to another snapshot)"));
     }
     Ok(manifest.info(file.len()?))
 }
 
 impl Index {
-    /// What can be used, oldest first.
+    /// Returns the usable snapshots, oldest first.
     pub(super) fn list(&self) -> Vec<SnapshotInfo> {
         let mut list: Vec<_> =
             self.complete.values().filter_map(|entry| entry.info.as_ref().ok().cloned()).collect();
@@ -100,13 +100,13 @@ impl Shared {
     }
 
     /// # Errors
-    /// [`Error::Full`] when so many more bytes of a snapshot would take what its node needs.
+    /// [`Error::Full`] if writing `bytes` more would use disk space that the node needs.
     pub(super) fn check_room(&self, path: &Path, bytes: usize) -> Result<()> {
         match self.disk.free_bytes(&self.dir) {
             Ok(free) if free < bytes as u64 + Margin::Snapshot.space().bytes => {
                 Err(Error::Full { path: path.to_owned() })
             }
-            // A file system that does not say is one with room.
+            // If the file system does not report its free space, assume that there is enough.
             _ => Ok(()),
         }
     }
@@ -124,7 +124,7 @@ impl Shared {
         index.complete.get(&id).cloned().ok_or_else(|| Error::NotFound { what: format!("snapshot {id}") })
     }
 
-    /// Takes an id for a writer or receiver.
+    /// Reserves an id for a writer or receiver.
     pub(super) fn claim(&self, id: Uuid) -> Result<()> {
         if self.index().busy.insert(id) {
             Ok(())
@@ -137,7 +137,7 @@ impl Shared {
         self.index().busy.remove(&id);
     }
 
-    /// Gives a synced file its name, durably, and lists it.
+    /// Durably renames a synced file to its final name and lists it.
     pub(super) fn publish(
         &self,
         id: Uuid,
@@ -151,12 +151,12 @@ impl Shared {
         Ok(())
     }
 
-    /// Removes what the policy lets go and nobody holds.
+    /// Removes the snapshots that the policy does not retain and that are not held.
     pub(super) fn retain(&self, policy: RetainPolicy, now_unix_ms: u64) -> Result<Vec<Uuid>> {
         let let_go: Vec<(Uuid, Entry)> = {
             let mut index = self.index();
             let mut surplus = policy.surplus(&index.list(), now_unix_ms);
-            // Whoever takes hold of it later finds it gone.
+            // A later attempt to hold one of these finds it removed.
             surplus.retain(|id| index.complete.get(id).is_some_and(|e| Arc::strong_count(&e.held) == 1));
             surplus.into_iter().filter_map(|id| index.complete.remove_entry(&id)).collect()
         };
@@ -172,7 +172,7 @@ impl Shared {
             if failed.is_ok() {
                 removed.push(id);
             } else {
-                // Its file may still be there.
+                // The file may still exist.
                 self.index().complete.entry(id).or_insert(entry);
             }
         }
@@ -186,7 +186,7 @@ impl Shared {
         self.disk.remove(&self.path(id, COMPLETE))
     }
 
-    /// Makes the names in the directory durable.
+    /// Syncs the directory.
     pub(super) fn sync_names(&self) -> Result<()> {
         self.unsynced.store(false, Ordering::Release);
         let synced = self.disk.sync_dir(&self.dir);
@@ -196,7 +196,7 @@ impl Shared {
         synced
     }
 
-    /// Removes what other transfers left that go on no more.
+    /// Removes the files of abandoned transfers.
     pub(super) fn remove_abandoned(&self) -> Result<()> {
         for name in self.disk.list(&self.dir)? {
             let path = self.dir.join(&name);
@@ -209,7 +209,7 @@ impl Shared {
     }
 }
 
-/// The id in a file's name.
+/// Returns the snapshot id in a file name.
 pub(super) fn id_in(path: &Path) -> Option<Uuid> {
     path.file_stem().and_then(|stem| stem.to_str()).and_then(|stem| stem.parse().ok())
 }

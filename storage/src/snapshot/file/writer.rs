@@ -1,4 +1,4 @@
-//! Writing a snapshot: the caller fills frames, threads pack and write them.
+//! Writes a snapshot: the caller fills frames, and background threads compress and write them.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub(super) struct FileWriter {
     partial: PathBuf,
     frame: Vec<u8>,
     entries: Option<u64>,
-    /// `None` once ended.
+    /// `None` once finished.
     encoder: Option<Encoder>,
 }
 
@@ -40,7 +40,7 @@ impl FileWriter {
         Ok(FileWriter { shared, id, partial, frame, entries: None, encoder: Some(encoder) })
     }
 
-    /// Hands the frame on; an error of the threads comes out here, or at the end.
+    /// Submits the frame. Errors from the threads surface here or at the end.
     fn send(&mut self) -> Result<()> {
         self.shared.check_room(&self.partial, self.frame.len())?;
         let frame = std::mem::replace(&mut self.frame, Vec::with_capacity(FRAME_BYTES));
@@ -91,12 +91,12 @@ impl SnapshotWriter for FileWriter {
 impl Drop for FileWriter {
     fn drop(&mut self) {
         if self.encoder.is_some() {
-            // Its outcome does not matter: nothing was finished.
+            // The outcome is irrelevant, since the snapshot was not finished.
             let _ = self.end();
         }
-        // After `finish` it has its final name, and nothing is here.
+        // After `finish` the file has been renamed, so there is nothing to remove.
         if let Err(error) = self.shared.disk.remove(&self.partial) {
-            tracing::warn!(%error, "an unfinished snapshot stays until the next start");
+            tracing::warn!(%error, "failed to remove unfinished snapshot; it will be removed at the next start");
         }
         self.shared.release(self.id);
     }

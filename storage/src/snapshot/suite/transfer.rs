@@ -1,4 +1,4 @@
-//! Promises about snapshots on their way between stores.
+//! Guarantees for snapshot transfers between stores.
 
 use uuid::Uuid;
 
@@ -6,7 +6,7 @@ use super::{Make, content, meta, read, stored, write};
 use crate::Error;
 use crate::snapshot::FRAME_BYTES;
 
-/// The stored form makes the same snapshot elsewhere, also when it is sent twice.
+/// Sending the stored form reproduces the snapshot in another store, even if it is sent twice.
 pub fn a_snapshot_can_be_sent(make: Make<'_>) {
     let (here, there) = (make(), make());
     let content = content(5 * FRAME_BYTES / 2);
@@ -25,7 +25,7 @@ pub fn a_snapshot_can_be_sent(make: Make<'_>) {
     assert_eq!(again.finish().expect("finish"), info);
 }
 
-/// A transfer goes on behind the last sound frame of what came before it broke off.
+/// An interrupted transfer resumes after the last valid frame.
 pub fn a_broken_transfer_is_taken_up(make: Make<'_>) {
     let (here, there) = (make(), make());
     let content = content(4 * FRAME_BYTES);
@@ -49,7 +49,7 @@ pub fn a_broken_transfer_is_taken_up(make: Make<'_>) {
     assert!(read(&*there, info.meta.id) == content);
 }
 
-/// Bytes that are missing, too many or changed make no snapshot; the next transfer starts anew.
+/// Missing, excess or modified bytes do not produce a snapshot; the next transfer starts over.
 pub fn a_damaged_transfer_is_refused(make: Make<'_>) {
     let (here, there) = (make(), make());
     let info = write(&*here, meta(4), &content(2 * FRAME_BYTES));
@@ -68,7 +68,7 @@ pub fn a_damaged_transfer_is_refused(make: Make<'_>) {
     for (id, bytes) in [(other, &all), (other, &damaged), (info.meta.id, &damaged)] {
         let mut receiver = there.receive(id, info.stored_bytes).expect("receive");
         let offset = receiver.offset() as usize;
-        // What a frame before the damage already held is kept, and is sound.
+        // Frames that were already received are kept and are valid.
         let bytes = if offset > middle { &all } else { bytes };
         receiver.write(&bytes[offset..]).expect("write");
         let finished = receiver.finish();
@@ -79,12 +79,12 @@ pub fn a_damaged_transfer_is_refused(make: Make<'_>) {
     }
     there.delete(info.meta.id).expect("delete");
     let mut receiver = there.receive(info.meta.id, info.stored_bytes).expect("receive");
-    assert_eq!(receiver.offset(), 0, "what failed is not taken up");
+    assert_eq!(receiver.offset(), 0, "a failed transfer is not resumed");
     receiver.write(&all).expect("write");
     receiver.finish().expect("finish");
 }
 
-/// A stream of the stored form is taken over whole; cut, damaged or foreign it is refused, and lists nothing.
+/// A complete stream is installed; a truncated, damaged or foreign stream is rejected and nothing is listed.
 pub fn a_snapshot_is_installed_from_a_stream(make: Make<'_>) {
     let (here, there) = (make(), make());
     let content = content(3 * FRAME_BYTES);
@@ -109,5 +109,5 @@ pub fn a_snapshot_is_installed_from_a_stream(make: Make<'_>) {
     damaged[all.len() / 2] ^= 1;
     let refused = elsewhere.install(total, &mut &damaged[..]);
     assert!(matches!(refused, Err(Error::Corrupt { .. })), "{refused:?}");
-    assert_eq!(elsewhere.install(total, &mut &all[..]).expect("the sound one is taken"), info);
+    assert_eq!(elsewhere.install(total, &mut &all[..]).expect("the valid stream is accepted"), info);
 }
