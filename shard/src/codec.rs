@@ -1,10 +1,11 @@
 //! The codec of this crate's own records and messages: bincode 2 with a fixed configuration.
 //!
-//! No other file names bincode. Every stored or sent record begins with a version byte, and its bytes are pinned by tests.
+//! No other file uses bincode directly. Every stored or sent record begins with a version byte, and its
+//! encoding is pinned by tests.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// What a record before raw bytes takes at most, as a rule.
+/// Typical maximum size of a record that precedes raw bytes.
 const HEADER_BYTES: usize = 128;
 
 fn config() -> bincode::config::Configuration {
@@ -16,12 +17,12 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config()).expect("records are plain data: encoding them cannot fail")
 }
 
-/// Encodes a record behind a version byte.
+/// Encodes a record prefixed with a version byte.
 pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     encode_versioned_before(version, value, &[])
 }
 
-/// Encodes a record behind a version byte, with raw bytes behind it.
+/// Encodes a record prefixed with a version byte and followed by raw bytes.
 pub fn encode_versioned_before<T: Serialize>(version: u8, value: &T, tail: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + tail.len());
     bytes.push(version);
@@ -30,15 +31,15 @@ pub fn encode_versioned_before<T: Serialize>(version: u8, value: &T, tail: &[u8]
     bytes
 }
 
-/// Decodes a record that fills `bytes` exactly. What its lengths claim is bounded by what came, as in
+/// Decodes a record that fills `bytes` exactly. Declared lengths are bounded by the input size, as in
 /// [`decode_prefix`].
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_prefix(bytes).filter(|(_, used)| *used == bytes.len()).map(|(value, _)| value)
 }
 
-/// Decodes a record at the head of `bytes`, and says how many it took. What its lengths claim is bounded
-/// by what came, so that a few bytes never ask for much memory: a number may grow 16-fold on decoding,
-/// nothing grows more.
+/// Decodes a record at the start of `bytes` and returns it with the number of bytes consumed. Declared
+/// lengths are bounded by the input size, so a small input cannot cause a large allocation: a number may grow
+/// 16-fold on decoding, and nothing grows more.
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, usize)> {
     match bytes.len() {
         0..0x1_0000 => decode_up_to::<T, 0x10_0000>(bytes),
@@ -51,13 +52,13 @@ fn decode_up_to<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Option
     bincode::serde::decode_from_slice(bytes, config().with_limit::<LIMIT>()).ok()
 }
 
-/// Encodes a record into a writer that takes everything, such as a hasher.
+/// Encodes a record into an infallible writer, such as a hasher.
 pub fn encode_into<T: Serialize>(value: &T, into: &mut impl std::io::Write) {
     bincode::serde::encode_into_std_write(value, into, config())
-        .expect("records are plain data, and the writer takes everything");
+        .expect("records are plain data, and the writer is infallible");
 }
 
-/// Decodes a record behind the expected version byte.
+/// Decodes a record prefixed with the expected version byte.
 pub fn decode_versioned<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Option<T> {
     match bytes.split_first() {
         Some((found, rest)) if *found == version => decode(rest),
@@ -71,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_length_that_claims_more_than_could_have_come_is_refused() {
-        // A byte string of 2^40 bytes, of which one is there.
+        // A byte string that declares 2^40 bytes but contains one.
         let mut claims = vec![253];
         claims.extend_from_slice(&(1_u64 << 40).to_le_bytes());
         claims.push(7);

@@ -1,36 +1,36 @@
-//! The one error of the crate: a variant exists where a caller acts differently.
+//! The error type of this crate. There is one variant for each case that callers handle differently.
 
 use std::time::Duration;
 
 use crate::object::NodeId;
 
-/// Result of a call of this crate.
+/// The result type of this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// What a shard could not do. What a command's own condition refuses is no error but an
-/// [`crate::state::Outcome`].
+/// A failed shard operation. A command whose own condition fails yields an [`crate::state::Outcome`], not an
+/// error.
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Another replica serves; nothing happened here.
+    /// Another replica is serving; the request had no effect.
     #[error("not the leader")]
     NotLeader {
-        /// The node that is known to serve.
+        /// The serving node, if known.
         serving: Option<NodeId>,
     },
-    /// A queue or budget is full; nothing happened.
+    /// A queue or budget is full; the request had no effect.
     #[error("busy: {0}")]
     Busy(&'static str),
-    /// No quorum, or the shard stops: whether the command took effect is not known.
+    /// There is no quorum or the shard is stopping; the command may or may not have taken effect.
     #[error("unavailable: {0}")]
     Unavailable(String),
-    /// No answer in time: whether the command took effect is not known.
-    #[error("no outcome within {0:?}")]
+    /// No response arrived in time; the command may or may not have taken effect.
+    #[error("timed out after {0:?}; outcome unknown")]
     Timeout(Duration),
-    /// The request is wrong; nothing happened.
+    /// The request is invalid and had no effect.
     #[error("{0}")]
     Invalid(String),
-    /// This kind of collection, or this version, cannot do it; nothing happened.
+    /// This kind of collection or this version does not support the request; it had no effect.
     #[error("unsupported: {0}")]
     Unsupported(String),
     /// The storage failed; the shard stops.
@@ -39,7 +39,7 @@ pub enum Error {
     /// The transport failed.
     #[error(transparent)]
     Transport(#[from] odgm_transport::Error),
-    /// A broken invariant, or openraft stopped; the shard stops.
+    /// An invariant was violated or openraft stopped; the shard stops.
     #[error("internal: {0}")]
     Internal(String),
 }

@@ -1,8 +1,8 @@
-//! What a shard is: object model, state machine, replication, protocol, events and cluster.
+//! Shards: object model, state machine, replication, protocol, events and cluster placement.
 //!
-//! State is synchronous and deterministic ([`state`]); replication decides *when* a command is
-//! applied ([`replication`]); what another process can see is in [`protocol`]; [`shard`] joins them
-//! into the object shard that answers clients; [`cluster`] says, purely, which shard belongs where.
+//! [`state`] is synchronous and deterministic. [`replication`] decides *when* a command is applied.
+//! [`protocol`] defines everything visible to other processes. [`shard`] combines them into the object shard
+//! that serves clients. [`cluster`] computes the placement of shards with pure functions.
 //!
 //! # Life of a write
 //! query → [`protocol`] decodes → [`shard`] admits → [`state::Command`] → [`replication::ShardState::write`]

@@ -1,4 +1,4 @@
-//! The object model: names that were parsed once, and values.
+//! The object model: validated names, and values.
 
 pub mod id;
 pub mod value;

@@ -1,46 +1,46 @@
-//! Bugs that a simulation can plant: it must find them, else it proves nothing.
+//! Bugs that can be planted in a simulation to prove that it detects them.
 //!
-//! Without the feature `sim` there are none: `planted` is `false` and the code behind it is gone.
+//! Without the `sim` feature, `planted` is always `false` and the guarded code is compiled out.
 
-/// A bug as it was made somewhere, or nearly was.
+/// A bug modeled on a real or narrowly avoided mistake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Bug {
     /// An append is reported durable when it is queued.
     AcknowledgeBeforeFsync,
-    /// A vote is given before it is durable.
+    /// A vote is granted before it is durable.
     VoteBeforeFsync,
     /// A restarted voter forgets the lease that it granted.
     NoVoteDelay,
     /// A conflicting suffix stays in the log.
     DropTruncation,
-    /// An installed snapshot comes without the remembered answers.
+    /// An installed snapshot lacks the cached replies to request ids.
     ForgetRequestIds,
     /// A new leader reads before an entry of its term is committed.
     ReadBeforeCommit,
-    /// A failed fsync counts as one that succeeded.
+    /// A failed fsync is treated as successful.
     IgnoreFailedFsync,
-    /// A replica that lost its disk comes back under its old id.
+    /// A replica that lost its disk rejoins under its old id.
     ReuseReplicaId,
-    /// A tombstone is forgotten before every replica has seen it.
+    /// A tombstone is dropped before every replica has seen it.
     ForgetTombstone,
-    /// A new leader does not publish what the last one may not have.
+    /// A new leader does not publish the events that the previous leader may not have published.
     SkipUnpublishedTail,
-    /// Log time stands still until the wall clock has reached it.
+    /// Log time stalls until the wall clock has caught up with it.
     StandingLogTime,
-    /// An answer counts as one to a message that was sent when the answer arrived.
+    /// A response is credited as if its request had been sent when the response arrived.
     CreditLateAnswers,
-    /// A leader derives its lease from its own election timeout, whatever its followers promise.
+    /// A leader derives its lease from its own election timeout, ignoring what its followers promise.
     LeaseByOwnSetting,
     /// A voter that restarts with a lower election timeout forgets the longer promise that it made.
     ForgetEarlierPromise,
     /// A lease is measured with a clock that stops while the machine is suspended.
     LeaseClockStops,
-    /// A node that starts on an earlier copy of its disk votes as if it had lost nothing.
+    /// A node that starts from an older copy of its disk votes as if it had lost nothing.
     TrustRestoredVolume,
 }
 
 impl Bug {
-    /// All of them.
+    /// All bugs.
     pub const ALL: [Bug; 16] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
@@ -60,7 +60,7 @@ impl Bug {
         Bug::TrustRestoredVolume,
     ];
 
-    /// Its name on a command line.
+    /// Returns the command-line name of the bug.
     pub fn name(self) -> &'static str {
         match self {
             Bug::AcknowledgeBeforeFsync => "acknowledge-before-fsync",
@@ -82,7 +82,7 @@ impl Bug {
         }
     }
 
-    /// The bug of this name.
+    /// Returns the bug with this name.
     pub fn parse(name: &str) -> Option<Bug> {
         Bug::ALL.into_iter().find(|bug| bug.name() == name)
     }
@@ -93,19 +93,19 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants a bug in what runs on this thread from now on, or none.
+/// Plants a bug in all code that subsequently runs on this thread; `None` removes it.
 #[cfg(feature = "sim")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether this bug is planted here.
+/// Returns whether this bug is planted on this thread.
 #[cfg(feature = "sim")]
 pub(crate) fn planted(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// No bug is planted in a node.
+/// Always returns `false`: production builds have no planted bugs.
 #[cfg(not(feature = "sim"))]
 pub(crate) const fn planted(_: Bug) -> bool {
     false

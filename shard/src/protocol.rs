@@ -1,7 +1,8 @@
-//! What another process can see: keys, parameters, requests, replies, refusals; both ways.
+//! Everything visible to other processes: keys, parameters, requests, replies and refusals, with both
+//! encoding and decoding.
 //!
-//! Servers parse requests and encode replies, clients build requests and decode replies, with the same
-//! code. Whatever bytes come in, parsing them never panics.
+//! Servers and clients share this code: servers parse requests and encode replies; clients build requests and
+//! decode replies. Parsing never panics on any input.
 
 pub mod attachment;
 pub mod cursor;

@@ -1,6 +1,5 @@
-//! Sizes (`64MiB`, `64Mi`, `1GB`), durations (`100ms`, `30s`, `7d`) and ranges of durations
-//! (`400ms..600ms`) as people write them, printed so that they read back as what they are; and numbers that stand
-//! in quotes.
+//! Human-readable sizes (`64MiB`, `64Mi`, `1GB`), durations (`100ms`, `30s`, `7d`) and duration ranges
+//! (`400ms..600ms`), formatted so that they parse back to the same value. Also handles quoted numbers.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,12 +16,12 @@ const RANGE_FORMS: &str = "a range of durations such as 400ms..600ms";
 pub struct Size(pub u64);
 
 impl Size {
-    /// So many MiB.
+    /// Creates a size of `n` MiB.
     pub const fn mib(n: u64) -> Self {
         Size(n << 20)
     }
 
-    /// The bytes.
+    /// Returns the size in bytes.
     pub const fn bytes(self) -> u64 {
         self.0
     }
@@ -33,7 +32,7 @@ impl FromStr for Size {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim();
-        // The crate saturates silently; what does not fit is no size.
+        // `bytesize` saturates silently; reject sizes that overflow.
         match text.parse::<bytesize::ByteSize>() {
             Ok(size) if size.as_u64() < u64::MAX => Ok(Size(size.as_u64())),
             _ => Err(SIZE_FORMS),
@@ -57,17 +56,17 @@ impl fmt::Display for Size {
 pub struct Period(pub Duration);
 
 impl Period {
-    /// So many seconds.
+    /// Creates a duration from seconds.
     pub const fn from_secs(seconds: u64) -> Self {
         Period(Duration::from_secs(seconds))
     }
 
-    /// So many milliseconds.
+    /// Creates a duration from milliseconds.
     pub const fn from_millis(milliseconds: u64) -> Self {
         Period(Duration::from_millis(milliseconds))
     }
 
-    /// The duration.
+    /// Returns the duration.
     pub const fn duration(self) -> Duration {
         self.0
     }
@@ -96,17 +95,17 @@ impl fmt::Display for Period {
     }
 }
 
-/// From a duration to a longer one.
+/// A range of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct PeriodRange {
-    /// The shortest.
+    /// The lower bound.
     pub min: Period,
-    /// The longest.
+    /// The upper bound.
     pub max: Period,
 }
 
 impl PeriodRange {
-    /// A range of milliseconds.
+    /// Creates a range from milliseconds.
     pub const fn from_millis(min: u64, max: u64) -> Self {
         PeriodRange { min: Period::from_millis(min), max: Period::from_millis(max) }
     }
@@ -194,7 +193,7 @@ impl<'de> Deserialize<'de> for PeriodRange {
     }
 }
 
-/// A whole number or a truth value, also in quotes, as templates pass it: `7`, `"7"`.
+/// An integer or boolean that may be quoted, as templates often produce: `7`, `"7"`.
 struct Unquoted<T>(T);
 
 impl<'de, T: Deserialize<'de> + FromStr> Deserialize<'de> for Unquoted<T> {
@@ -229,7 +228,7 @@ impl<'de, T: Deserialize<'de> + FromStr> de::Visitor<'de> for UnquotedVisitor<T>
     }
 }
 
-/// For a field that may stand in quotes.
+/// Deserializes a field that may be quoted.
 pub(crate) fn unquoted<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -238,7 +237,7 @@ where
     Unquoted::deserialize(deserializer).map(|Unquoted(value)| value)
 }
 
-/// For a field that may be absent, or stand in quotes.
+/// Deserializes an optional field that may be quoted.
 pub(crate) fn unquoted_option<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,5 +1,5 @@
-//! Replication: when a command is applied. Each kind is one module; the kind is matched once, in
-//! [`ShardFactory`].
+//! Replication decides when a command is applied. Each kind is one module; [`ShardFactory`] is the only place
+//! that dispatches on the kind.
 
 pub mod basic;
 mod disk_policy;
@@ -31,43 +31,43 @@ pub use room::{Allowance, Room};
 /// The role of this replica in its shard, as far as it knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// It serves: it may take commands and answer linearizable reads.
+    /// This replica is serving: it may accept commands and answer linearizable reads.
     Serving,
-    /// Another replica serves.
+    /// Another replica is serving.
     Following,
-    /// No replica is known to serve.
+    /// No replica is known to be serving.
     Leaderless,
-    /// It stopped, by order or by a failure.
+    /// This replica has stopped, on request or because of a failure.
     Stopped,
 }
 
 /// The status of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardStatus {
-    /// What this replica is.
+    /// The role of this replica.
     pub role: Role,
-    /// The node that serves.
+    /// The serving node.
     pub serving: Option<NodeId>,
     /// The current term; 0 for kinds without one.
     pub term: u64,
-    /// The replicas that vote, with their nodes.
+    /// The voting replicas, with their nodes.
     pub voters: Vec<(ReplicaId, NodeId)>,
-    /// The replicas that only learn, with their nodes.
+    /// The learners, with their nodes.
     pub learners: Vec<(ReplicaId, NodeId)>,
-    /// The last entry applied here.
+    /// The last entry applied locally.
     pub applied: Option<Position>,
-    /// The last entry in the log here.
+    /// The last entry in the local log.
     pub last_log_index: Option<u64>,
-    /// The last entry purged here.
+    /// The last entry purged from the local log.
     pub purged_log_index: Option<u64>,
     /// The last snapshot's index.
     pub snapshot_index: Option<u64>,
-    /// Why it stopped.
+    /// The failure that stopped the replica.
     pub failure: Option<String>,
 }
 
 impl ShardStatus {
-    /// Before anything is known.
+    /// Returns the initial status, before anything is known.
     pub(crate) fn unknown() -> Self {
         ShardStatus {
             role: Role::Leaderless,
@@ -84,57 +84,57 @@ impl ShardStatus {
     }
 }
 
-/// What a kind of replication can do beyond writes and local reads.
+/// The features that a kind of replication supports beyond writes and local reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capabilities {
-    /// Reads that see everything that was acknowledged before them, by anyone.
+    /// Whether reads can see every write previously acknowledged by any replica.
     pub linearizable: bool,
-    /// Numbers of each object that are the same on every replica: its first revision and its count of changes.
+    /// Whether each object's first revision and version are the same on every replica.
     pub object_numbers: bool,
-    /// Which replicas do the upkeep.
+    /// The replicas that perform maintenance.
     pub maintained_by: MaintainedBy,
 }
 
-/// Which replicas do the upkeep of a shard: expiry, history, indexes and settings.
+/// The replicas that perform a shard's maintenance: expiry, history, indexes and settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MaintainedBy {
-    /// The serving one for all: its commands are applied on every replica.
+    /// The serving replica, on behalf of all: its commands are applied on every replica.
     ServingReplica,
-    /// Each its own settings, history and indexes, since each has its own order of changes. Only the serving one deletes
-    /// expired keys: that is one change for all.
+    /// Each replica maintains its own settings, history and indexes, because each has its own order of
+    /// changes. Only the serving replica deletes expired keys, because that change applies to all replicas.
     EachReplica,
 }
 
-/// Gets the changes of each applied batch, in order, on every replica, after they became visible.
-/// Called where commands are applied: it must not block.
+/// Receives the changes of each applied batch, in order, on every replica, after they become visible. It is
+/// called on the apply path and must not block.
 pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
 
-/// One replica of a shard, whatever its kind.
+/// One replica of a shard, of any kind.
 pub trait ShardState: Send + Sync + Debug {
-    /// Proposes a command; completes when it is durable as the kind promises, and applied here.
-    /// Dropping the future does not take the command back.
+    /// Proposes a command. Completes when the command is as durable as the kind guarantees and has been
+    /// applied locally. Dropping the future does not cancel the command.
     ///
     /// # Errors
-    /// [`crate::Error::Unsupported`]: this kind cannot do it. [`crate::Error::NotLeader`] and [`crate::Error::Busy`]: nothing happened.
-    /// [`crate::Error::Unavailable`] and [`crate::Error::Timeout`]: unknown; repeat it with the same request id.
+    /// [`crate::Error::Unsupported`], [`crate::Error::NotLeader`] and [`crate::Error::Busy`]: no effect.
+    /// [`crate::Error::Unavailable`] and [`crate::Error::Timeout`]: outcome unknown; retry with the same `rid`.
     fn write(&self, command: Command) -> BoxFuture<'static, Result<Outcome>>;
 
-    /// Completes when a view taken afterwards holds everything that was acknowledged, by anyone,
-    /// before this call began; for a kind without linearizable reads, by this replica.
+    /// Completes once any subsequent view contains every write acknowledged by any replica before this call
+    /// began. For kinds without linearizable reads, this covers only writes acknowledged by this replica.
     fn read_barrier(&self) -> BoxFuture<'static, Result<()>>;
 
-    /// What this kind of replication can do.
+    /// Returns the capabilities of this kind of replication.
     fn capabilities(&self) -> Capabilities;
 
-    /// The present state of this replica.
+    /// Returns a view of this replica's current state.
     fn view(&self) -> ObjectView;
 
-    /// The time by which keys end here, now.
+    /// Returns the current log time, by which keys expire on this replica.
     fn log_time(&self) -> LogTime;
 
-    /// Role and bounds, as they change.
+    /// Returns a receiver for changes of the role and log bounds.
     fn status(&self) -> watch::Receiver<ShardStatus>;
 
-    /// Stops serving and waits until nothing of the shard runs any more.
+    /// Stops serving and waits until all tasks of the shard have finished.
     fn close(&self) -> BoxFuture<'static, ()>;
 }

@@ -1,25 +1,27 @@
-//! What a collection takes, within what its nodes take.
+//! Limits of a collection, bounded by the limits of its nodes.
 
 use serde::{Deserialize, Serialize};
 
 use super::error::SpecError;
 use crate::quantity::Size;
 
-/// Limits of a collection; one that is absent is the node's.
+/// Limits of a collection; an absent limit defaults to the node's limit.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsSpec {
-    /// The largest value, at least 1 B. A node refuses what is over its own `limits.value_bytes` in any case. Values that
-    /// are there already stay.
+    /// Maximum value size, at least 1 B. A node always rejects values larger than its own
+    /// `limits.value_bytes`. Existing values are kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_bytes: Option<Size>,
-    /// How many objects, at least 1. Each partition takes its equal share; one that is full takes no new ones.
+    /// Maximum number of objects, at least 1. Divided equally among the partitions; a full partition rejects
+    /// new objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub objects: Option<u64>,
-    /// How many bytes of keys and values, at least 1 B. Shared out as `objects` is.
+    /// Maximum total size of keys and values, at least 1 B. Divided among the partitions like `objects`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<Size>,
-    /// How many values are written in a second, at least 1. Shared out too; deletes do not count.
+    /// Maximum number of values written per second, at least 1. Also divided among the partitions; deletes do
+    /// not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub writes_per_second: Option<u64>,
 }
@@ -38,7 +40,7 @@ impl LimitsSpec {
         }
     }
 
-    /// The formats that a node must read to know what is limited.
+    /// Returns the format version that a node must support to read these limits.
     pub(super) fn formats(&self) -> u32 {
         let quotas = self.objects.is_some() || self.bytes.is_some() || self.writes_per_second.is_some();
         if quotas { 2 } else { 1 }

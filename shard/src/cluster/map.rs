@@ -17,13 +17,13 @@ use crate::state::{ObjectView, Selection};
 pub struct ClusterMap {
     /// The system shard's revision.
     pub revision: u64,
-    /// The next ids; `None` before the cluster is made.
+    /// The id counters; `None` before the cluster is bootstrapped.
     pub counters: Option<Revised<Counters>>,
     /// The nodes, by id.
     pub nodes: BTreeMap<NodeId, Revised<NodeRecord>>,
     /// The collections, by name.
     pub collections: BTreeMap<CollectionName, Revised<CollectionRecord>>,
-    /// What administration answered lately, if anything with a request id. Nodes do not send it to each other.
+    /// Recent replies to administrative requests that had a request id, if any. Not sent between nodes.
     #[serde(skip)]
     pub answers: Option<Revised<Answers>>,
 }
@@ -32,7 +32,7 @@ impl ClusterMap {
     /// Reads all records from one view.
     ///
     /// # Errors
-    /// When the view fails, or holds a record that this build does not understand.
+    /// Fails if the view cannot be read or holds a record that this build does not understand.
     pub fn read(view: &ObjectView) -> Result<Self> {
         let mut map = ClusterMap { revision: view.revision(), ..ClusterMap::default() };
         for item in view.list(&Selection::all(), None) {
@@ -62,7 +62,7 @@ impl ClusterMap {
         Ok(map)
     }
 
-    /// The collections of a configuration that are to be made: those that neither exist nor were deleted.
+    /// Returns the configured collections that must be created: those that neither exist nor were deleted.
     pub fn lacking<'a>(
         &'a self,
         configured: &'a [CollectionSpec],
@@ -73,22 +73,22 @@ impl ClusterMap {
         configured.iter().filter(move |spec| !known.contains(spec.name.as_str()))
     }
 
-    /// All node records.
+    /// Returns all node records.
     pub fn node_records(&self) -> Vec<NodeRecord> {
         self.nodes.values().map(|node| node.record.clone()).collect()
     }
 
-    /// The node of a name.
+    /// Returns the node with the given name.
     pub fn node_named(&self, name: &str) -> Option<&NodeRecord> {
         self.nodes.values().map(|node| &node.record).find(|node| node.name == name)
     }
 
-    /// The name of a node; its id when it has no record any more.
+    /// Returns the name of a node, or its id if the node no longer has a record.
     pub fn name_of(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.record.name.clone())
     }
 
-    /// Every shard with its collection and partition.
+    /// Returns every shard with its collection and partition.
     pub fn shards(
         &self,
     ) -> impl Iterator<Item = (&CollectionName, &CollectionRecord, Partition, &ShardRecord)> {
@@ -100,7 +100,7 @@ impl ClusterMap {
         })
     }
 
-    /// How many replicas a node is to hold.
+    /// Returns the number of replicas assigned to a node.
     pub fn replicas_on(&self, node: NodeId) -> usize {
         self.shards()
             .flat_map(|(_, _, _, shard)| &shard.replicas)
@@ -108,7 +108,7 @@ impl ClusterMap {
             .count()
     }
 
-    /// The replicas of the system shard: one on each node.
+    /// Returns the replicas of the system shard, one per node.
     pub fn system_replicas(&self) -> Vec<ReplicaRecord> {
         self.nodes
             .values()

@@ -1,23 +1,23 @@
-//! The next step of a shard's membership towards what its record wants: one at a time, add before
-//! remove.
+//! Computes the next membership change towards a shard's record: one change at a time, adding before
+//! removing.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::ReplicaRecord;
 
-/// One change of membership.
+/// A single membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Bring a new replica up to date without a vote.
+    /// Add a new replica as a learner, so that it catches up without a vote.
     AddLearner(ReplicaRecord),
-    /// Replace the voters, all of whom are members already, in one joint change; those that lose
-    /// their vote leave.
+    /// Replace the voters in one joint change. All new voters are already members; replicas that lose their
+    /// vote leave.
     Voters(BTreeSet<ReplicaRecord>),
-    /// Remove a learner that has no place in the record.
+    /// Remove a learner that is not in the record.
     RemoveLearner(ReplicaRecord),
 }
 
-/// The next step, or `None` when the present membership is the wanted one.
+/// Returns the next step, or `None` if the current membership is the desired one.
 pub fn next_step(
     wanted: &[ReplicaRecord],
     voters: &[ReplicaRecord],

@@ -1,9 +1,10 @@
-//! The transactions that move replicas between nodes: a node is replaced, drained, put into service or removed, and a
-//! collection gets another number of replicas.
+//! Transactions that move replicas between nodes: replacing, draining, adding or removing a node, and
+//! changing the replica count of a collection.
 //!
-//! They change where the records place the replicas. The leader of a shard then changes its membership step by step, adding
-//! before removing. Like those of [`transaction`](super::transaction), each checks the revisions of the records that it was
-//! computed from. All of them write the counters, so that no two can be computed from the same nodes.
+//! They change the placement in the records. The leader of each shard then changes its membership step by
+//! step, adding before removing. Like those in [`transaction`](super::transaction), each transaction checks
+//! the revisions of the records that it was computed from. All of them write the counters, so two
+//! transactions computed from the same set of nodes cannot both commit.
 
 use crate::cluster::error::Refused;
 use crate::cluster::formats;
@@ -17,10 +18,10 @@ use crate::cluster::{CollectionSpec, NodeRecord, ReplicaRecord, Replication};
 use crate::object::{CollectionName, GroupId, NodeId};
 use crate::state::{Operation, Step};
 
-/// Replaces a node by a new one, into new replica ids; also gives the new node's record.
+/// Replaces a node with a new node, assigning new replica ids. Also returns the new node's record.
 ///
 /// # Errors
-/// When the old node is unknown, or the new one is a member already.
+/// Fails if the old node is unknown or the new node is already a member.
 pub fn replace_node(
     map: &ClusterMap,
     old: &str,
@@ -31,7 +32,7 @@ pub fn replace_node(
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let old = map.node_named(old).ok_or_else(|| Refused::NotFound(format!("node {old}")))?;
     if map.nodes.contains_key(&new) {
-        return Err(Refused::Invalid(format!("node {new_name} is a member already")));
+        return Err(Refused::Invalid(format!("node {new_name} is already a member")));
     }
     if map.nodes.values().any(|node| node.record.name == new_name && node.record.id != old.id) {
         return Err(Refused::Exists(format!("a node named {new_name}")));
@@ -55,7 +56,7 @@ pub fn replace_node(
             }
         }
         if is_divergent(moved.spec.replication) {
-            // The new replica is empty: the others serve first.
+            // The new replica is empty, so the other replicas serve first.
             moved
                 .shards
                 .iter_mut()
@@ -72,11 +73,11 @@ pub fn replace_node(
     Ok((txn(checks, then), record))
 }
 
-/// Whether a node may be replaced now. A node that is gone may always be replaced, unless a group still needs the vote of
-/// another node that leaves. What only the old node had is lost, unless it comes back.
+/// Checks whether a node may be replaced now. A lost node may always be replaced, unless a group still needs
+/// the vote of another node that is leaving. Data held only by the old node is lost unless that node returns.
 ///
 /// # Errors
-/// When a group would lose its majority once the node stops.
+/// Fails if a group would lose its majority once the node stops.
 pub fn may_replace(map: &ClusterMap, old: &str, limits: &PlacementLimits<'_>) -> Result<(), Refused> {
     let old = map.node_named(old).ok_or_else(|| Refused::NotFound(format!("node {old}")))?;
     may_leave(map, old.id, limits)
@@ -97,8 +98,9 @@ fn may_leave(map: &ClusterMap, node: NodeId, limits: &PlacementLimits<'_>) -> Re
     Ok(())
 }
 
-/// Keeps the replica that a node still has of a group, where the records place a new one: the node was chosen again before
-/// its old replica had left. `None` when there is nothing to change.
+/// Keeps a node's existing replica of a group instead of the new replica that the records place there. This
+/// happens when the node was chosen again before its old replica had left. Returns `None` if there is nothing
+/// to change.
 pub fn keep_replica(map: &ClusterMap, group: GroupId, kept: ReplicaRecord) -> Option<Operation> {
     map.collections.iter().find_map(|(name, collection)| {
         let mut record = collection.record.clone();
@@ -114,10 +116,11 @@ pub fn keep_replica(map: &ClusterMap, group: GroupId, kept: ReplicaRecord) -> Op
     })
 }
 
-/// Drains a node, so that it holds and serves only what no other node can; or lets it take its share again.
+/// Drains a node, so that it holds and serves only replicas that no other node can take, or returns the node
+/// to service.
 ///
 /// # Errors
-/// When there is none of the name, or a replica can't move now.
+/// Fails if no node has this name or a replica cannot move now.
 pub fn drain_node(
     map: &ClusterMap,
     name: &str,
@@ -132,10 +135,10 @@ pub fn drain_node(
     Rearrangement::new(map, nodes)?.operation(vec![step], limits)
 }
 
-/// Makes a new node a member that takes its share of the replicas.
+/// Adds a new node to the cluster and assigns it a share of the replicas.
 ///
 /// # Errors
-/// When it is a member already or its name is taken, or a replica can't move now.
+/// Fails if the node is already a member, its name is taken, or a replica cannot move now.
 pub fn add_node(
     map: &ClusterMap,
     new: NodeId,
@@ -163,10 +166,10 @@ pub fn add_node(
     rearrangement.operation(vec![step], limits)
 }
 
-/// Removes a node for good; its replicas move to the others.
+/// Removes a node permanently; its replicas move to the other nodes.
 ///
 /// # Errors
-/// When there is none of the name, the others are too few, or it has the only copy of something.
+/// Fails if no node has this name, too few nodes would remain, or the node holds the only copy of some data.
 pub fn remove_node(map: &ClusterMap, name: &str, limits: &PlacementLimits<'_>) -> Result<Operation, Refused> {
     let node = map.node_named(name).ok_or_else(|| Refused::NotFound(format!("node {name}")))?;
     let nodes: Vec<NodeRecord> = map.node_records().into_iter().filter(|other| other.id != node.id).collect();
@@ -179,7 +182,7 @@ pub fn remove_node(map: &ClusterMap, name: &str, limits: &PlacementLimits<'_>) -
     Rearrangement::new(map, nodes)?.operation(vec![Step::Delete { key: records::node_key(node.id) }], limits)
 }
 
-/// Gives a collection the number of replicas that its new description says.
+/// Changes the replica count of a collection to that of its new spec.
 pub(super) fn resize_collection(
     map: &ClusterMap,
     name: &CollectionName,
@@ -224,7 +227,7 @@ mod tests {
         map.shards().map(|(.., shard)| shard.replicas.iter().map(|replica| replica.node).collect()).collect()
     }
 
-    /// How many replicas are on nodes that did not have them.
+    /// Returns the number of replicas that moved to another node.
     fn moved(before: &ClusterMap, after: &ClusterMap) -> usize {
         nodes_of(before)
             .iter()
@@ -300,7 +303,7 @@ mod tests {
         let refused = |map: &ClusterMap, present| {
             remove_node(map, "n2", &seen(map, present).limits()).unwrap_err().to_string()
         };
-        assert!(refused(&map, &all).contains("give it fewer first"));
+        assert!(refused(&map, &all).contains("reduce its replica count first"));
         with(&mut map, "b", 1, 1);
         let one = present([3]);
         assert!(refused(&map, &one).contains("of which 1 are present"));
@@ -328,7 +331,7 @@ mod tests {
         }
         let before = map.clone();
         let refused = remove_node(&map, "n1", &seen(&map, &all).limits()).unwrap_err();
-        assert!(refused.to_string().contains("its only replica there"), "{refused}");
+        assert!(refused.to_string().contains("its only replica on this node"), "{refused}");
         let operation = drain_node(&map, "n1", true, &seen(&map, &all).limits()).unwrap();
         apply(&mut map, operation);
         assert_eq!(nodes_of(&map)[..8], nodes_of(&before)[..8]);

@@ -1,8 +1,8 @@
 //! Placement: which nodes hold the replicas of a partition.
 //!
-//! Zones come first: no zone holds a second replica while another has none. Then come the nodes with the fewest replicas.
-//! Among equal ones rendezvous hashing decides (Thaler and Ravishankar, 1998): each node has a score for each partition, and
-//! the best take it. A drained node comes last of all.
+//! Zones take priority: no zone holds a second replica while another zone has none. Next come the nodes with
+//! the fewest replicas. Ties are broken by rendezvous hashing (Thaler and Ravishankar, 1998): each node has a
+//! score for each partition, and the highest scores win. Drained nodes come last.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -25,8 +25,8 @@ fn score(collection: &CollectionName, partition: Partition, node: NodeId) -> u64
     mixed ^ (mixed >> 31)
 }
 
-/// The nodes of a partition, best first; as many as asked for, or all of them. Nodes in `held` come before others of any
-/// score, so that present replicas need not move.
+/// Returns the nodes for a partition, best first: the requested number, or all nodes if there are fewer.
+/// Nodes in `held` come first regardless of score, so that existing replicas need not move.
 pub fn place(
     collection: &CollectionName,
     partition: Partition,

@@ -1,15 +1,16 @@
-//! The program that a node runs, and the formats that it reads.
+//! The software version that a node runs, and the formats that it can read.
 
 use serde::{Deserialize, Serialize};
 
-/// The formats that this program reads, as one number. It grows with each format that the version before can't read.
+/// The format version that this program reads. It is incremented for each format that the previous release
+/// cannot read.
 ///
-/// | | what came |
+/// | | introduced |
 /// |---|---|
 /// | 1 | version 0.1.0 |
 /// | 2 | [quotas](super::limits::LimitsSpec) in the records of collections |
 /// | 3 | combined rows in the data of partitions |
-/// | 4 | quotas that the state machine enforces, and deletes of large objects in steps |
+/// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 pub const FORMATS: u32 = BOUNDED_COMMANDS;
 
 /// The first [`FORMATS`] with combined rows.
@@ -18,13 +19,13 @@ pub const COMBINED_ROWS: u32 = 3;
 /// The first [`FORMATS`] with [`Upkeep::Limit`](crate::state::Upkeep::Limit).
 pub const BOUNDED_COMMANDS: u32 = 4;
 
-/// The program that a node runs, as the node says.
+/// The program that a node runs, as reported by the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Program {
-    /// Its version; empty of a node that does not say it.
+    /// The release version; empty if the node does not report it.
     pub version: String,
-    /// Its [`FORMATS`]; 1 of a node that does not say it.
+    /// The node's [`FORMATS`]; 1 if the node does not report it.
     pub formats: u32,
 }
 
@@ -35,12 +36,12 @@ impl Default for Program {
 }
 
 impl Program {
-    /// This one.
+    /// Returns the description of the running program.
     pub fn this() -> Self {
         Program { version: env!("CARGO_PKG_VERSION").to_owned(), formats: FORMATS }
     }
 
-    /// Whether the node did not say what it runs.
+    /// Returns whether the node did not report its program.
     pub fn is_unknown(&self) -> bool {
         *self == Program::default()
     }

@@ -1,4 +1,4 @@
-//! Where all replicas belong after a change of the nodes, or of one collection's number of replicas.
+//! Recomputes the placement of all replicas after a change to the nodes or to a collection's replica count.
 
 use crate::cluster::balance::{self, Load, Move};
 use crate::cluster::error::Refused;
@@ -10,16 +10,16 @@ use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord
 use crate::object::{CollectionName, NodeId, Partition};
 use crate::state::{Operation, Step};
 
-/// Places all replicas on the members after the change. A replica moves only when it has to, or to make the nodes' load
-/// more even.
+/// Places all replicas on the members that remain after the change. A replica moves only if it must, or to
+/// balance the load of the nodes.
 pub(super) struct Rearrangement<'a> {
     map: &'a ClusterMap,
-    /// The members afterwards.
+    /// The members after the change.
     nodes: Vec<NodeRecord>,
-    /// A collection that gets another description.
+    /// The collection whose spec changes, with the new spec.
     pub(super) resized: Option<(&'a CollectionName, CollectionSpec)>,
     pub(super) next: Counters,
-    /// The replicas that each node is to hold.
+    /// The number of replicas assigned to each node.
     load: Load,
 }
 
@@ -30,7 +30,7 @@ impl<'a> Rearrangement<'a> {
         Ok(Rearrangement { map, nodes, resized: None, next, load })
     }
 
-    /// The change of the nodes, and of every collection that it moves.
+    /// Returns the transaction that updates the nodes and every collection whose replicas move.
     pub(super) fn operation(
         mut self,
         mut then: Vec<Step>,
@@ -44,7 +44,7 @@ impl<'a> Rearrangement<'a> {
             self.load.begin_collection(before.shards.iter().flat_map(ShardRecord::nodes));
             collection.record = self.collection(name, before, limits)?;
         }
-        // What moves in one collection can make another one uneven among all.
+        // Moves in one collection can unbalance the overall load, so that another collection must move again.
         let mut is_even = self.resized.is_some();
         while !is_even {
             is_even = true;
@@ -70,7 +70,8 @@ impl<'a> Rearrangement<'a> {
         Ok(txn(checks, then))
     }
 
-    /// Moves replicas from nodes with more to nodes with less, of partitions that can change now. `false` when none moved.
+    /// Moves replicas from more loaded to less loaded nodes, for partitions that can change now. Returns
+    /// `false` if no replica moved.
     fn even_out(
         &mut self,
         before: &CollectionRecord,
@@ -91,7 +92,7 @@ impl<'a> Rearrangement<'a> {
         let may = |change: &Move| {
             let staying = after.shards[change.partition].nodes().filter(|node| *node != change.from);
             let nodes: Vec<NodeId> = staying.chain([change.to]).collect();
-            // One that is placed by this change can as well go elsewhere.
+            // A replica newly placed by this change can be placed elsewhere at no cost.
             let is_new = before.shards[change.partition].nodes().all(|node| node != change.from);
             (is_new || free[change.partition])
                 && limits.present.contains(&change.to)
@@ -110,8 +111,8 @@ impl<'a> Rearrangement<'a> {
         !moves.is_empty()
     }
 
-    /// Orders the replicas of Raft groups evenly, those of drained nodes last. Where each replica takes writes by itself,
-    /// those that were there before serve first.
+    /// Orders the replicas of Raft groups to balance leadership, with drained nodes last. For divergent
+    /// kinds, the existing replicas serve first.
     fn even_serving(&self, settled: &mut ClusterMap) {
         let serves = |id: NodeId| self.nodes.iter().any(|node| node.id == id && !node.drained);
         let mut load = Load::of_all(settled.shards().filter_map(|(.., shard)| shard.first()));
@@ -135,7 +136,7 @@ impl<'a> Rearrangement<'a> {
         }
         let replicas = spec.replicas_on(self.nodes.len()).map_err(|refused| {
             Refused::Invalid(format!(
-                "collection {name}: {refused}; give it fewer first, or replace the node"
+                "collection {name}: {refused}; reduce its replica count first, or replace the node"
             ))
         })?;
         let mut shards = Vec::with_capacity(before.shards.len());
@@ -145,7 +146,8 @@ impl<'a> Rearrangement<'a> {
                 self.keep_one(name, partition, shard, &mut settled)?;
             }
             if spec.replication == Replication::Raft && settled != *shard {
-                // The change needs a majority of the old replicas, later writes one of the new.
+                // The change needs a majority of the old replicas; later writes need a majority of the new
+                // ones.
                 let what = format!("partition {partition} of {name}");
                 limits.can_change(self.map, &what, shard.group)?;
                 let nodes: Vec<NodeId> = settled.replicas.iter().map(|replica| replica.node).collect();
@@ -156,7 +158,7 @@ impl<'a> Rearrangement<'a> {
         Ok(CollectionRecord { spec, shards, incarnation: before.incarnation.clone() })
     }
 
-    /// A single copy can't be moved: a node that has one can't be removed.
+    /// An unreplicated partition cannot be moved, so a node that holds one cannot be removed.
     fn only_copy(
         &self,
         name: &CollectionName,
@@ -167,13 +169,14 @@ impl<'a> Rearrangement<'a> {
         match lost.next() {
             None => Ok(record.clone()),
             Some(_) => Err(Refused::Invalid(format!(
-                "collection {name} has its only copy there: export it and delete it first"
+                "collection {name} has its only copy on this node: export and delete the collection first"
             ))),
         }
     }
 
-    /// A new divergent replica is empty until it has exchanged with another one. So one of the old replicas stays, and the
-    /// old ones serve first: otherwise reads would not find existing keys.
+    /// A new divergent replica is empty until it has synchronized with another replica. One of the old
+    /// replicas therefore stays, and the old replicas serve first; otherwise reads would not find existing
+    /// keys.
     fn keep_one(
         &mut self,
         name: &CollectionName,
@@ -185,7 +188,7 @@ impl<'a> Rearrangement<'a> {
             let is_member = |replica: &&ReplicaRecord| self.nodes.iter().any(|node| node.id == replica.node);
             let kept = before.replicas.iter().find(is_member).ok_or_else(|| {
                 Refused::Invalid(format!(
-                    "partition {partition} of {name} has its only replica there: give the collection more first"
+                    "partition {partition} of {name} has its only replica on this node: increase the replica count first"
                 ))
             })?;
             settled.replicas.pop().into_iter().for_each(|replica| self.load.remove(replica.node));
@@ -208,8 +211,8 @@ impl<'a> Rearrangement<'a> {
         limits: &PlacementLimits<'_>,
     ) -> ShardRecord {
         let held: Vec<NodeId> = shard.nodes().collect();
-        // A replica on a node that is away can't be filled: other nodes are preferred. What such a node holds already stays
-        // there, unless the shard is to have fewer replicas.
+        // A replica on an unreachable node cannot be populated, so other nodes are preferred. Existing
+        // replicas on such a node stay, unless the replica count is being reduced.
         let stays = |node: &NodeId| replicas >= held.len() && held.contains(node);
         let mut nodes = self.nodes.clone();
         nodes.retain(|node| stays(&node.id) || limits.present.contains(&node.id));
@@ -226,7 +229,8 @@ impl<'a> Rearrangement<'a> {
     }
 }
 
-/// Whether each replica takes writes by itself, and a new one is empty until it has met another one.
+/// Returns whether each replica accepts writes independently. A new replica is then empty until it has
+/// synchronized with another.
 pub(super) fn is_divergent(replication: Replication) -> bool {
     matches!(replication, Replication::Mst | Replication::Eventual)
 }

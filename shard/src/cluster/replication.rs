@@ -11,8 +11,8 @@ pub enum Replication {
     Raft,
     /// Merkle-search-tree anti-entropy.
     Mst,
-    /// Sent to the others once, repaired on meeting.
+    /// Writes are sent to the other replicas once and repaired when replicas synchronize.
     Eventual,
-    /// One copy.
+    /// A single copy.
     None,
 }

@@ -1,4 +1,4 @@
-//! How long deletions are remembered, where that is a matter of time: in an `eventual` collection.
+//! Tombstone retention, which is time-based only in `eventual` collections.
 
 use std::time::Duration;
 
@@ -8,14 +8,15 @@ use super::error::SpecError;
 use super::replication::Replication;
 use crate::quantity::Period;
 
-/// The longest time for which deletions are remembered, and history is kept.
+/// Maximum retention period for tombstones and history.
 pub(super) const MAX_AGE: Duration = Duration::from_secs(36_500 * 86_400);
 
-/// What is remembered of deletions.
+/// Tombstone settings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TombstonesSpec {
-    /// For how long, at least 1s. Default 24h. A replica that was away for longer may bring a deleted key back.
+    /// Retention period, at least 1s. Default 24h. A replica that was offline for longer may resurrect a
+    /// deleted key.
     pub retain: Period,
 }
 
@@ -27,15 +28,15 @@ impl Default for TombstonesSpec {
 
 impl TombstonesSpec {
     pub(super) fn validate(&self, replication: Replication) -> Result<(), SpecError> {
-        let wrong = |why: &str| Err(SpecError::Invalid(format!("tombstones are given: {why}")));
+        let wrong = |why: &str| Err(SpecError::Invalid(format!("tombstones cannot be configured: {why}")));
         match replication {
             Replication::Eventual => {}
             Replication::Mst => {
-                return wrong("replication mst remembers a deletion until every replica has seen it");
+                return wrong("replication mst keeps a tombstone until every replica has seen it");
             }
             Replication::Raft | Replication::None => {
                 return wrong(
-                    "only replicas that write without asking each other, those of eventual, need them",
+                    "only replication eventual, whose replicas write without coordination, needs them",
                 );
             }
         }

@@ -1,7 +1,7 @@
-//! The transactions that change the cluster's records, computed from one reading of them.
+//! Transactions that change the cluster's records, each computed from one read of the records.
 //!
-//! Each checks the revision of every record that it was computed from. When another change came first, its `then` does not
-//! run, and the caller reads the records and computes it again.
+//! Each transaction checks the revision of every record that it was computed from. If another change
+//! committed first, its `then` does not run, and the caller reads the records again and recomputes it.
 
 use crate::cluster::balance::{self, Load};
 use crate::cluster::collection::CollectionUpdate;
@@ -16,7 +16,7 @@ use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord
 use crate::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
 use crate::state::{Operation, Step};
 
-/// The first records of a cluster; runs once.
+/// Creates the initial records of a cluster; takes effect only once.
 pub fn bootstrap(nodes: &[NodeRecord]) -> Operation {
     let checks = vec![records::unchanged(records::counters_key(), None)];
     let mut then = vec![records::put(records::counters_key(), &Counters::after_bootstrap(nodes.len()))];
@@ -24,11 +24,11 @@ pub fn bootstrap(nodes: &[NodeRecord]) -> Operation {
     txn(checks, then)
 }
 
-/// Gives a node the name and zone that it is configured with now, and the program that it runs. Its replicas stay where they
-/// are.
+/// Updates a node's record with its currently configured name and zone and the program that it runs. Its
+/// replicas do not move.
 ///
 /// # Errors
-/// When it is no member, or another one has the name.
+/// Fails if the node is not a member or another node has the name.
 pub fn describe_node(
     map: &ClusterMap,
     node: NodeId,
@@ -56,7 +56,7 @@ pub fn describe_node(
 /// Creates a collection with its placement.
 ///
 /// # Errors
-/// When the description is wrong, the name is taken, or the nodes hold too many replicas.
+/// Fails if the spec is invalid, the name is taken, or a node would hold too many replicas.
 pub fn create_collection(
     map: &ClusterMap,
     spec: &CollectionSpec,
@@ -110,12 +110,12 @@ pub fn create_collection(
     ))
 }
 
-/// A node of an earlier version can't read a record that has what only later ones know.
+/// Checks that all nodes can read the spec: an older version cannot read a record with newer fields.
 fn all_read(map: &ClusterMap, spec: &CollectionSpec) -> Result<(), Refused> {
     match formats::without(map, spec.limits.formats()).as_slice() {
         [] => Ok(()),
         nodes => Err(Refused::NotNow(format!(
-            "limits: quotas need a later version on {}, replace it there first",
+            "limits: quotas require a newer version on {}; upgrade first",
             nodes.join(", ")
         ))),
     }
@@ -125,8 +125,9 @@ fn hexadecimal(incarnation: [u8; 16]) -> String {
     format!("{:032x}", u128::from_be_bytes(incarnation))
 }
 
-/// Gives the collection of a group another incarnation in place of `known`: the group went on without changes that it had
-/// acknowledged, so that their revisions are given again. `None` where that was done already, or the group is gone.
+/// Replaces the incarnation `known` of a group's collection. Used when the group continued without changes
+/// that it had acknowledged, so that their revisions are reused. Returns `None` if the incarnation was
+/// already replaced or the group no longer exists.
 pub fn renew_incarnation(
     map: &ClusterMap,
     group: GroupId,
@@ -141,7 +142,8 @@ pub fn renew_incarnation(
     Some(txn(vec![check], vec![records::put(key, &record)]))
 }
 
-/// Names a replica first: it is to serve. `None` where it is the first, or none of the group's.
+/// Moves a replica to the first position, so that it is preferred for serving. Returns `None` if it is
+/// already first or does not belong to the group.
 pub fn prefer_replica(map: &ClusterMap, group: GroupId, replica: ReplicaId) -> Option<Operation> {
     let (name, _, partition, shard) = map.shards().find(|(.., shard)| shard.group == group)?;
     let at = shard.replicas.iter().position(|known| known.replica == replica).filter(|at| *at > 0)?;
@@ -153,10 +155,11 @@ pub fn prefer_replica(map: &ClusterMap, group: GroupId, replica: ReplicaId) -> O
     Some(txn(vec![check], vec![records::put(key, &record)]))
 }
 
-/// Changes what can change of a collection. Another number of replicas moves as few as can be.
+/// Updates the mutable settings of a collection. A change of the replica count moves as few replicas as
+/// possible.
 ///
 /// # Errors
-/// When there is none of the name, or the change is refused.
+/// Fails if no collection has this name or the change is rejected.
 pub fn update_collection(
     map: &ClusterMap,
     name: &CollectionName,
@@ -181,7 +184,7 @@ pub fn update_collection(
 /// Deletes a collection and everything in it.
 ///
 /// # Errors
-/// When there is none of the name.
+/// Fails if no collection has this name.
 pub fn delete_collection(map: &ClusterMap, name: &CollectionName) -> Result<Operation, Refused> {
     let collection =
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
@@ -253,7 +256,7 @@ pub(super) mod tests {
     }
 
     pub(in crate::cluster) fn apply(map: &mut ClusterMap, operation: Operation) {
-        let Operation::Txn { then, .. } = operation else { panic!("a transaction") };
+        let Operation::Txn { then, .. } = operation else { panic!("expected a transaction") };
         map.revision += 1;
         for step in then {
             match step {
@@ -281,7 +284,7 @@ pub(super) mod tests {
                         map.nodes.remove(&NodeId(id));
                     }
                 }
-                Step::Increment { .. } => panic!("records are not counted"),
+                Step::Increment { .. } => panic!("records are never incremented"),
             }
         }
     }
@@ -304,7 +307,7 @@ pub(super) mod tests {
         assert_eq!(
             all.len(),
             16 * 3 + 16 + 3,
-            "founders, their replacements, and the system replicas but the old one"
+            "founders, their replacements, and the system replicas except the old one"
         );
     }
 

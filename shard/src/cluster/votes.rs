@@ -1,7 +1,9 @@
-//! The present voters of the groups, as the nodes report them, and whether a node may be removed.
+//! The current voters of each group as reported by the nodes, and the checks for whether a node may be
+//! removed.
 //!
-//! The records say where replicas belong. The groups change their voters later, one at a time. So the records alone can't
-//! tell whether a removal is safe: some replicas have no vote yet, and others still have one.
+//! The records describe the desired placement. The groups change their voters later, one at a time. The
+//! records alone therefore do not show whether a removal is safe: some replicas have no vote yet, and others
+//! still have one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,41 +14,41 @@ use crate::cluster::map::ClusterMap;
 use crate::cluster::{NodeRecord, ReplicaRecord, ShardRecord};
 use crate::object::{GroupId, NodeId, ReplicaId};
 
-/// The group of the cluster's records.
+/// The group that stores the cluster's records.
 pub const SYSTEM: GroupId = GroupId(0);
 
-/// The voters of a group, as the replica that serves it knows them.
+/// The voters of a group, as known to its serving replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Votes {
-    /// Its term: of two that say they serve, the later one is right.
+    /// The term of the reporting replica. If two replicas claim to serve, the higher term wins.
     pub term: u64,
-    /// One set of voters, or two while the membership changes: then each needs its own majority.
+    /// One set of voters, or two during a membership change, when each set needs its own majority.
     pub quorums: Vec<Vec<ReplicaRecord>>,
-    /// Members that lack much of the log, or did not answer yet.
+    /// Members that lag far behind in the log or have not responded yet.
     pub behind: Vec<ReplicaId>,
 }
 
-/// A group on the nodes that answer.
+/// The state of a group on the reachable nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Standing {
-    /// The replicas that run.
+    /// The running replicas.
     pub running: BTreeSet<ReplicaRecord>,
-    /// `None` when nobody serves it, and for kinds without votes.
+    /// `None` if no replica serves the group, and for kinds without voting.
     pub votes: Option<Votes>,
 }
 
-/// The nodes and groups that a change of the placement is checked against.
+/// The nodes and groups that a placement change is checked against.
 #[derive(Debug, Clone, Copy)]
 pub struct PlacementLimits<'a> {
-    /// The nodes that answer now.
+    /// The nodes that are currently reachable.
     pub present: &'a BTreeSet<NodeId>,
-    /// The groups as those nodes run them.
+    /// The groups as reported by those nodes.
     pub groups: &'a BTreeMap<GroupId, Standing>,
     /// `limits.replicas_per_node`.
     pub replicas_per_node: usize,
 }
 
-/// Whether a node may hold so many replicas.
+/// Checks that a node may hold this number of replicas.
 pub(super) fn has_room(node: &NodeRecord, replicas: usize, replicas_per_node: usize) -> Result<(), Refused> {
     if replicas <= replicas_per_node {
         return Ok(());
@@ -62,7 +64,7 @@ fn is_majority(some: usize, all: usize) -> bool {
 }
 
 impl PlacementLimits<'_> {
-    /// Whether these nodes, once they are the voters, have a majority.
+    /// Checks that a majority of these prospective voters is reachable.
     pub(super) fn has_majority(&self, what: &str, nodes: &[NodeId]) -> Result<(), Refused> {
         let present = nodes.iter().filter(|node| self.present.contains(node)).count();
         if is_majority(present, nodes.len()) {
@@ -82,11 +84,11 @@ impl PlacementLimits<'_> {
         self.present.contains(&voter.node) && !votes.behind.contains(&voter.replica)
     }
 
-    /// Whether a Raft group can change its voters now: that needs a majority of the present ones.
+    /// Checks that a Raft group can change its voters now, which requires a majority of the current voters.
     pub(super) fn can_change(&self, map: &ClusterMap, what: &str, group: GroupId) -> Result<(), Refused> {
         let Some(votes) = self.votes(group) else {
             return Err(Refused::NotNow(format!(
-                "nobody serves {what} now: wait until somebody does, or start the nodes that are away"
+                "no replica is serving {what}: wait until one does, or start the nodes that are down"
             )));
         };
         for voters in &votes.quorums {
@@ -94,7 +96,7 @@ impl PlacementLimits<'_> {
             if !is_majority(ready, voters.len()) {
                 let nodes: Vec<String> = voters.iter().map(|voter| map.name_of(voter.node)).collect();
                 return Err(Refused::NotNow(format!(
-                    "{what} has its votes on {}, of which {ready} are present and have caught up: wait for the others",
+                    "{what} has voters on {}, of which {ready} are present and have caught up: wait for the others",
                     nodes.join(", ")
                 )));
             }
@@ -102,9 +104,9 @@ impl PlacementLimits<'_> {
         Ok(())
     }
 
-    /// Whether a group keeps its majority when this node stops at once, together with those that were removed or replaced
-    /// before: an operator may stop the process of a removed node. A group of one or two voters needs all of them: there
-    /// the node has to stay until its votes have moved.
+    /// Checks that a group keeps its majority if this node stops immediately, together with the nodes that
+    /// were removed or replaced earlier: an operator may stop the process of a removed node. A group with one
+    /// or two voters needs all of them, so the node must stay until its votes have moved.
     pub(super) fn may_leave(
         &self,
         map: &ClusterMap,
@@ -132,14 +134,15 @@ impl PlacementLimits<'_> {
             let missing: Vec<String> = missing.map(|voter| map.name_of(voter.node)).collect();
             let (missing, node) = (missing.join(" and "), map.name_of(node));
             return Err(Refused::NotNow(format!(
-                "{what} would lose its majority without {node}, as long as {missing} is away or has not caught up: wait \
-                 for it, or remove or replace it first when it is gone for good"
+                "{what} would lose its majority without {node} while {missing} is unreachable or has not \
+                 caught up: wait for it, or remove or replace it first if it is permanently lost"
             )));
         }
         Ok(())
     }
 
-    /// As [`PlacementLimits::may_leave`], for divergent kinds: a replica that leaves may be sending its entries to this node now.
+    /// Like [`PlacementLimits::may_leave`], for divergent kinds: a leaving replica may still be sending its
+    /// entries to this node.
     pub(super) fn may_leave_divergent(
         &self,
         map: &ClusterMap,
@@ -159,13 +162,13 @@ impl PlacementLimits<'_> {
 
 fn leaving(what: &str) -> Refused {
     Refused::NotNow(format!(
-        "{what} still counts on a node that was removed or replaced before: wait until `odgm node list` shows none that \
-         is leaving"
+        "{what} still depends on a node that was removed or replaced before: wait until `odgm node list` \
+         shows no leaving node"
     ))
 }
 
-/// Whether the voters of a group may change to these. All new ones must be ready, and a majority of the whole set, so that
-/// the change completes and the group can write afterwards.
+/// Returns whether a group may change its voters to `next`. All new voters and a majority of the whole set
+/// must be ready, so that the change completes and the group can write afterwards.
 pub fn can_take_over(
     present: &BTreeSet<ReplicaRecord>,
     next: &BTreeSet<ReplicaRecord>,
@@ -184,7 +187,7 @@ pub(super) mod tests {
     use crate::cluster::{CollectionSpec, Replication, membership};
     use proptest::prelude::*;
 
-    /// What the nodes say.
+    /// The state reported by the nodes.
     pub(in crate::cluster) struct Seen {
         pub(in crate::cluster) present: BTreeSet<NodeId>,
         pub(in crate::cluster) groups: BTreeMap<GroupId, Standing>,
@@ -201,7 +204,7 @@ pub(super) mod tests {
         Standing { running: voters.iter().copied().collect(), votes: Some(votes) }
     }
 
-    /// Every group is as the records want it.
+    /// Returns a state in which every group matches the records.
     pub(in crate::cluster) fn seen(map: &ClusterMap, present: &BTreeSet<NodeId>) -> Seen {
         let shards = map.shards().map(|(.., shard)| (shard.group, standing(&shard.replicas)));
         let groups = shards.chain([(SYSTEM, standing(&map.system_replicas()))]).collect();
@@ -225,7 +228,7 @@ pub(super) mod tests {
         let before = seen(&map, &all);
         let operation = remove_node(&map, "n5", &before.limits()).unwrap();
         apply(&mut map, operation);
-        // The records name nobody of the old ones any more; the groups still do.
+        // The records no longer list the old replicas, but the groups still do.
         let refused = remove_node(&map, "n4", &before.limits()).unwrap_err();
         assert!(
             matches!(&refused, Refused::NotNow(why) if why.contains("removed or replaced before")),
@@ -242,7 +245,7 @@ pub(super) mod tests {
         let mut unserved = seen(&map, &all);
         unserved.groups.iter_mut().filter(|(group, _)| **group != SYSTEM).for_each(|(_, at)| at.votes = None);
         let refused = drain_node(&map, "n1", true, &unserved.limits()).unwrap_err().to_string();
-        assert!(refused.contains("nobody serves partition"), "{refused}");
+        assert!(refused.contains("no replica is serving partition"), "{refused}");
         let mut behind = seen(&map, &all);
         for votes in behind.groups.values_mut().filter_map(|at| at.votes.as_mut()) {
             votes.behind = votes.quorums[0][1..].iter().map(|voter| voter.replica).collect();
@@ -280,7 +283,7 @@ pub(super) mod tests {
         assert!(!change(&[1, 2], &[1]));
     }
 
-    /// A cluster whose groups follow the records step by step, while operators go on.
+    /// A cluster whose groups follow the records step by step while operators make further changes.
     struct World {
         map: ClusterMap,
         voters: BTreeMap<GroupId, BTreeSet<ReplicaRecord>>,
@@ -310,7 +313,7 @@ pub(super) mod tests {
             Seen { present, groups: groups.collect() }
         }
 
-        /// One change of voters of one group, where it can end.
+        /// Performs one voter change in one group, if the change can complete.
         fn follow(&mut self, choice: usize) {
             let wanted = self.wanted();
             let moving: Vec<_> = wanted
@@ -326,7 +329,7 @@ pub(super) mod tests {
             }
         }
 
-        /// Those that leave may be stopped by whoever was told that they are removed.
+        /// A leaving node may be stopped as soon as the operator is told that it was removed.
         fn can_spare(&self, node: NodeId) -> bool {
             let votes = |voters: &&BTreeSet<ReplicaRecord>| {
                 voters.len() > 2 && voters.iter().any(|voter| voter.node == node)
@@ -343,8 +346,8 @@ pub(super) mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Removals, drains and other numbers of replicas one after another, at any moment of the moves before them,
-        /// while one node at a time is away.
+        /// Runs removals, drains and replica count changes in sequence, at any point during the earlier
+        /// moves, with at most one node down at a time.
         #[test]
         fn no_order_of_changes_costs_a_majority(
             steps in proptest::collection::vec((0..8_u8, 0..64_usize), 1..60),

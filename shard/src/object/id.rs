@@ -1,19 +1,19 @@
-//! Identifiers: parsed at the edge, trusted behind it.
+//! Identifiers: validated at the boundary and trusted afterwards.
 
 use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a name was refused, in words for the one who gave it.
+/// An invalid name, with a user-facing explanation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {name:?} {reason}")]
 pub struct NameError {
-    /// What the name was for.
+    /// The kind of name.
     pub what: &'static str,
     /// The name as given.
     pub name: String,
-    /// What is wrong and what is allowed.
+    /// The rule that the name violates.
     pub reason: &'static str,
 }
 
@@ -42,12 +42,12 @@ macro_rules! chunk_name {
             /// Parses 1..=255 bytes of UTF-8 that fit one zenoh chunk.
             ///
             /// # Errors
-            /// Says what is wrong and what is allowed.
+            /// Returns an error that describes the violated rule.
             pub fn parse(name: &str) -> Result<Self, NameError> {
                 chunk($what, name).map(Self)
             }
 
-            /// The name.
+            /// Returns the name as a string.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -62,17 +62,17 @@ macro_rules! chunk_name {
 }
 
 chunk_name!(
-    /// The id of an object. Case is kept.
+    /// The id of an object. Case is preserved.
     ObjectId,
     "object id"
 );
 chunk_name!(
-    /// The name of an entry of an object. Case is kept.
+    /// The name of an entry of an object. Case is preserved.
     EntryName,
     "entry name"
 );
 
-/// The name of a collection: `[a-z0-9][a-z0-9_-]{0,62}`; `@system` for the system shard alone.
+/// The name of a collection: `[a-z0-9][a-z0-9_-]{0,62}`. `@system` is reserved for the system shard.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CollectionName(Arc<str>);
 
@@ -80,7 +80,7 @@ impl CollectionName {
     /// Parses a user's collection name.
     ///
     /// # Errors
-    /// Says what is wrong and what is allowed.
+    /// Returns an error that describes the violated rule.
     pub fn parse(name: &str) -> Result<Self, NameError> {
         let mut bytes = name.bytes();
         let first = bytes.next().is_some_and(|b| b.is_ascii_lowercase() || b.is_ascii_digit());
@@ -95,12 +95,12 @@ impl CollectionName {
         })
     }
 
-    /// The system shard's collection.
+    /// Returns the name of the system shard's collection.
     pub fn system() -> Self {
         Self(Arc::from("@system"))
     }
 
-    /// The name.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -146,26 +146,26 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// A node: random, kept with its data, never reused.
+/// A node id: random, stored with the node's data, never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct NodeId(pub u64);
 
-/// A replica of a shard, as its consensus group names it: given by the system shard, new at every
-/// rebuild, so that a lost vote can't be cast twice.
+/// The id of a replica within its consensus group. Assigned by the system shard, and new after every rebuild,
+/// so that a lost vote cannot be cast twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
-/// A shard's consensus group on every node that holds a replica. 0 is the system shard's; given by
-/// the system shard, never reused.
+/// The id of a shard's consensus group, the same on every node that holds a replica. Assigned by the system
+/// shard and never reused; 0 is the system shard itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct GroupId(pub u64);
 
 impl GroupId {
-    /// That of the system shard.
+    /// The group of the system shard.
     pub const SYSTEM: GroupId = GroupId(0);
 }
 
-/// The partition that owns an object: CRC-32 (IEEE) of the id's bytes, modulo the partition count.
+/// Returns the partition that owns an object: CRC-32 (IEEE) of the id's bytes, modulo the partition count.
 ///
 /// ```
 /// # use odgm_shard::object::{ObjectId, Partition, partition_of};
@@ -176,7 +176,7 @@ pub fn partition_of(object: &ObjectId, partitions: u32) -> Partition {
     owner_of(object.as_str(), partitions)
 }
 
-/// The partition that answers for an object chunk, an id or not.
+/// Returns the partition responsible for an object chunk, whether or not the chunk is a valid id.
 pub(crate) fn owner_of(chunk: &str, partitions: u32) -> Partition {
     Partition(crc32fast::hash(chunk.as_bytes()) % partitions.max(1))
 }

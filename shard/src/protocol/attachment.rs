@@ -8,25 +8,25 @@ use super::serialized::{Rest, put_sequence};
 
 const FORMAT: u8 = 1;
 
-/// The numbers that come with every reply and event.
+/// The metadata sent with every reply and event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attachment {
-    /// The object's revision; of an event, its own.
+    /// The object's revision; for an event, the revision of the event.
     pub revision: u64,
     /// The object's first revision.
     pub created_revision: u64,
-    /// The object's count of changes.
+    /// The number of changes to the object.
     pub version: u64,
-    /// When the key expires, Unix milliseconds; 0 is never.
+    /// The key's expiry time in Unix milliseconds; 0 means never.
     pub expires_unix_ms: u64,
-    /// The collection's incarnation, or the replica's.
+    /// The incarnation of the collection or of the replica.
     pub incarnation: [u8; 16],
-    /// What the writer attached; empty when nothing.
+    /// The writer's attachment; empty if there is none.
     pub user: Bytes,
 }
 
 impl Attachment {
-    /// The bytes on the wire.
+    /// Returns the wire encoding.
     pub fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(1 + 4 * 8 + 1 + 16 + 10 + self.user.len());
         bytes.put_u8(FORMAT);
@@ -39,7 +39,7 @@ impl Attachment {
         bytes.freeze()
     }
 
-    /// Reads the bytes; `None` when they are not of this format, or not whole.
+    /// Decodes an attachment; returns `None` if the bytes have another format or are truncated.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
         let mut rest = Rest::of(bytes);
         if rest.take(1)? != [FORMAT] {

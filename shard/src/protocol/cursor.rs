@@ -1,9 +1,10 @@
-//! Cursors: where the next page of a list begins. Opaque to clients, safe in a parameter.
+//! Cursors mark where the next page of a list begins. They are opaque to clients and safe to use in a
+//! parameter.
 //!
-//! base64url without padding of: version byte, body, and the CRC-32 of all that, so that garbage is refused
-//! rather than taken for a key. Of a list by key (version 1) the body is object, `00`, entry (an own value
-//! has no `00`); of one by index (version 2) the length of the value (2, little-endian), the value's
-//! sortable form, and that.
+//! A cursor is unpadded base64url of a version byte, a body, and the CRC-32 of both, so that garbage is
+//! rejected rather than mistaken for a key. For a list by key (version 1), the body is object, `00`, entry
+//! (an object's own value has no `00`). For a list by index (version 2), it is the value's length (2 bytes,
+//! little-endian), the value's sortable form, and the version 1 body.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,22 +15,22 @@ use crate::object::{EntryName, ObjectId, ObjectKey};
 const KEY: u8 = 1;
 const HIT: u8 = 2;
 
-/// The cursor behind a key.
+/// Encodes the cursor that continues after a key.
 pub fn encode(after: &ObjectKey) -> String {
     let mut bytes = vec![KEY];
     put_key(&mut bytes, after);
     seal(bytes)
 }
 
-/// The key after which a cursor continues; `None` when it is malformed.
+/// Returns the key after which a cursor continues, or `None` if the cursor is malformed.
 pub fn decode(cursor: &str) -> Option<ObjectKey> {
     parse_key(&open(cursor, KEY)?)
 }
 
-/// The cursor behind a key that an index found by a value.
+/// Encodes the cursor that continues after an index match (value and key).
 pub fn encode_hit(value: &IndexValue, after: &ObjectKey) -> String {
     let value = value.as_bytes();
-    let length = u16::try_from(value.len()).expect("values of indexes are far below 64 KiB");
+    let length = u16::try_from(value.len()).expect("index values are far smaller than 64 KiB");
     let mut bytes = vec![HIT];
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(value);
@@ -37,7 +38,7 @@ pub fn encode_hit(value: &IndexValue, after: &ObjectKey) -> String {
     seal(bytes)
 }
 
-/// The value and key after which a cursor continues; `None` when it is malformed.
+/// Returns the value and key after which a cursor continues, or `None` if the cursor is malformed.
 pub fn decode_hit(cursor: &str) -> Option<(IndexValue, ObjectKey)> {
     let body = open(cursor, HIT)?;
     let (length, rest) = body.split_first_chunk::<2>()?;

@@ -1,4 +1,4 @@
-//! Requests as a client sends them: the other way of [`request`](super::request).
+//! Client-side encoding of requests: the inverse of [`request`](super::request).
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub struct Encoded {
     pub body: Body,
 }
 
-/// A command as parameters and body, for the key of its target.
+/// Encodes a command as parameters and body, to be sent to the key of its target.
 pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
     let mut pairs: Vec<(&str, String)> = Vec::new();
     let mut body = Body::default();
@@ -48,7 +48,7 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
             let ttl = ttl_ms.map_or_else(|| "none".to_owned(), |ttl| format!("{ttl}ms"));
             pairs.extend([("op", "touch".to_owned()), ("ttl", ttl)]);
         }
-        // Clients may not send it: a node refuses this name.
+        // Clients may not send upkeep commands: a node rejects this operation name.
         Operation::Upkeep(_) => pairs.push(("op", "upkeep".to_owned())),
         Operation::Txn { checks, then, otherwise } => {
             pairs.push(("op", "txn".to_owned()));
@@ -64,7 +64,7 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
 }
 
 impl ReadParameters {
-    /// As parameters.
+    /// Encodes the read options as a parameter string.
     pub fn encode(&self) -> String {
         let flag = |name, given: bool| given.then(|| (name, "1".to_owned()));
         let consistency = self.consistency.map(|consistency| match consistency {

@@ -1,4 +1,4 @@
-//! Key expressions of ROOT: every key that this crate builds or reads, in one place.
+//! Key expressions under ROOT: every key that this crate builds or parses.
 //!
 //! | plane | key |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | events | `ROOT/@ev/{collection}/{partition}/{object}[/{entry}]` |
 //! | history, for advanced subscribers | `ROOT/@ev/{collection}/{partition}/**/@adv/pub/{clock}/uhlc/_` |
 //!
-//! A key that was asked is read against the shard that it reached: its chunks are matched with the
-//! shard's own head, and what is left says which objects and entries it is for.
+//! A queried key is parsed relative to the shard that received it: its chunks are matched against the shard's
+//! prefix, and the remainder selects objects and entries.
 
 use std::fmt::Write as _;
 
@@ -21,15 +21,16 @@ use super::wildcards::{advance, is_wild};
 use crate::object::{CollectionName, EntryName, ObjectId, ObjectKey, Partition, id::owner_of};
 use crate::state::Selection;
 
-/// Most keys are shorter.
+/// Initial buffer capacity; most keys are shorter.
 const KEY_BYTES: usize = 128;
-/// What follows the root in a key takes less: names of 63, 255 and 255 bytes, numbers, and what zenoh-ext adds.
+/// Upper bound on the part of a key after the root: names of 63, 255 and 255 bytes, numbers, and the
+/// zenoh-ext suffix.
 const BEHIND_ROOT_BYTES: usize = 1024;
 
-/// What a key is for.
+/// The purpose of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Plane {
-    /// Reads, and writes that nobody acknowledges.
+    /// Reads and unacknowledged writes.
     Data,
     /// Acknowledged commands.
     Command,
@@ -40,7 +41,7 @@ pub enum Plane {
 }
 
 impl Plane {
-    /// The chunk that leads to it; the data plane has none.
+    /// Returns the chunk that selects this plane; the data plane has none.
     pub fn chunk(self) -> Option<&'static str> {
         match self {
             Plane::Data => None,
@@ -50,7 +51,7 @@ impl Plane {
         }
     }
 
-    /// Its name in metrics and logs.
+    /// Returns the name used in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             Plane::Data => "data",
@@ -61,41 +62,41 @@ impl Plane {
     }
 }
 
-/// A shard as keys name it.
+/// A shard as addressed by keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardAddress {
-    /// Its collection.
+    /// The collection.
     pub collection: CollectionName,
-    /// Its partition.
+    /// The partition.
     pub partition: Partition,
-    /// How many partitions the collection has.
+    /// The number of partitions in the collection.
     pub partitions: u32,
 }
 
-/// What a read is for.
+/// The target of a read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DataQuery {
     /// One key, which this shard owns.
     Concrete(ObjectKey),
-    /// Whatever matches.
+    /// All matching keys.
     Wildcard(Selection),
 }
 
-/// What a command is for.
+/// The target of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CommandTarget {
     /// One key, which this shard owns.
     Key(ObjectKey),
-    /// The partition: a transaction.
+    /// The whole partition, for a transaction.
     Partition,
 }
 
-/// A partition in a key that is built.
+/// The partition chunk of a key being built.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PartitionChunk {
-    /// This one.
+    /// A specific partition.
     Concrete(Partition),
-    /// `*`: the owner of the object answers.
+    /// `*`: the partition that owns the object replies.
     Any,
 }
 
@@ -114,24 +115,24 @@ impl std::fmt::Display for PartitionChunk {
     }
 }
 
-/// Builds and reads the keys under one root.
+/// Builds and parses the keys under one root.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keys {
     root: String,
 }
 
 impl Keys {
-    /// The longest root under which zenoh carries every key.
+    /// Maximum root length for which every key fits zenoh's limit.
     pub const MAX_ROOT_BYTES: usize = wire::KEY_BYTES - BEHIND_ROOT_BYTES;
 
-    /// The keys under a root of one or more concrete chunks.
+    /// Creates the key builder for a root of one or more concrete chunks.
     ///
     /// # Errors
-    /// `INVALID_KEY` when the root is no such key, or too long.
+    /// `INVALID_KEY` if the root is not a concrete key or is too long.
     pub fn new(root: &str) -> Result<Self, Refusal> {
         if root.len() > Self::MAX_ROOT_BYTES {
             let (found, limit) = (root.len(), Self::MAX_ROOT_BYTES);
-            return Err(Refusal::key(format!("the root has {found} bytes, allowed are {limit}")));
+            return Err(Refusal::key(format!("the root has {found} bytes, the limit is {limit}")));
         }
         let wild = root.contains(['*', '$']);
         match KeyExpr::try_from(root) {
@@ -142,12 +143,12 @@ impl Keys {
         }
     }
 
-    /// The root.
+    /// Returns the root.
     pub fn root(&self) -> &str {
         &self.root
     }
 
-    /// The key of an object or entry.
+    /// Returns the key of an object or entry.
     pub fn object(
         &self,
         plane: Plane,
@@ -165,10 +166,11 @@ impl Keys {
         checked(text)
     }
 
-    /// The keys of a partition that match a path of object and entry chunks, such as `alice/**`.
+    /// Returns the key expression for a path of object and entry chunks within a partition, such as
+    /// `alice/**`.
     ///
     /// # Errors
-    /// `INVALID_KEY` when the path is not made of chunks, or too long.
+    /// `INVALID_KEY` if the path has an invalid chunk or is too long.
     pub fn matching(
         &self,
         plane: Plane,
@@ -178,10 +180,10 @@ impl Keys {
     ) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/{path}", self.head(plane, collection, partition.into()));
         let key = KeyExpr::autocanonize(text);
-        check_length(key.map_err(|_| Refusal::key(format!("{} is no key expression", shown(path))))?)
+        check_length(key.map_err(|_| Refusal::key(format!("{} is not a valid key expression", shown(path))))?)
     }
 
-    /// The key of a partition: transactions are asked on it.
+    /// Returns the key of a partition, to which transactions are sent.
     pub fn partition(
         &self,
         plane: Plane,
@@ -191,13 +193,14 @@ impl Keys {
         checked(self.head(plane, collection, partition.into()))
     }
 
-    /// All keys of a shard on a plane: what its server declares. It matches the partition's own key too.
+    /// Returns the key expression that a shard's server declares on a plane. It matches all keys of the
+    /// shard, including the partition's own key.
     pub fn shard(&self, plane: Plane, collection: &CollectionName, partition: Partition) -> KeyExpr<'static> {
         checked(format!("{}/**", self.head(plane, collection, partition.into())))
     }
 
-    /// Where zenoh-ext's advanced subscribers ask for the history of a shard, whose commits this clock
-    /// stamps.
+    /// Returns the key at which zenoh-ext's advanced subscribers query the history of a shard whose commits
+    /// are stamped by `clock`.
     pub fn cache(
         &self,
         collection: &CollectionName,
@@ -208,57 +211,58 @@ impl Keys {
         checked(format!("{head}/**/@adv/pub/{:x}/uhlc/_", u128::from_le_bytes(clock)))
     }
 
-    /// The key under which any node describes a collection.
+    /// Returns the key under which any node describes a collection.
     pub fn meta(&self, collection: &CollectionName) -> KeyExpr<'static> {
         checked(format!("{}/@meta/{collection}", self.root))
     }
 
-    /// What a client queries to learn its roles.
+    /// Returns the key that a client queries to learn its roles.
     pub fn roles(&self) -> KeyExpr<'static> {
         checked(format!("{}/@access/*", self.root))
     }
 
-    /// The key of the reply for one role; `None` when the name is no chunk.
+    /// Returns the reply key for one role, or `None` if the name is not a valid chunk.
     pub fn role(&self, name: &str) -> Option<KeyExpr<'static>> {
         KeyExpr::try_from(format!("{}/@access/role-{name}", self.root)).ok()
     }
 
-    /// The name in such a key.
+    /// Extracts the role name from such a reply key.
     pub fn parse_role<'a>(&self, key: &'a str) -> Option<&'a str> {
         key.strip_prefix(self.root.as_str())?.strip_prefix("/@access/role-")
     }
 
-    /// The key of the reply that follows the last role.
+    /// Returns the key of the reply that follows the last role.
     pub fn end_of_roles(&self) -> KeyExpr<'static> {
         checked(format!("{}/@access/end", self.root))
     }
 
-    /// The key of an administered thing: `["shards", "users", "3"]`.
+    /// Returns the key of an administrative resource, such as `["shards", "users", "3"]`.
     ///
     /// # Errors
-    /// `INVALID_KEY` when a chunk is none.
+    /// `INVALID_KEY` if a chunk is invalid.
     pub fn admin(&self, path: &[&str]) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/@admin/{}", self.root, path.join("/"));
         let key = KeyExpr::try_from(text);
-        check_length(key.map_err(|_| Refusal::key(format!("{} is no key", shown(&path.join("/")))))?)
+        check_length(key.map_err(|_| Refusal::key(format!("{} is not a valid key", shown(&path.join("/")))))?)
     }
 
-    /// The token of a node.
+    /// Returns the liveliness token key of a node.
     ///
     /// # Errors
-    /// `INVALID_KEY` when the name is no chunk.
+    /// `INVALID_KEY` if the name is not a valid chunk.
     pub fn live_node(&self, name: &str) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/@live/node/{name}", self.root);
-        KeyExpr::try_from(text).map_err(|_| Refusal::key(format!("node name {} is no chunk", shown(name))))
+        KeyExpr::try_from(text)
+            .map_err(|_| Refusal::key(format!("node name {} is not a valid key chunk", shown(name))))
     }
 
-    /// The token that says that somebody serves a partition.
+    /// Returns the key of the liveliness token that shows that a partition is being served.
     pub fn live_shard(&self, collection: &CollectionName, partition: Partition) -> KeyExpr<'static> {
         checked(format!("{}/@live/shard/{collection}/{partition}", self.root))
     }
 
-    /// What all keys of a partition begin with; events are made by the hundred thousand a second, so the
-    /// string has room for most keys.
+    /// Returns the common prefix of a partition's keys. Events are created at rates of 100,000s per second,
+    /// so the string is preallocated to fit most keys.
     fn head(&self, plane: Plane, collection: &CollectionName, partition: PartitionChunk) -> String {
         let mut text = String::with_capacity(KEY_BYTES);
         text.push_str(&self.root);
@@ -266,11 +270,11 @@ impl Keys {
             text.push('/');
             text.push_str(chunk);
         }
-        write!(text, "/{partition}").expect("a string takes all");
+        write!(text, "/{partition}").expect("writing to a string cannot fail");
         text
     }
 
-    /// Reads a key of ours back: the collection, partition and key of a reply or event.
+    /// Parses the key of a reply or event into collection, partition and object key.
     pub fn parse(&self, plane: Plane, key: &str) -> Option<(CollectionName, Partition, ObjectKey)> {
         let mut rest = key.strip_prefix(self.root.as_str())?.strip_prefix('/')?;
         if let Some(chunk) = plane.chunk() {
@@ -284,11 +288,12 @@ impl Keys {
         chunks.next().is_none().then_some((collection, partition, ObjectKey { object, entry }))
     }
 
-    /// What a read of the data, near or event plane is for, at the shard that it reached. `None`: its
-    /// concrete key belongs to another partition, which answers; stay silent.
+    /// Resolves the target of a read on the data, near or event plane for the shard that received it. Returns
+    /// `None` if a concrete key belongs to another partition; this shard must then not reply.
     ///
     /// # Errors
-    /// `INVALID_KEY`; `WRONG_PARTITION` when it names this partition but another owns the object.
+    /// `INVALID_KEY`; `WRONG_PARTITION` if the key names this partition but another partition owns the
+    /// object.
     pub fn data_query(
         &self,
         plane: Plane,
@@ -306,7 +311,7 @@ impl Keys {
         Ok(Some(DataQuery::Wildcard(Selection::new(paths))))
     }
 
-    /// Whether a key names the shard's partition by its number.
+    /// Returns whether a key names the shard's partition by number.
     pub fn names_partition(&self, plane: Plane, key: &str, shard: &ShardAddress) -> bool {
         let root_chunks = self.root.split('/').count() + usize::from(plane.chunk().is_some());
         let mut chunks = key.split('/');
@@ -314,8 +319,8 @@ impl Keys {
             && chunks.next() == Some(shard.partition.to_string().as_str())
     }
 
-    /// What a command, put or delete is for, at the shard that it reached. `None`: another partition
-    /// owns its object and answers; stay silent.
+    /// Resolves the target of a command, put or delete for the shard that received it. Returns `None` if
+    /// another partition owns the object; this shard must then not reply.
     ///
     /// # Errors
     /// `INVALID_KEY` for wildcards other than `*` for the partition; `WRONG_PARTITION`.
@@ -331,7 +336,7 @@ impl Keys {
         };
         let rest = key.strip_prefix(&head).and_then(|rest| rest.strip_prefix('/'));
         let Some(rest) = rest else {
-            return Err(Refusal::key("a write names its collection, wildcards are not allowed in it"));
+            return Err(Refusal::key("a write must name its collection; wildcards are not allowed"));
         };
         let (partition, path) = match rest.split_once('/') {
             Some((partition, path)) => (partition, path.split('/').collect()),
@@ -351,32 +356,32 @@ impl Keys {
         }
     }
 
-    /// The object and entry chunks that are left when the head of the shard's keys is matched with the
-    /// key's: more than one list when a `**` can end in several places.
+    /// Returns the object and entry chunks that remain after matching the key against the shard's prefix.
+    /// There are several lists if a `**` can end at several positions.
     fn paths<'k>(&self, plane: Plane, key: &'k str, shard: &ShardAddress) -> Vec<Vec<&'k str>> {
         let chunks: Vec<&str> = key.split('/').collect();
         let partition = shard.partition.to_string();
         let mut head: Vec<&str> = self.root.split('/').collect();
         head.extend(plane.chunk());
         head.extend([shard.collection.as_str(), partition.as_str()]);
-        // The places in the key at which the rest of the head may go on.
+        // Positions in the key at which matching of the prefix can continue.
         let mut places = vec![0];
         for name in head {
             places = advance(&chunks, &places, name);
         }
-        // `**` may stand for nothing too, but what follows it is then matched from it just as well.
+        // `**` can also match nothing, but matching from the `**` itself covers that case.
         places.iter().filter_map(|place| chunks.get(*place..)).map(<[&str]>::to_vec).collect()
     }
 }
 
-/// A concrete path as a key of this shard; `None` when another partition owns it and will answer.
+/// Parses a concrete path as a key of this shard; returns `None` if another partition owns it and will reply.
 fn owned_key(
     path: &[&str],
     shard: &ShardAddress,
     names_partition: bool,
 ) -> Result<Option<ObjectKey>, Refusal> {
     let owner = path.first().map(|object| owner_of(object, shard.partitions));
-    // Of what is no key, too: one refusal says it, not one of each partition.
+    // This also applies to invalid keys, so that only one partition sends a refusal.
     if !names_partition && owner.is_some_and(|owner| owner != shard.partition) {
         return Ok(None);
     }
@@ -391,7 +396,9 @@ fn parse_path(path: &[&str]) -> Result<ObjectKey, Refusal> {
     let (object, entry) = match path {
         [object] => (object, None),
         [object, entry] => (object, Some(EntryName::parse(entry)?)),
-        _ => return Err(Refusal::key("a key is {collection}/{partition}/{object} or …/{object}/{entry}")),
+        _ => {
+            return Err(Refusal::key("a key must be {collection}/{partition}/{object} or …/{object}/{entry}"));
+        }
     };
     Ok(ObjectKey { object: ObjectId::parse(object)?, entry })
 }
@@ -406,7 +413,7 @@ fn parse_partition(chunk: &str) -> Option<Partition> {
     (partition.to_string() == chunk).then_some(partition)
 }
 
-/// A key of which a caller gave a part, if zenoh carries it.
+/// Checks that a key with caller-supplied parts fits zenoh's length limit.
 fn check_length(key: KeyExpr<'static>) -> Result<KeyExpr<'static>, Refusal> {
     wire::check_key(&key).map_err(|error| Refusal::key(error.to_string()))?;
     Ok(key)
@@ -416,7 +423,8 @@ fn checked(text: String) -> KeyExpr<'static> {
     KeyExpr::try_from(text).expect("the root, names and numbers were parsed as chunks")
 }
 
-/// The id of a partition's clock, which stamps its commits: the same on every replica, never zero.
+/// Returns the id of the clock that stamps a partition's commits. It is the same on every replica and never
+/// zero.
 pub fn partition_clock(incarnation: [u8; 16], partition: Partition) -> [u8; 16] {
     let named = [&incarnation[..], &partition.0.to_le_bytes()].concat();
     xxhash_rust::xxh3::xxh3_128(&named).max(1).to_le_bytes()

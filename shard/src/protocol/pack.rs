@@ -1,9 +1,10 @@
-//! Packs: many changes in one reply of a replay, since what a single reply costs is more than what a change does.
+//! Packs carry many changes in one replay reply, because the overhead of a reply exceeds the cost of a
+//! change.
 //!
-//! The payload is zenoh-ext's serialization of `(u8 format = 1, [(str key, u64 revision, u64 created_revision,
-//! u64 version, u64 expires_unix_ms, u64 time, bool deleted, str encoding, bytes payload, bytes user_attachment)])`,
-//! `key` being `{object}[/{entry}]`. What the changes have in common, the partition's key, its clock and the
-//! incarnation, the reply says as every reply does.
+//! The payload is zenoh-ext's serialization of
+//! `(u8 format = 1, [(str key, u64 revision, u64 created_revision, u64 version, u64 expires_unix_ms, u64 time, bool deleted, str encoding, bytes payload, bytes user_attachment)])`,
+//! where `key` is `{object}[/{entry}]`. The data common to all changes (the partition's key, its clock and
+//! the incarnation) is carried by the reply itself, as in any other reply.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -14,10 +15,10 @@ use crate::state::{Change, ChangeKind};
 /// The encoding of a pack.
 pub const ENCODING: &str = "zenoh/serialized";
 const FORMAT: u8 = 1;
-/// What a change takes at least: its numbers, `deleted`, and four lengths.
+/// Minimum encoded size of a change: its numbers, `deleted`, and four lengths.
 const LEAST_BYTES: usize = 5 * 8 + 1 + 4;
 
-/// About how many bytes a change takes in a pack, and never fewer than it does.
+/// Returns an upper bound on the encoded size of a change in a pack.
 pub fn weight(change: &Change) -> usize {
     let entry = change.key.entry.as_ref().map_or(0, |entry| 1 + entry.as_str().len());
     let value = match &change.kind {
@@ -27,7 +28,7 @@ pub fn weight(change: &Change) -> usize {
     LEAST_BYTES + 4 * LENGTH_BYTES + change.key.object.as_str().len() + entry + value
 }
 
-/// The payload of a pack.
+/// Encodes the payload of a pack.
 pub fn encode(changes: &[Change]) -> Bytes {
     let weight: usize = changes.iter().map(weight).sum();
     let mut bytes = BytesMut::with_capacity(1 + LENGTH_BYTES + weight);
@@ -67,14 +68,15 @@ fn put_key(bytes: &mut BytesMut, key: &ObjectKey) {
     }
 }
 
-/// The changes of a pack, whose values share its memory; `None` when the payload is none, or not whole.
+/// Decodes a pack; the values share the payload's memory. Returns `None` if the payload is not a pack or is
+/// truncated.
 pub fn decode(payload: &Bytes) -> Option<Vec<Change>> {
     let mut rest = Rest::of(payload);
     if rest.take(1)? != [FORMAT] {
         return None;
     }
     let count = rest.take_length()?;
-    // No more room than what is there can fill, whatever it says.
+    // Bound the allocation by the remaining input, regardless of the declared count.
     let mut changes = Vec::with_capacity(count.min(rest.len() / LEAST_BYTES));
     for _ in 0..count {
         changes.push(take_change(payload, &mut rest)?);

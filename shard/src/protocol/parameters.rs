@@ -1,22 +1,24 @@
-//! Parameters: `a=1;b=2`, names as they are, values percent-encoded UTF-8; and the values' types.
+//! Request parameters and their value types. The syntax is `a=1;b=2`, with literal names and percent-encoded
+//! UTF-8 values.
 //!
-//! A name that is given twice, or that the request does not know, is refused; so is a bad value, with
-//! what is allowed.
+//! Duplicate and unknown names are rejected. So are invalid values, with a message that states what is
+//! allowed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::refusal::Refusal;
 
-/// zenoh's own, for getters that accept replies on any key: ours always match the query's.
+/// Added by zenoh for getters that accept replies on any key. Ignored, because our replies always match the
+/// query.
 const ANY_KEY: &str = "_anyke";
-/// The longest time that a parameter may ask for.
+/// Maximum value of the `timeout` parameter.
 pub const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// All parameters, decoded.
+/// Decodes all parameters.
 ///
 /// # Errors
-/// `INVALID_PARAMETER` for a name given twice or missing, and for a value that is not percent-encoded UTF-8.
+/// `INVALID_PARAMETER` for a duplicate or missing name, and for a value that is not percent-encoded UTF-8.
 pub fn pairs(parameters: &str) -> Result<BTreeMap<String, String>, Refusal> {
     let mut pairs = BTreeMap::new();
     for pair in parameters.split(';').filter(|pair| !pair.is_empty()) {
@@ -37,13 +39,13 @@ pub fn pairs(parameters: &str) -> Result<BTreeMap<String, String>, Refusal> {
     Ok(pairs)
 }
 
-/// `name=value` pairs as parameters, values percent-encoded.
+/// Joins `name=value` pairs into a parameter string, percent-encoding the values.
 pub fn join<'a>(pairs: impl IntoIterator<Item = (&'a str, String)>) -> String {
     let encode = |(name, value): (&str, String)| format!("{name}={}", percent_encode(&value));
     pairs.into_iter().map(encode).collect::<Vec<_>>().join(";")
 }
 
-/// Decodes `%XX`; `None` when that is malformed or does not give UTF-8.
+/// Decodes `%XX` escapes; returns `None` if an escape is malformed or the result is not UTF-8.
 pub fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -77,18 +79,18 @@ fn hex_digit(digit: u8) -> Option<u8> {
     char::from(digit).to_digit(16).and_then(|digit| u8::try_from(digit).ok())
 }
 
-/// Parsed durations are whole milliseconds, at most a quarter of what fits.
+/// Converts to milliseconds. Parsed durations are whole milliseconds and at most a quarter of `u64::MAX`.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A name or value as it is shown to its sender: quoted, and cut.
+/// Quotes and truncates a name or value for an error message.
 pub(crate) fn shown(text: &str) -> String {
     let cut: String = text.chars().take(64).collect();
     format!("{cut:?}")
 }
 
-/// The parameters of one request, taken one by one; what is left over is unknown.
+/// The parameters of one request, consumed one by one; any that remain are unknown.
 pub(crate) struct ParameterParser {
     left: BTreeMap<String, String>,
     asked: Vec<&'static str>,
@@ -141,12 +143,12 @@ impl ParameterParser {
         parse(&text).map(Some).ok_or_else(|| bad(name, &text, allowed))
     }
 
-    /// Refuses the parameters that were not taken.
+    /// Rejects any parameter that was not consumed.
     pub(crate) fn finish(self, of: &str) -> Result<(), Refusal> {
         match self.left.keys().next() {
             None => Ok(()),
             Some(unknown) => Err(Refusal::parameter(format!(
-                "{} is no parameter of {of}, allowed are {}",
+                "unknown parameter {} for {of}, expected one of {}",
                 shown(unknown),
                 self.asked.join(", ")
             ))),
@@ -154,18 +156,18 @@ impl ParameterParser {
     }
 }
 
-/// How durations are written.
+/// Description of the duration syntax for error messages.
 pub(crate) const DURATION: &str = "a duration above 0 such as 100ms, 30s, 5m, 2h, 7d";
 
 fn bad(name: &str, value: &str, allowed: &str) -> Refusal {
-    Refusal::parameter(format!("{name}={} is not allowed, allowed is {allowed}", shown(value)))
+    Refusal::parameter(format!("invalid parameter {name}={}, expected {allowed}", shown(value)))
 }
 
 fn decimal(text: &str) -> Option<&str> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then_some(text)
 }
 
-/// A duration above 0: `100ms`, `30s`, `5m`, `2h`, `7d`.
+/// Parses a positive duration: `100ms`, `30s`, `5m`, `2h`, `7d`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
     let unit_at = text.find(|c: char| !c.is_ascii_digit())?;
     let number: u64 = text[..unit_at].parse().ok()?;
@@ -177,12 +179,12 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
         "d" => 86_400_000,
         _ => return None,
     };
-    // So far that adding it to a wall clock cannot overflow.
+    // Bounded so that adding it to a wall-clock time cannot overflow.
     let ms = number.checked_mul(unit_ms).filter(|ms| (1..=u64::MAX / 4).contains(ms))?;
     Some(Duration::from_millis(ms))
 }
 
-/// A duration as a parameter's value.
+/// Formats a duration as a parameter value.
 pub(crate) fn duration_text(duration: Duration) -> String {
     format!("{}ms", duration.as_millis().max(1))
 }

@@ -17,9 +17,9 @@ pub const JSON: &str = "application/json";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Effect {
-    /// It did not, as far as the replica that answers knows.
+    /// The command did not take effect, as far as the replying replica knows.
     No,
-    /// Not known.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -33,22 +33,22 @@ macro_rules! codes {
             /// All codes.
             pub const ALL: &[Code] = &[$(Code::$variant,)*];
 
-            /// Its name on the wire.
+            /// Returns the name used on the wire.
             pub fn name(self) -> &'static str {
                 match self { $(Code::$variant => $name,)* }
             }
 
-            /// The code of this name.
+            /// Returns the code with this name.
             pub fn parse(name: &str) -> Option<Self> {
                 match name { $($name => Some(Code::$variant),)* _ => None }
             }
 
-            /// Whether the command took effect.
+            /// Returns whether the command took effect.
             pub fn applied(self) -> Effect {
                 match self { $(Code::$variant => Effect::$effect,)* }
             }
 
-            /// Whether the same request, with the same request id, may succeed later.
+            /// Returns whether the same request, with the same request id, may succeed later.
             pub fn retry(self) -> bool {
                 match self { $(Code::$variant => $retry,)* }
             }
@@ -57,58 +57,58 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The key is wrong for this plane.
+    /// The key is invalid for this plane.
     InvalidKey "INVALID_KEY" No false
-    /// A parameter or the payload is wrong.
+    /// A parameter or the payload is invalid.
     InvalidParameter "INVALID_PARAMETER" No false
-    /// A value is over the limit.
+    /// A value exceeds the limit.
     TooLarge "TOO_LARGE" No false
-    /// This kind of collection, or this version, cannot do it.
+    /// This kind of collection or this version does not support the request.
     Unsupported "UNSUPPORTED" No false
     /// Another partition owns the object.
     WrongPartition "WRONG_PARTITION" No false
-    /// Not allowed.
+    /// Permission denied.
     Forbidden "FORBIDDEN" No false
     /// The key has no value.
     NotFound "NOT_FOUND" No false
-    /// The key has a value.
+    /// The key already has a value.
     Exists "EXISTS" No false
-    /// The object has another revision.
+    /// The object has a different revision.
     Conflict "CONFLICT" No false
-    /// The history does not reach back that far.
+    /// The requested revision is no longer in the history.
     Compacted "COMPACTED" No false
     /// Unknown collection or partition.
     NoCollection "NO_COLLECTION" No false
-    /// Another replica serves.
+    /// Another replica is serving.
     NotLeader "NOT_LEADER" No true
     /// A queue or budget is full.
     Busy "BUSY" No true
     /// The disk is nearly full.
     ReadOnly "READ_ONLY" No true
-    /// Over a quota.
+    /// A quota is exceeded.
     Quota "QUOTA" No true
-    /// No replica serves, or the serving one stops.
+    /// No replica is serving, or the serving replica is stopping.
     Unavailable "UNAVAILABLE" Unknown true
-    /// No outcome in time.
+    /// The request timed out.
     Timeout "TIMEOUT" Unknown true
-    /// A fault of ours, logged with `id`.
+    /// An internal error, logged with `id`.
     Internal "INTERNAL" Unknown false
 }
 
 /// An error reply before it is encoded.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refusal {
-    /// Why.
+    /// The error code.
     pub code: Code,
-    /// In words.
+    /// A human-readable description.
     pub message: String,
-    /// To find it by; a fault of ours is logged under it.
+    /// Identifies the refusal; internal errors are logged under this id.
     pub id: Option<String>,
-    /// What else the caller can use: `revision`, `partition`, `limit`, `entries`, `oldest`.
+    /// Additional fields for the caller: `revision`, `partition`, `limit`, `entries`, `oldest`.
     pub facts: Map<String, Value>,
 }
 
-/// As it stands on the wire.
+/// The wire format of a refusal.
 #[derive(Serialize, Deserialize)]
 struct Wire {
     code: String,
@@ -123,26 +123,26 @@ struct Wire {
 }
 
 impl Refusal {
-    /// A refusal without facts.
+    /// Creates a refusal without additional fields.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Refusal { code, message: message.into(), id: None, facts: Map::new() }
     }
 
-    /// With one more fact.
+    /// Adds a field to `facts`.
     #[must_use]
     pub fn with(mut self, fact: &str, value: impl Into<Value>) -> Self {
         self.facts.insert(fact.to_owned(), value.into());
         self
     }
 
-    /// With the id under which it is logged.
+    /// Sets the id under which the refusal is logged.
     #[must_use]
     pub fn with_id(mut self, id: impl Into<String>) -> Self {
         self.id = Some(id.into());
         self
     }
 
-    /// As an error reply.
+    /// Encodes the refusal as an error reply.
     pub fn encode(&self) -> ErrorReply {
         let wire = Wire {
             code: self.code.name().to_owned(),
@@ -152,29 +152,30 @@ impl Refusal {
             id: self.id.clone(),
             facts: self.facts.clone(),
         };
-        let payload = serde_json::to_vec(&wire).expect("strings and JSON values are JSON");
+        let payload = serde_json::to_vec(&wire).expect("strings and JSON values always serialize");
         ErrorReply { payload: payload.into(), encoding: JSON.to_owned() }
     }
 
-    /// As the reply to a request with these parameters. Its `id` is that of the log, when it was logged;
-    /// else it is the same for each repeat of a `rid`, as the whole answer is; else the fresh one.
+    /// Encodes the refusal as the reply to a request with these parameters. A logged refusal keeps its `id`.
+    /// Otherwise the id is derived from the `rid`, so that every retry gets an identical reply, or comes from
+    /// `fresh` if there is no `rid`.
     pub fn reply_to(mut self, parameters: &str, fresh: impl FnOnce() -> Uuid) -> Reply {
         self.id.get_or_insert_with(|| id_of(parameters).unwrap_or_else(fresh).simple().to_string());
         Err(self.encode())
     }
 
-    /// Whether this can be the answer to a request with these parameters. After connections broke, zenoh has been seen to
-    /// hand the answer to one request to the caller of another.
+    /// Returns whether this can be the reply to a request with these parameters. After connection loss, zenoh
+    /// has been observed to deliver the reply to one request to the caller of another.
     pub fn answers(&self, parameters: &str) -> bool {
         match (&self.id, id_of(parameters)) {
             (Some(id), Some(own)) if self.code != Code::Internal => *id == own.simple().to_string(),
-            // Made of a `rid`, which the request did not have.
+            // A version 5 id is derived from a `rid`, but this request had none.
             (Some(id), None) => !Uuid::parse_str(id).is_ok_and(|id| id.get_version_num() == 5),
             _ => true,
         }
     }
 
-    /// Reads an error reply of ours; `None` when it is another's, or an END record.
+    /// Decodes an odgm error reply; returns `None` for a foreign reply or an END record.
     pub fn decode(reply: &ErrorReply) -> Option<Self> {
         let wire: Wire = serde_json::from_slice(&reply.payload).ok()?;
         let code = Code::parse(&wire.code)?;
@@ -190,7 +191,7 @@ impl Refusal {
     }
 }
 
-/// The id of all refusals of a request with a `rid`, but for those that are logged under their own.
+/// Returns the id shared by all refusals of a request with a `rid`, except those logged under their own id.
 fn id_of(parameters: &str) -> Option<Uuid> {
     let rid = parameters.split(';').find_map(|pair| pair.strip_prefix("rid="))?;
     Some(Uuid::new_v5(&Uuid::NAMESPACE_OID, rid.as_bytes()))
@@ -210,13 +211,13 @@ impl From<NameError> for Refusal {
     }
 }
 
-/// What an error says to a client. An `INTERNAL` one still needs its id, from whoever logs it; a
-/// client learns nothing of paths or peers.
+/// Converts an error into a refusal for a client. The code that logs an `INTERNAL` error must still set its
+/// id. Paths and peers are not disclosed to the client.
 impl From<Error> for Refusal {
     fn from(error: Error) -> Self {
         match error {
             Error::NotLeader { .. } => Refusal::new(Code::NotLeader, "another replica serves this partition"),
-            // The code says what kind it is.
+            // Omit the prefix: the code already identifies the kind of error.
             Error::Busy(message) => Refusal::new(Code::Busy, message),
             Error::Unavailable(message) => Refusal::new(Code::Unavailable, message),
             Error::Timeout(_) => Refusal::new(Code::Timeout, error.to_string()),
@@ -229,13 +230,13 @@ impl From<Error> for Refusal {
     }
 }
 
-/// What the state machine's refusals say to a client.
+/// Converts a refusal of the state machine into a refusal for a client.
 impl From<state::Refusal> for Refusal {
     fn from(refused: state::Refusal) -> Self {
         match refused {
             state::Refusal::NotFound { entries } => not_found(entries),
             state::Refusal::Exists { revision } => {
-                Refusal::new(Code::Exists, "the key has a value already").with("revision", revision)
+                Refusal::new(Code::Exists, "the key already has a value").with("revision", revision)
             }
             state::Refusal::Conflict { revision } => {
                 let message = match revision {
@@ -247,14 +248,15 @@ impl From<state::Refusal> for Refusal {
             state::Refusal::BadIncrement { reason } => Refusal::parameter(reason),
             state::Refusal::RidReused => Refusal::parameter("this rid was used for another command"),
             state::Refusal::Quota(state::Exceeded { share, used, .. }) => {
-                let message = format!("this partition has {used}, its share of the quota is {share}");
+                let message =
+                    format!("quota exceeded: this partition uses {used}, its share of the quota is {share}");
                 Refusal::new(Code::Quota, message).with("limit", share)
             }
         }
     }
 }
 
-/// The refusal of a read, or of `if_present`, of a key without value.
+/// Returns the refusal for a read or an `if_present` write of a key without a value.
 pub fn not_found(entries: u64) -> Refusal {
     Refusal::new(Code::NotFound, "the key has no value").with("entries", entries)
 }

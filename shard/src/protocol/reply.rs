@@ -22,25 +22,27 @@ pub struct ReplyEncoder {
     incarnation: [u8; 16],
     clock: [u8; 16],
     object_numbers: bool,
-    /// How far log time is ahead of the wall clock, milliseconds.
+    /// How far log time is ahead of the wall clock, in milliseconds.
     ahead_ms: Arc<AtomicU64>,
 }
 
 impl ReplyEncoder {
-    /// For a shard, or for a replica that numbers its changes by itself, with its incarnation.
+    /// Creates an encoder for an incarnation of a shard, or of a replica that numbers its changes
+    /// independently.
     pub fn new(keys: Keys, shard: ShardAddress, incarnation: [u8; 16]) -> Self {
         let clock = partition_clock(incarnation, shard.partition);
         ReplyEncoder { keys, shard, incarnation, clock, object_numbers: true, ahead_ms: Arc::default() }
     }
 
-    /// For a replica that numbers its changes by itself: objects have neither a first revision nor a version.
+    /// Omits the first revision and the version of objects, for a replica that numbers its changes
+    /// independently.
     #[must_use]
     pub fn without_object_numbers(self) -> Self {
         ReplyEncoder { object_numbers: false, ..self }
     }
 
-    /// Log time is ahead of the wall clock by so much, after the wall clock was set back. Clients are told deadlines by the
-    /// wall clock.
+    /// Sets how far log time is ahead of the wall clock after the wall clock was set back. Deadlines are
+    /// reported to clients in wall-clock time.
     pub fn set_ahead(&self, ms: u64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
     }
@@ -52,22 +54,22 @@ impl ReplyEncoder {
         }
     }
 
-    /// The key expressions of its replies and events.
+    /// Returns the key builder for replies and events.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// The shard.
+    /// Returns the shard address.
     pub fn shard(&self) -> &ShardAddress {
         &self.shard
     }
 
-    /// The incarnation.
+    /// Returns the incarnation.
     pub fn incarnation(&self) -> [u8; 16] {
         self.incarnation
     }
 
-    /// The clock id of its timestamps.
+    /// Returns the clock id used in timestamps.
     pub fn clock(&self) -> [u8; 16] {
         self.clock
     }
@@ -94,7 +96,7 @@ impl ReplyEncoder {
         Some(attachment.encode())
     }
 
-    /// The reply to a read: the stored value with its encoding.
+    /// Encodes the reply to a read: the stored value with its encoding.
     pub fn record(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
         let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
         let numbers = [revision, created_revision, version, expires_unix_ms];
@@ -106,12 +108,12 @@ impl ReplyEncoder {
         }
     }
 
-    /// The reply to a read that asked for no payloads.
+    /// Encodes the reply to a keys-only read.
     pub fn record_key(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
         Sample { payload: Some(Bytes::new()), ..self.record(plane, key, record) }
     }
 
-    /// The event of a committed change.
+    /// Encodes the event for a committed change.
     pub fn event(&self, change: Change) -> Sample {
         let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
         let numbers = [revision, created_revision, version, expires_unix_ms];
@@ -129,8 +131,8 @@ impl ReplyEncoder {
         }
     }
 
-    /// The reply with the events of many changes, at least one. It has the key, the revision and the time of the last
-    /// one.
+    /// Encodes one reply for one or more changes. The reply carries the key, revision and time of the last
+    /// change.
     pub fn pack(&self, mut changes: Vec<Change>) -> Sample {
         if !self.object_numbers {
             changes.iter_mut().for_each(|change| (change.created_revision, change.version) = (0, 0));
@@ -138,7 +140,7 @@ impl ReplyEncoder {
         for change in &mut changes {
             change.expires_unix_ms = self.by_wall_clock(change.expires_unix_ms);
         }
-        let last = changes.last().expect("a pack has a change");
+        let last = changes.last().expect("a pack has at least one change");
         Sample {
             payload: Some(pack::encode(&changes)),
             encoding: pack::ENCODING.to_owned(),
@@ -147,17 +149,18 @@ impl ReplyEncoder {
         }
     }
 
-    /// The reply to a command.
+    /// Encodes the reply to a command.
     ///
     /// # Errors
-    /// The refusal, when the state machine refused.
+    /// Returns the refusal if the state machine rejected the command.
     pub fn outcome(&self, target: &CommandTarget, outcome: Outcome) -> Result<Sample, Refusal> {
         match (outcome, target) {
             (Outcome::Refused(refusal), _) => Err(refusal.into()),
             (Outcome::Done(done), CommandTarget::Key(key)) => Ok(self.done(key, done)),
             (Outcome::Txn(done), CommandTarget::Partition) => Ok(self.txn_done(&done)),
             (Outcome::Done(_), CommandTarget::Partition) | (Outcome::Txn(_), CommandTarget::Key(_)) => {
-                Err(crate::Error::Internal("an outcome of another kind of command".to_owned()).into())
+                Err(crate::Error::Internal("the outcome does not match the kind of command".to_owned())
+                    .into())
             }
         }
     }
@@ -184,8 +187,8 @@ impl ReplyEncoder {
         }
     }
 
-    /// The END record that closes a list of this partition; `next` is the cursor of the page that
-    /// follows; of a replay, the next `from`.
+    /// Encodes the END record that terminates a list of this partition. `next` is the cursor of the next page
+    /// or, for a replay, the next `from`.
     pub fn end(&self, revision: u64, count: u64, next: Option<String>) -> ErrorReply {
         let end = End {
             code: END.to_owned(),
@@ -197,7 +200,7 @@ impl ReplyEncoder {
             count,
             next,
         };
-        let payload = serde_json::to_vec(&end).expect("strings and numbers are JSON");
+        let payload = serde_json::to_vec(&end).expect("strings and numbers always serialize");
         ErrorReply { payload: payload.into(), encoding: JSON.to_owned() }
     }
 }
@@ -212,33 +215,33 @@ pub struct End {
     pub collection: String,
     /// The partition that is complete.
     pub partition: u32,
-    /// How many there are.
+    /// The number of partitions in the collection.
     pub partitions: u32,
-    /// 32 hex digits.
+    /// The incarnation, as 32 hex digits.
     pub incarnation: String,
     /// The revision of the view.
     pub revision: u64,
-    /// How many keys the list has.
+    /// The number of keys in the list.
     pub count: u64,
-    /// The cursor of the next page; of a replay, the next `from`.
+    /// The cursor of the next page or, for a replay, the next `from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }
 
-/// A reply as a client reads it.
+/// A reply as decoded by a client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
-    /// A key's value, or what became of a command.
+    /// A key's value or the outcome of a command.
     Sample(Sample),
     /// A partition's list is complete.
     End(End),
     /// The request was refused.
     Refused(Refusal),
-    /// An error reply that is none of ours, such as zenoh's own for a timeout.
+    /// An error reply that does not come from odgm, such as zenoh's timeout error.
     Foreign(ErrorReply),
 }
 
-/// Reads a reply.
+/// Decodes a reply.
 pub fn decode(reply: Reply) -> Answer {
     let error = match reply {
         Ok(sample) => return Answer::Sample(sample),
@@ -253,8 +256,8 @@ pub fn decode(reply: Reply) -> Answer {
     }
 }
 
-/// Reads a stored value with its numbers from the reply to a read; `None` when it has no attachment
-/// of ours.
+/// Decodes a stored value and its metadata from the reply to a read; returns `None` if the reply has no odgm
+/// attachment.
 pub fn decode_record(sample: &Sample) -> Option<Record> {
     let attachment = Attachment::decode(sample.attachment.as_ref()?)?;
     Some(Record {
@@ -271,7 +274,7 @@ pub fn decode_record(sample: &Sample) -> Option<Record> {
     })
 }
 
-/// Reads the numbers of a successful command; `None` when it has no attachment of ours.
+/// Decodes the result of a successful command; returns `None` if the reply has no odgm attachment.
 pub fn decode_done(sample: &Sample) -> Option<Done> {
     let record = decode_record(sample)?;
     let value = Some(record.value.payload).filter(|payload| !payload.is_empty());
@@ -279,7 +282,7 @@ pub fn decode_done(sample: &Sample) -> Option<Done> {
     Some(Done { revision, created_revision, version, expires_unix_ms, time, value })
 }
 
-/// Reads what a transaction did.
+/// Decodes the result of a transaction.
 pub fn decode_txn(sample: &Sample) -> Option<TxnDone> {
     let time = sample.timestamp.map_or(0, |timestamp| timestamp.time);
     txn::decode_done(sample.payload.as_deref()?, time)

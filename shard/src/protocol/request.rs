@@ -1,6 +1,6 @@
-//! Requests: what a client asks of a shard, parsed once and whole.
+//! Client requests to a shard, parsed once and completely.
 //!
-//! Nothing is silently ignored: what is not known here is refused.
+//! Nothing is silently ignored: unknown input is rejected.
 
 use std::ops::Bound;
 use std::time::Duration;
@@ -18,87 +18,88 @@ use super::{cursor, txn};
 use crate::object::{ObjectKey, Value};
 use crate::state::{Command, Condition, IndexQuery, Operation, Selection, index};
 
-/// The longest request id.
+/// Maximum length of a request id.
 pub const MAX_RID_BYTES: usize = 64;
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
-    /// It sees everything acknowledged before it began.
+    /// The read sees everything acknowledged before it began.
     Linearizable,
-    /// It sees what the replica has.
+    /// The read sees the local state of the replica.
     Local,
 }
 
-/// How a read is answered.
+/// The parameters of a read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ReadParameters {
-    /// `cons`; `None` is the strongest that the collection offers.
+    /// `cons`; `None` selects the strongest level that the collection offers.
     pub consistency: Option<Consistency>,
-    /// `limit`: at most this many keys of each partition.
+    /// `limit`: the maximum number of keys per partition.
     pub limit: Option<u64>,
-    /// `cursor`: only keys behind this one.
+    /// `cursor`: only keys after this one.
     pub after: Option<ObjectKey>,
-    /// `index`, with `eq`, `ge` and `lt`: only keys of the objects that it finds, in its order.
+    /// `index`, with `eq`, `ge` and `lt`: only keys of the objects that the index matches, in index order.
     pub find: Option<Find>,
     /// `keys=1`: no payloads.
     pub keys_only: bool,
     /// `count=1`: only the END record.
     pub count_only: bool,
-    /// `end=1`: close with an END record.
+    /// `end=1`: terminate with an END record.
     pub end: bool,
-    /// `missing=empty`: silence instead of `NOT_FOUND`.
+    /// `missing=empty`: send no reply instead of `NOT_FOUND`.
     pub missing_empty: bool,
     /// `timeout`.
     pub timeout: Option<Duration>,
-    /// `incarnation`: only of this incarnation.
+    /// `incarnation`: the required incarnation.
     pub incarnation: Option<[u8; 16]>,
 }
 
-/// What an index is asked for.
+/// An index lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Find {
-    /// The index, and the values.
+    /// The index and the range of values.
     pub query: IndexQuery,
-    /// `cursor`: only what is behind this value and key; stands for [`ReadParameters::after`].
+    /// `cursor`: only matches after this value and key; replaces [`ReadParameters::after`].
     pub after: Option<(IndexValue, ObjectKey)>,
 }
 
 /// A read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadRequest {
-    /// What it is for.
+    /// The target of the read.
     pub query: DataQuery,
-    /// How it is answered.
+    /// The parameters of the read.
     pub parameters: ReadParameters,
 }
 
 /// An acknowledged command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommandRequest {
-    /// What it is for, and so the key of its reply.
+    /// The target, which also determines the key of the reply.
     pub target: CommandTarget,
-    /// What to do.
+    /// The command to execute.
     pub command: Command,
     /// `timeout`.
     pub timeout: Option<Duration>,
 }
 
-/// What comes with a request beside key and parameters.
+/// The parts of a request other than its key and parameters.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Body {
     /// The payload.
     pub payload: Option<Bytes>,
-    /// Its encoding; empty when none was given.
+    /// The payload's encoding; empty if none was given.
     pub encoding: String,
     /// The attachment.
     pub attachment: Option<Bytes>,
 }
 
-/// Parses a read of the data or near plane. `None`: another partition answers; stay silent.
+/// Parses a read on the data or near plane. Returns `None` if another partition replies; this shard must then
+/// not reply.
 ///
 /// # Errors
-/// What is wrong, and what is allowed.
+/// Returns a refusal that states what is invalid and what is allowed.
 pub fn read(
     keys: &Keys,
     plane: Plane,
@@ -136,7 +137,7 @@ fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refus
         _ => None,
     })?;
     let query = index_query(parser)?;
-    let allowed = "what END gave as next";
+    let allowed = "the next value of an END record";
     let (after, find) = match query {
         None => (parser.parsed("cursor", allowed, cursor::decode)?, None),
         Some(query) => {
@@ -170,12 +171,12 @@ fn index_query(parser: &mut ParameterParser) -> Result<Option<IndexQuery>, Refus
             let from = ge.or(least).map_or(Bound::Unbounded, Bound::Included);
             Some((from, lt.map_or(Bound::Unbounded, Bound::Excluded)))
         }
-        (Some(_), ..) => return Err(Refusal::parameter("give eq, or ge and lt")),
+        (Some(_), ..) => return Err(Refusal::parameter("eq cannot be combined with ge or lt")),
     };
     match (name, bounds) {
         (None, None) => Ok(None),
         (None, Some(_)) => Err(Refusal::parameter("eq, ge and lt need an index")),
-        (Some(_), None) => Err(Refusal::parameter("index needs eq, or ge and lt, or one of these")),
+        (Some(_), None) => Err(Refusal::parameter("index requires eq, or at least one of ge and lt")),
         (Some(name), Some((from, to))) => Ok(Some(IndexQuery { name, from, to })),
     }
 }
@@ -183,27 +184,27 @@ fn index_query(parser: &mut ParameterParser) -> Result<Option<IndexQuery>, Refus
 /// A replay of the retained changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplayRequest {
-    /// Which keys' changes.
+    /// The keys whose changes are replayed.
     pub selection: Selection,
-    /// `from`: the first revision; `None` is the oldest that is retained.
+    /// `from`: the first revision; `None` selects the oldest retained revision.
     pub from: Option<u64>,
-    /// `limit`: at most this many changes.
+    /// `limit`: the maximum number of changes.
     pub limit: Option<u64>,
-    /// `pack=1`: many changes a reply.
+    /// `pack=1`: multiple changes per reply.
     pub packed: bool,
-    /// `end=1`: close with an END record.
+    /// `end=1`: terminate with an END record.
     pub end: bool,
     /// `timeout`.
     pub timeout: Option<Duration>,
-    /// `incarnation`: only of this incarnation.
+    /// `incarnation`: the required incarnation.
     pub incarnation: Option<[u8; 16]>,
 }
 
-/// Parses a query of the event plane, which replays the history. `None`: another partition answers; stay
-/// silent.
+/// Parses a query on the event plane, which replays the history. Returns `None` if another partition replies;
+/// this shard must then not reply.
 ///
 /// # Errors
-/// What is wrong, and what is allowed.
+/// Returns a refusal that states what is invalid and what is allowed.
 pub fn replay(
     keys: &Keys,
     shard: &ShardAddress,
@@ -230,19 +231,19 @@ pub fn replay(
     Ok(Some(ReplayRequest { selection, from, limit, packed, end, timeout, incarnation }))
 }
 
-/// A query of zenoh-ext's advanced subscriber for what it may have missed.
+/// A query from a zenoh-ext advanced subscriber for events that it may have missed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct CacheRequest {
-    /// Which keys' changes.
+    /// The keys whose changes are requested.
     pub selection: Selection,
-    /// `_max`: so many of each key, the newest.
+    /// `_max`: the maximum number of changes per key; the newest are returned.
     pub max: Option<u64>,
-    /// `_time`: only changes that were committed in this time.
+    /// `_time`: only changes committed within this window.
     pub window: Option<TimeWindow>,
 }
 
-/// Parses a query for the cache of a publisher, which is answered from the history; `now` is NTP64. `None`: it asks for
-/// nothing of this partition. Parameters that zenoh may add are ignored.
+/// Parses a query for a publisher's cache, which is served from the history; `now` is NTP64. Returns `None`
+/// if the query requests nothing from this partition. Parameters that zenoh may add are ignored.
 pub fn cache(
     keys: &Keys,
     shard: &ShardAddress,
@@ -256,7 +257,7 @@ pub fn cache(
         DataQuery::Wildcard(selection) => selection,
     };
     let mut given = parameters::pairs(parameters).ok()?;
-    // Sequence numbers are of publishers that number their samples; these have the commits' times.
+    // Sequence numbers apply to publishers that number their samples; our samples carry commit times instead.
     if given.contains_key("_sn") {
         return None;
     }
@@ -268,10 +269,11 @@ pub fn cache(
     Some(CacheRequest { selection, max, window })
 }
 
-/// Parses an acknowledged command. `None`: another partition answers; stay silent.
+/// Parses an acknowledged command. Returns `None` if another partition replies; this shard must then not
+/// reply.
 ///
 /// # Errors
-/// What is wrong, and what is allowed.
+/// Returns a refusal that states what is invalid and what is allowed.
 pub fn command(
     keys: &Keys,
     shard: &ShardAddress,
@@ -282,9 +284,9 @@ pub fn command(
 ) -> Result<Option<CommandRequest>, Refusal> {
     let Some(target) = keys.command_target(Plane::Command, key, shard)? else { return Ok(None) };
     let mut parser = ParameterParser::new(parameters)?;
-    let op = parser
-        .text("op")
-        .ok_or_else(|| Refusal::parameter("op is missing, allowed are put, delete, increment, touch, txn"))?;
+    let op = parser.text("op").ok_or_else(|| {
+        Refusal::parameter("op is missing, expected one of put, delete, increment, touch, txn")
+    })?;
     let rid = parser.parsed("rid", "1 to 64 bytes", |rid| {
         (1..=MAX_RID_BYTES).contains(&rid.len()).then(|| Bytes::copy_from_slice(rid.as_bytes()))
     })?;
@@ -313,7 +315,7 @@ pub fn command(
             let ttl = parser.parsed("ttl", &allowed, ttl)?;
             parser.finish("op=touch")?;
             no_payload("touch", &body)?;
-            let missing = || Refusal::parameter(format!("ttl is missing, allowed is {allowed}"));
+            let missing = || Refusal::parameter(format!("ttl is missing, expected {allowed}"));
             Operation::Touch { key: key.clone(), ttl_ms: ttl.ok_or_else(missing)? }
         }
         ("txn", CommandTarget::Partition) => {
@@ -321,7 +323,7 @@ pub fn command(
             txn::parse(body.payload.as_deref().unwrap_or_default(), shard, value_limit)?
         }
         ("txn", CommandTarget::Key(_)) => {
-            return Err(Refusal::key("a transaction is asked on @cmd/{collection}/{partition}"));
+            return Err(Refusal::key("a transaction must be sent to @cmd/{collection}/{partition}"));
         }
         ("put" | "delete" | "increment" | "touch", CommandTarget::Partition) => {
             return Err(Refusal::key(format!(
@@ -331,7 +333,7 @@ pub fn command(
         _ => {
             let given = parameters::shown(&op);
             let message =
-                format!("op={given} is not allowed, allowed are put, delete, increment, touch, txn");
+                format!("invalid parameter op={given}, expected one of put, delete, increment, touch, txn");
             return Err(Refusal::parameter(message));
         }
     };
@@ -354,16 +356,17 @@ fn put(
         (Some(revision), false, false) => Condition::Revision(revision),
         (None, true, false) => Condition::Absent,
         (None, false, true) => Condition::Present,
-        _ => return Err(Refusal::parameter("give one of if_revision, if_absent, if_present")),
+        _ => return Err(Refusal::parameter("if_revision, if_absent and if_present are mutually exclusive")),
     };
     let value = value(body, value_limit)?;
     Ok(Operation::Put { key, value, ttl_ms: ttl.map(millis), condition })
 }
 
-/// Parses a plain put (with a payload) or delete (without). `None`: another partition takes it.
+/// Parses a plain put (with a payload) or delete (without one). Returns `None` if another partition handles
+/// it.
 ///
 /// # Errors
-/// Why it is dropped.
+/// Returns the reason why the write is dropped.
 pub fn plain(
     keys: &Keys,
     shard: &ShardAddress,

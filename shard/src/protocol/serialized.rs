@@ -1,9 +1,9 @@
-//! zenoh-ext's serialization, as far as it is used here: integers little-endian at their full width, a sequence behind
-//! its length in LEB128, a text as its bytes, a tuple as its members one behind the other.
+//! The subset of zenoh-ext's serialization used here: integers are full-width little-endian, a sequence is
+//! prefixed with its LEB128 length, a string is its bytes, and a tuple is the concatenation of its members.
 
 use bytes::{BufMut, BytesMut};
 
-/// The most bytes that a length takes.
+/// Maximum encoded size of a length.
 pub(super) const LENGTH_BYTES: usize = 10;
 
 pub(super) fn put_length(bytes: &mut BytesMut, length: usize) {
@@ -20,7 +20,7 @@ pub(super) fn put_sequence(bytes: &mut BytesMut, sequence: &[u8]) {
     bytes.put_slice(sequence);
 }
 
-/// What is not read yet. Whatever the bytes are, reading them gives `None` at worst.
+/// The unread input. Invalid input yields `None` and never panics.
 pub(super) struct Rest<'a>(&'a [u8]);
 
 impl<'a> Rest<'a> {

@@ -20,20 +20,20 @@ use crate::quantity::{unquoted, unquoted_option};
 use crate::state::{Check, CheckKind, Done, Operation, Step, StepDone, TxnDone};
 use crate::text;
 
-/// Standard alphabet, padded when written, either way when read.
+/// Standard alphabet; padding is written, but optional when reading.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// The most that the names and values of a transaction take together. A command is one entry of a log, which
-/// one message brings to the other replicas: a larger one would be taken, and could never be committed.
+/// Maximum total size of the names and values in a transaction. A command is one log entry, which is
+/// replicated in a single message, so a larger transaction would be accepted but could never be committed.
 pub(crate) const TXN_BYTES: u64 = 32 << 20;
 
-/// About what the kind, the lengths and the numbers of a part take.
+/// Approximate overhead of a check or step: its kind, lengths and numbers.
 const PART_BYTES: usize = 32;
 
-/// What must be written as a JSON object: serde's structs would take an array of their fields too.
+/// Requires a JSON object; serde's derived structs would also accept an array of their fields.
 #[derive(Serialize)]
 #[serde(transparent)]
 struct Object<T>(T);
@@ -141,8 +141,8 @@ struct Base64Json {
 /// Parses a transaction over objects of one partition.
 ///
 /// # Errors
-/// `INVALID_PARAMETER` for what is no such JSON and for a key touched twice in a branch; `INVALID_KEY`,
-/// `WRONG_PARTITION`, `TOO_LARGE`.
+/// `INVALID_PARAMETER` for invalid JSON or a key touched twice in a branch; `INVALID_KEY`, `WRONG_PARTITION`,
+/// `TOO_LARGE`.
 pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<Operation, Refusal> {
     let json = read(payload).map_err(|problem| Refusal::parameter(format!("the transaction {problem}")))?;
     let parser = Parser { shard, limit };
@@ -159,13 +159,13 @@ pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<
 fn read(payload: &[u8]) -> Result<TxnJson, String> {
     let text = text::decode(payload).map_err(|error| error.to_string())?;
     let read = serde_json::from_str::<Object<TxnJson>>(&text);
-    read.map(|Object(json)| json).map_err(|error| format!("is not as it must be: {error}"))
+    read.map(|Object(json)| json).map_err(|error| format!("is invalid: {error}"))
 }
 
-/// Whether text has the form of a transaction, before a partition is asked.
+/// Checks the syntax of a transaction before it is sent to a partition.
 ///
 /// # Errors
-/// What is wrong, with its line.
+/// Returns a description of the problem, with its line number.
 pub fn check_transaction(payload: &[u8]) -> Result<(), String> {
     read(payload).map(drop)
 }
@@ -191,7 +191,8 @@ impl Parser<'_> {
             ValueJson::Text(text) => Bytes::from(text),
             ValueJson::Bytes(Object(Base64Json { base64 })) => {
                 let decoded = BASE64.decode(&base64);
-                let refuse = |error| Refusal::parameter(format!("{} is no base64: {error}", shown(&base64)));
+                let refuse =
+                    |error| Refusal::parameter(format!("{} is not valid base64: {error}", shown(&base64)));
                 Bytes::from(decoded.map_err(refuse)?)
             }
         };
@@ -228,7 +229,7 @@ impl Parser<'_> {
                 check_encoding(&put.encoding)?;
                 let payload = self.bytes(put.value)?;
                 let ttl = put.ttl.map(|ttl| {
-                    let bad = || format!("ttl {} is not allowed, allowed is {DURATION}", shown(&ttl));
+                    let bad = || format!("invalid ttl {}, expected {DURATION}", shown(&ttl));
                     duration(&ttl).ok_or_else(|| Refusal::parameter(bad()))
                 });
                 let value = Value { payload, encoding: put.encoding, attachment: None };
@@ -261,10 +262,10 @@ fn step_bytes(step: &Step) -> usize {
     }
 }
 
-/// An object's delete touches its own value and all its entries.
+/// Rejects a branch that touches a key twice. Deleting an object touches its own value and all its entries.
 fn refuse_touched_twice(branch: &str, steps: &[Step]) -> Result<(), Refusal> {
     let mut keys = HashSet::new();
-    // Of each object: how many steps touch it, and whether one deletes it.
+    // Per object: the number of steps that touch it, and whether one of them deletes it.
     let mut objects: HashMap<&ObjectId, (usize, bool)> = HashMap::new();
     for step in steps {
         let (key, deletes) = match step {
@@ -297,7 +298,8 @@ fn names(key: &ObjectKey) -> (String, Option<String>) {
     (key.object.as_str().to_owned(), entry)
 }
 
-/// A transaction as a client sends it. Attachments of its puts do not fit the JSON and are left out.
+/// Encodes a transaction as a client sends it. Attachments of puts cannot be represented in the JSON and are
+/// omitted.
 pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Bytes {
     let check = |check: &Check| {
         let (object, entry) = names(&check.key);
@@ -330,7 +332,7 @@ pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Byt
         then: then.iter().map(step).collect(),
         otherwise: otherwise.iter().map(step).collect(),
     };
-    serde_json::to_vec(&json).expect("strings and numbers are JSON").into()
+    serde_json::to_vec(&json).expect("strings and numbers always serialize").into()
 }
 
 #[derive(Serialize, Deserialize)]
@@ -350,7 +352,7 @@ struct ResultJson {
     value: Option<String>,
 }
 
-/// The payload of a transaction's reply.
+/// Encodes the payload of a transaction's reply.
 pub(crate) fn encode_done(done: &TxnDone) -> Bytes {
     let result = |step: &StepDone| ResultJson {
         object: step.object.as_str().to_owned(),
@@ -364,10 +366,10 @@ pub(crate) fn encode_done(done: &TxnDone) -> Bytes {
         revision: done.revision,
         results: done.results.iter().map(result).collect(),
     };
-    serde_json::to_vec(&json).expect("strings and numbers are JSON").into()
+    serde_json::to_vec(&json).expect("strings and numbers always serialize").into()
 }
 
-/// Reads the payload of a transaction's reply; `time` is the reply's.
+/// Decodes the payload of a transaction's reply; `time` is the reply's timestamp.
 pub(crate) fn decode_done(payload: &[u8], time: u64) -> Option<TxnDone> {
     let json: DoneJson = serde_json::from_slice(payload).ok()?;
     let then = match json.branch.as_str() {

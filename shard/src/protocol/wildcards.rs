@@ -1,13 +1,14 @@
-//! Matches a key expression with a key, chunk by chunk. A place is the index of the expression's chunk that comes next.
+//! Matches a key expression against a key, chunk by chunk. A place is the index of the expression's next
+//! chunk.
 
 use odgm_transport::KeyExpr;
 
-/// The places behind one concrete chunk, from these places.
+/// Returns the places reachable from `places` by matching one concrete chunk.
 pub(super) fn advance(chunks: &[&str], places: &[usize], name: &str) -> Vec<usize> {
     let mut next = Vec::new();
     for &start in places {
         let mut place = start;
-        // A `**` may stand for nothing, for this chunk, or for more.
+        // A `**` can match nothing, this chunk, or more chunks.
         while chunks.get(place) == Some(&"**") {
             if !name.starts_with('@') && !next.contains(&place) {
                 next.push(place);
@@ -22,7 +23,7 @@ pub(super) fn advance(chunks: &[&str], places: &[usize], name: &str) -> Vec<usiz
     next
 }
 
-/// zenoh's own rules, verbatim chunks included.
+/// Matches one chunk by zenoh's rules, including verbatim chunks.
 fn chunk_matches(pattern: &str, name: &str) -> bool {
     if pattern == name {
         return true;

@@ -1,7 +1,7 @@
-//! One copy, no replication: [`BasicShard`] runs commands as the state machine of Raft does, linearizable on its
-//! one replica, and acknowledges what is fsynced.
+//! Unreplicated shards. [`BasicShard`] runs commands like the Raft state machine, is linearizable on its
+//! single replica, and acknowledges writes after fsync.
 //!
-//! A batch is durable before it is visible, so a read never shows what a loss of power could take back, and
+//! A batch is durable before it is visible, so a read never returns data that a power loss could undo, and
 //! needs no barrier.
 
 use std::fmt;
@@ -24,19 +24,20 @@ use crate::state::view::ViewSource;
 use crate::state::{Applied, Batch, Command, Input, ObjectTable, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 
-/// How much slower log time advances while it is ahead of the wall clock: by one part of so many. Keys expire later by it.
+/// While log time is ahead of the wall clock, it runs slower by one part in this number. Keys expire
+/// correspondingly later.
 const SLOWDOWN: u32 = 1024;
 
-/// What the one replica is made of.
+/// The components of an unreplicated shard's replica.
 #[derive(Clone)]
 pub struct BasicParts {
     /// This replica.
     pub replica: ReplicaId,
     /// This node.
     pub node: NodeId,
-    /// Its data.
+    /// The replica's data.
     pub data: Arc<dyn ApplicationDataStorage>,
-    /// Gets the changes, in order.
+    /// Receives the changes, in order.
     pub sink: ChangeSink,
 }
 
@@ -46,7 +47,7 @@ impl fmt::Debug for BasicParts {
     }
 }
 
-/// The one replica of a shard that is not replicated. Close it before its data.
+/// The single replica of an unreplicated shard. Close it before closing its data.
 pub struct BasicShard<R: Runtime> {
     options: WriteOptions,
     queue: Mutex<Option<Queue>>,
@@ -58,10 +59,10 @@ pub struct BasicShard<R: Runtime> {
 }
 
 impl<R: Runtime> BasicShard<R> {
-    /// Opens what the data layer holds, and serves.
+    /// Opens the existing data and starts serving.
     ///
     /// # Errors
-    /// When the data layer fails, or holds records that this build does not read.
+    /// Fails if the data layer fails or holds records that this build cannot read.
     pub async fn start(parts: BasicParts, options: WriteOptions) -> Result<Arc<Self>> {
         let BasicParts { replica, node, data, sink } = parts;
         let table = R::blocking(move || ObjectTable::open(data)).await?;
@@ -69,7 +70,7 @@ impl<R: Runtime> BasicShard<R> {
             role: Role::Serving,
             serving: Some(node),
             voters: vec![(replica, node)],
-            // Nothing written is a state, too.
+            // An empty shard also has a valid state.
             applied: table.applied().or(Some(Position { term: 0, index: 0 })),
             ..ShardStatus::unknown()
         };
@@ -99,7 +100,7 @@ impl<R: Runtime> BasicShard<R> {
     }
 }
 
-/// The one writer.
+/// The single writer task.
 struct Writer {
     /// `None` while a batch is being written.
     table: Option<ObjectTable>,
@@ -111,7 +112,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Writes the queued commands, until the queue is closed, until `stop`, or until the data layer fails.
+    /// Writes queued commands until the queue is closed, `stop` is cancelled, or the data layer fails.
     async fn run<R: Runtime>(mut self, stop: CancellationToken) {
         let mut batch = Vec::new();
         let mut window = RidWindow::<R::Instant>::new(self.options.rid_window);
@@ -134,7 +135,7 @@ impl Writer {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the data of a shard could not be written: it stops");
+                    tracing::error!(%error, "failed to write shard data; stopping the shard");
                     let failure = error.to_string();
                     for waiter in waiters {
                         waiter.answer(Err(Error::Unavailable(failure.clone())));
@@ -231,7 +232,7 @@ impl<R: Runtime> ShardState for BasicShard<R> {
             if let Some(writer) = writer
                 && let Err(error) = writer.await
             {
-                tracing::error!(%error, "the writer of a shard failed");
+                tracing::error!(%error, "shard writer task failed");
             }
         })
     }

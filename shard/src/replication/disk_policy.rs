@@ -9,43 +9,44 @@ use odgm_storage::disk::Margin;
 use super::room::{Allowance, is_majority};
 use crate::object::NodeId;
 
-/// What a node reports about its disk. The default stands for a node that has reported nothing yet.
+/// A node's report on its disk. The default represents a node that has not reported yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskReport {
-    /// It refuses commands that add data.
+    /// The node rejects commands that add data.
     pub is_low: bool,
-    /// One of its replicas is behind for lack of space.
+    /// One of the node's replicas is lagging for lack of disk space.
     pub is_behind: bool,
 }
 
-/// Everything that the policy is decided from.
+/// All inputs to the policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DiskFacts {
     /// This node.
     pub node: NodeId,
-    /// Its disk.
+    /// The node's disk measurement.
     pub measured: DiskMeasurement,
-    /// One of its replicas is behind for lack of space.
+    /// Whether one of the node's replicas is lagging for lack of disk space.
     pub is_behind: bool,
-    /// It refused a value for lack of space since the last decision. Smaller values may still fit.
+    /// Whether the node rejected a value for lack of disk space since the last decision. Smaller values may
+    /// still fit.
     pub refused_value: bool,
-    /// The other nodes that are connected, with their reports.
+    /// The connected peers, with their reports.
     pub peers: BTreeMap<NodeId, DiskReport>,
 }
 
-/// What a node gives up to free space.
+/// What a node discards to free disk space.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, PartialOrd, Ord)]
 pub enum Reclaim {
-    /// Nothing is urgent.
+    /// Nothing needs to be reclaimed urgently.
     #[default]
     Nothing,
-    /// Deleted rows. This is all that helps when inodes are short: a new snapshot would take more of them.
+    /// Deleted rows. Nothing else helps when inodes are scarce: a new snapshot would use more of them.
     DeletedRows,
     /// Also the log, snapshot files and most of the history.
     Everything,
 }
 
-/// What a node does until its next measurement.
+/// The policy that a node follows until its next measurement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DiskPolicy {
     /// Bytes of values that clients may write.
@@ -54,20 +55,20 @@ pub struct DiskPolicy {
     pub accepts_commands: bool,
     /// Whether followers accept log entries at all.
     pub accepts_entries: bool,
-    /// What replicas may accept from other nodes.
+    /// How much replicas may accept from other nodes.
     pub allowance: Allowance,
-    /// What is given up to free space.
+    /// What is discarded to free disk space.
     pub reclaim: Reclaim,
     /// The nodes to transfer leadership to; none while this node has enough space.
     pub successors: BTreeSet<NodeId>,
-    /// What the node tells its peers.
+    /// The report that the node sends to its peers.
     pub report: DiskReport,
     node: NodeId,
     low_peers: BTreeSet<NodeId>,
 }
 
 impl DiskPolicy {
-    /// The policy for these facts.
+    /// Computes the policy for these inputs.
     pub fn decide(facts: &DiskFacts) -> DiskPolicy {
         let DiskFacts { node, measured, is_behind, refused_value, ref peers } = *facts;
         let peers_that = |holds: fn(&DiskReport) -> bool| -> BTreeSet<NodeId> {
@@ -96,20 +97,21 @@ impl DiskPolicy {
         }
     }
 
-    /// The nodes that refuse values, this one included. A divergent partition is served by another node, if it has one.
+    /// Returns the nodes that reject values, including this one. A divergent partition is served by another
+    /// node if it has one.
     pub fn low_nodes(&self) -> BTreeSet<NodeId> {
         self.low_peers.iter().copied().chain(self.report.is_low.then_some(self.node)).collect()
     }
 
-    /// Whether [`DiskPolicy::blocking_voters`] can name any node.
+    /// Returns whether [`DiskPolicy::blocking_voters`] can return any node.
     pub fn has_low_peers(&self) -> bool {
         !self.low_peers.is_empty()
     }
 
-    /// The nodes with nearly full disks that a group with these voters, led by this node, needs for its majority. While there
-    /// are any, it refuses commands that add data.
+    /// Returns the nodes with nearly full disks that a group with these voters, led by this node, needs for
+    /// its majority. While there are any, the group rejects commands that add data.
     pub fn blocking_voters(&self, voters: &[NodeId]) -> Vec<NodeId> {
-        // The disk of this node refuses through `client_bytes`.
+        // This node's own disk is enforced through `client_bytes`.
         let has_space = |voter| voter == self.node || self.allowance.others_with_room.contains(&voter);
         if is_majority(voters.iter().copied(), has_space) {
             return Vec::new();
@@ -146,7 +148,8 @@ mod tests {
         DiskFacts { node: NodeId(1), measured, peers, ..DiskFacts::default() }
     }
 
-    /// A letter for each thing that is accepted: values of clients, values of replicas, snapshots, entries, deletes.
+    /// Returns one letter for each accepted kind of data: client values, replica values, snapshots, entries,
+    /// deletes.
     fn accepted(measured: DiskMeasurement) -> String {
         let policy = DiskPolicy::decide(&facts(measured, &[]));
         let letters = [
@@ -218,7 +221,8 @@ mod tests {
     #[test]
     fn the_reports_decide_who_may_lead_and_who_blocks_a_group() {
         let (ample, short) = (disk(100, 1000), disk(20, 1000));
-        // The disk of node 1 and its connected peers; then its successors, and who blocks the group of 1, 2 and 3.
+        // Columns: node 1's disk, its connected peers, its successors, and the nodes that block the group of
+        // 1, 2 and 3.
         let table = [
             (ample, vec![(2, WELL), (3, WELL)], vec![], vec![]),
             (ample, vec![(2, LOW), (3, WELL)], vec![], vec![]),

@@ -1,4 +1,4 @@
-//! The factory: the one place where the kind of replication chooses the code of a replica.
+//! The shard factory: the only place that selects a replica's implementation by its kind of replication.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -28,13 +28,13 @@ pub struct ShardFactory<R: Runtime> {
     pub raft_router: Arc<RaftRouter<R>>,
     /// The router of the node's divergent shards.
     pub mst_router: Arc<MstRouter>,
-    /// How Raft shards behave.
+    /// Options for Raft shards.
     pub raft: RaftShardOptions,
-    /// How shards without a log write.
+    /// Write options for shards without a log.
     pub writes: WriteOptions,
 }
 
-/// What a replica of any kind may be made of; each takes what it uses.
+/// The components for a replica of any kind; each kind uses a subset.
 pub struct ReplicaParts {
     /// The group, the same on all replicas of the shard.
     pub group: GroupId,
@@ -44,15 +44,15 @@ pub struct ReplicaParts {
     pub log: Arc<dyn RaftLogStorage>,
     /// The portable snapshots of this replica.
     pub snapshots: Arc<dyn RaftSnapshotStorage>,
-    /// How long snapshots are kept that newer ones follow.
+    /// The retention policy for superseded snapshots.
     pub retain: RetainPolicy,
-    /// Its data.
+    /// The replica's data.
     pub data: ReplicaData,
-    /// A directory of its own, for checkpoints; made when absent.
+    /// The replica's own directory for checkpoints; created if absent.
     pub dir: PathBuf,
-    /// Gets the changes, in order.
+    /// Receives the changes, in order.
     pub sink: ChangeSink,
-    /// How long an `eventual` replica remembers what was deleted.
+    /// How long an `eventual` replica keeps tombstones.
     pub tombstones: Duration,
 }
 
@@ -65,10 +65,10 @@ impl std::fmt::Debug for ReplicaParts {
     }
 }
 
-/// A replica, and what only its kind can do.
+/// An open replica with its kind-specific handles.
 #[derive(Debug, Clone)]
 pub struct Opened<R: Runtime> {
-    /// The replica as everybody uses it.
+    /// The interface common to all kinds.
     pub state: Arc<dyn ShardState>,
     /// Membership, leadership and snapshots of a Raft replica.
     pub raft: Option<Arc<RaftShard<R>>>,
@@ -77,7 +77,8 @@ pub struct Opened<R: Runtime> {
 }
 
 impl<R: Runtime> ShardFactory<R> {
-    /// The same for one replica whose log may lack entries that it acknowledged: see [`RaftShardOptions::incomplete`].
+    /// Returns a copy of the factory for a replica whose log may lack entries that it acknowledged; see
+    /// [`RaftShardOptions::incomplete`].
     pub fn incomplete(&self) -> Self {
         ShardFactory {
             node: self.node,
@@ -88,12 +89,13 @@ impl<R: Runtime> ShardFactory<R> {
         }
     }
 
-    /// Opens a replica of a shard, and bootstraps the shard when this is one of its first replicas.
+    /// Opens a replica of a shard, and bootstraps the shard if this is one of its founding replicas.
     ///
     /// # Errors
-    /// When the options are invalid, a layer fails, or a replica of the group is open on this node.
+    /// Fails if the options are invalid, a storage layer fails, or a replica of the group is already open on
+    /// this node.
     ///
-    /// Boxed, so that what awaits it may move between threads.
+    /// The future is boxed so that the task awaiting it can move between threads.
     pub fn open(
         &self,
         kind: Replication,

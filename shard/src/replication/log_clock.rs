@@ -1,14 +1,14 @@
 //! Log time on one replica: the time by which keys expire.
 //!
-//! It advances as fast as real time, even when the wall clock is set:
+//! It advances at the rate of real time, even when the wall clock is adjusted:
 //!
 //! | the wall clock | log time |
 //! |---|---|
-//! | is a little ahead | follows the wall clock |
-//! | steps ahead | steps with it; the step is remembered, so that older keys do not expire earlier |
-//! | is behind, since it was set back or since another replica's was ahead | advances a little slower than real time |
+//! | is slightly ahead | follows the wall clock |
+//! | steps ahead | steps with it; the step is recorded, so that older keys do not expire early |
+//! | is behind, because it was set back or another replica's was ahead | advances slightly slower than real time |
 //!
-//! Real time is the uptime of the machine, including the time that it sleeps.
+//! Real time is the machine's uptime, including time spent suspended.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};
@@ -20,39 +20,42 @@ use crate::planted::{Bug, planted};
 use crate::runtime::{ntp64, unix_ms};
 use crate::state::{EarlierClock, Horizon};
 
-/// What a wall clock is ahead by when it has stepped, NTP64; less is drift. A log entry takes less from replica to replica.
+/// Minimum wall-clock offset that counts as a step, in NTP64; smaller offsets are drift. Replicating a log
+/// entry takes less time than this.
 const STEP: u64 = 1 << 32;
-/// How many steps are remembered. What was written before the first of more may end early by that one.
+/// Number of steps that are remembered. Keys written before a forgotten step may expire early by the size of
+/// that step.
 const STEPS: usize = 16;
 
-/// Log time stepped ahead though no time had passed.
+/// A forward jump of log time without elapsed real time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockStep {
-    /// Log time before it, NTP64: what was written up to here has its deadlines by the time before the step.
+    /// Log time before the step, NTP64. Deadlines of keys written up to this time use the clock from before
+    /// the step.
     pub from: u64,
-    /// Log time after it, NTP64.
+    /// Log time after the step, NTP64.
     pub to: u64,
 }
 
-/// Log time now, and how it came there.
+/// The current log time and the steps that led to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LogTime {
     /// Milliseconds since the Unix epoch.
     pub unix_ms: u64,
-    /// How far that is ahead of the wall clocks since they were set back, milliseconds.
+    /// How far log time is ahead of wall clocks that were set back, in milliseconds.
     pub ahead_ms: u64,
-    /// The steps that this replica knows of, the oldest first.
+    /// The steps known to this replica, oldest first.
     pub steps: Vec<ClockStep>,
 }
 
 impl LogTime {
-    /// Without steps.
+    /// Creates a log time without steps.
     pub fn steady(ntp64: u64) -> Self {
         LogTime { unix_ms: unix_ms(ntp64), ..LogTime::default() }
     }
 
-    /// A key that was written before a step expires by a clock without that step. These are the clocks, Unix milliseconds: for
-    /// keys written before the first step, between two steps, and since the last.
+    /// Returns the clocks, in Unix milliseconds, for keys written before the first step, between two steps,
+    /// and since the last step. A key written before a step expires by a clock that excludes that step.
     pub(crate) fn clocks(&self) -> Vec<u64> {
         let mut clocks = vec![self.unix_ms];
         for step in self.steps.iter().rev() {
@@ -63,7 +66,7 @@ impl LogTime {
         clocks
     }
 
-    /// The moment so many milliseconds ago.
+    /// Returns the horizon `lag_ms` milliseconds in the past.
     pub(crate) fn horizon(&self, lag_ms: u64) -> Horizon {
         let now = self.unix_ms.saturating_sub(lag_ms);
         if self.steps.is_empty() {
@@ -77,26 +80,28 @@ impl LogTime {
         Horizon::after_steps(now, earlier.collect())
     }
 
-    /// By which of the clocks a key ends, from when it was written (NTP64) and its deadline (Unix milliseconds).
+    /// Returns the index of the clock by which a key expires, given its write time (NTP64) and deadline (Unix
+    /// milliseconds).
     pub(crate) fn clock_of(&self, written: u64, deadline: u64) -> usize {
-        // An increment keeps the deadline of what was written before it. No deadline is below the time that it was
-        // counted from.
+        // An increment keeps the deadline of the earlier write. A deadline is never below the time that it
+        // was computed from.
         let since = |step: &ClockStep| written > step.from && deadline > unix_ms(step.to);
         self.steps.iter().take_while(|step| since(step)).count()
     }
 }
 
-/// Sees a wall clock step.
+/// Detects steps of the wall clock.
 #[derive(Debug, Default)]
 pub(crate) struct WallSteps(Option<(u64, Duration)>);
 
 impl WallSteps {
-    /// Whether the clock stepped since the last [`WallSteps::look`].
+    /// Returns whether the clock has stepped since the last recorded reading.
     pub(crate) fn has_stepped(&self, wall: u64, uptime: Duration) -> bool {
         WallSteps(self.0).look(wall, uptime) != 0
     }
 
-    /// By how many milliseconds the clock stepped since the last call; 0 when it followed real time, or nearly.
+    /// Returns the clock step since the last call, in milliseconds; 0 if the clock approximately followed
+    /// real time.
     pub(crate) fn look(&mut self, wall: u64, uptime: Duration) -> i64 {
         let Some((before, at)) = self.0.replace((wall, uptime)) else { return 0 };
         let expected = before.saturating_add(ntp64(uptime.saturating_sub(at)));
@@ -113,29 +118,29 @@ impl WallSteps {
 #[derive(Debug)]
 pub(crate) struct LogClock {
     state: Mutex<State>,
-    /// How much slower than time it goes while it is ahead of the wall clock: one part of so many.
+    /// While ahead of the wall clock, log time runs slower than real time by one part in this number.
     slower: u32,
 }
 
 #[derive(Debug)]
 struct State {
-    /// Log time, NTP64, at a moment of the uptime.
+    /// Log time, NTP64, at uptime `at`.
     log_time: u64,
     at: Duration,
-    /// It kept step with a wall clock since the start: what is missing now is a step, and no time while this replica
-    /// was down or behind.
+    /// Whether log time has matched a wall clock since startup. From then on, a gap is a step rather than
+    /// time during which this replica was down or lagging.
     in_step: bool,
     steps: VecDeque<ClockStep>,
 }
 
 impl LogClock {
-    /// From the log time that the data of the replica show at its start.
+    /// Creates a clock from the log time stored in the replica's data at startup.
     pub(crate) fn new(log_time: u64, uptime: Duration, slower: u32) -> Self {
         let state = State { log_time, at: uptime, in_step: false, steps: VecDeque::new() };
         LogClock { state: Mutex::new(state), slower }
     }
 
-    /// Takes over a log time that was applied.
+    /// Adopts a log time that was applied.
     pub(crate) fn follow(&self, log_time: u64, wall: u64, uptime: Duration) {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
@@ -143,7 +148,8 @@ impl LogClock {
         state.in_step |= log_time.abs_diff(wall) < STEP;
     }
 
-    /// Log time now, NTP64: never behind `wall`, what the wall clocks show that count.
+    /// Returns the current log time, NTP64. It is never behind `wall`, the reading of the authoritative wall
+    /// clocks.
     pub(crate) fn read(&self, wall: u64, uptime: Duration) -> u64 {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
@@ -152,7 +158,7 @@ impl LogClock {
         state.log_time
     }
 
-    /// The same with its steps.
+    /// Returns the current log time together with its steps.
     pub(crate) fn log_time(&self, wall: u64, uptime: Duration) -> LogTime {
         let now = self.read(wall, uptime);
         let ahead = Some(now.saturating_sub(wall)).filter(|ahead| *ahead >= STEP);
@@ -160,7 +166,7 @@ impl LogClock {
         LogTime { unix_ms: unix_ms(now), ahead_ms: ahead.map_or(0, unix_ms), steps }
     }
 
-    /// Log time of a replica that follows: what it applied last, and the time that has passed since.
+    /// Returns the log time of a follower: the last applied time plus the time elapsed since.
     pub(crate) fn followed(&self, wall: u64, uptime: Duration) -> LogTime {
         let mut state = self.lock();
         state.pass(wall, uptime, self.slower);
@@ -177,7 +183,7 @@ impl LogClock {
 }
 
 impl State {
-    /// Goes on to a moment.
+    /// Advances to the given uptime.
     fn pass(&mut self, wall: u64, uptime: Duration, slower: u32) {
         let passed = uptime.saturating_sub(self.at);
         let is_ahead = self.log_time.saturating_add(ntp64(passed)) > wall;
@@ -212,7 +218,7 @@ mod tests {
     const HOUR: u64 = 3600 * SECOND;
     const NOW: u64 = 1_800_000_000 * SECOND;
 
-    /// Uptime.
+    /// Returns an uptime.
     fn up(seconds: u64) -> Duration {
         Duration::from_secs(1000 + seconds)
     }
@@ -226,7 +232,7 @@ mod tests {
         let clock = LogClock::new(0, up(0), 1024);
         assert_eq!(clock.read(NOW + HOUR, up(0)), NOW + HOUR);
         let passed = |at: u64| seconds(clock.read(NOW + at * SECOND, up(at)), NOW + HOUR);
-        assert!((9.9..=10.0).contains(&passed(10)), "as fast as time, nearly");
+        assert!((9.9..=10.0).contains(&passed(10)), "nearly as fast as real time");
         assert!((3590.0..3600.0).contains(&passed(3600)));
         assert_eq!(clock.log_time(NOW + HOUR, up(3600)).steps, []);
     }
@@ -254,7 +260,7 @@ mod tests {
         assert_eq!(time.steps, [ClockStep { from: NOW + 10 * SECOND, to: NOW + HOUR + 10 * SECOND }]);
         let start = unix_ms(NOW);
         assert_eq!(time.clocks(), [start + 10_000, start + 3_610_000]);
-        // For 30 s, for two hours, and for two hours since the step.
+        // TTLs of 30 s and two hours set before the step, and of two hours set after it.
         assert_eq!(time.clock_of(NOW, start + 30_000), 0);
         assert_eq!(time.clock_of(NOW, start + 7_200_000), 0);
         let since = NOW + HOUR + 11 * SECOND;
@@ -269,7 +275,7 @@ mod tests {
     fn time_in_which_a_replica_was_down_is_no_step() {
         let clock = LogClock::new(NOW, up(0), 1024);
         assert_eq!(clock.log_time(NOW + HOUR, up(1)).steps, []);
-        // Nor is that in which a follower was behind.
+        // Time during which a follower lagged is not a step either.
         let clock = LogClock::new(NOW, up(0), 1024);
         clock.follow(NOW + SECOND, NOW + HOUR, up(1));
         clock.follow(NOW + HOUR, NOW + HOUR, up(2));
@@ -289,7 +295,7 @@ mod tests {
     fn a_wall_clock_steps_when_it_does_not_go_on_with_time() {
         let mut steps = WallSteps::default();
         assert_eq!(steps.look(NOW, up(0)), 0);
-        assert_eq!(steps.look(NOW + 9 * SECOND, up(9)), 0, "also after a machine has slept");
+        assert_eq!(steps.look(NOW + 9 * SECOND, up(9)), 0, "also after the machine was suspended");
         assert_eq!(steps.look(NOW + HOUR + 10 * SECOND, up(10)), 3_600_000);
         assert_eq!(steps.look(NOW + 11 * SECOND, up(11)), -3_600_000);
     }

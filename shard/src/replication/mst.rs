@@ -1,9 +1,11 @@
-//! Replication by anti-entropy: every replica takes writes, stamped by a hybrid logical clock. Replicas compare the
-//! fingerprints of key ranges to find what they lack, and merge it; the newest write of each key wins.
+//! Anti-entropy replication: every replica accepts writes and stamps them with a hybrid logical clock.
+//! Replicas compare fingerprints of key ranges to find and merge missing writes; the newest write of each key
+//! wins.
 //!
-//! [`MstTable`] is the state, synchronous and without a clock. [`Exchange`] is a state machine of messages over two tables.
-//! [`MstShard`] is a replica. `eventual` is the same with another [`ExchangePolicy`]: its replicas exchange when one becomes
-//! reachable, and keep tombstones for a time.
+//! [`MstTable`] is the state; it is synchronous and has no clock. [`Exchange`] is the message-driven state
+//! machine that synchronizes two tables.
+//! [`MstShard`] is a replica. `eventual` uses the same code with another [`ExchangePolicy`]: its replicas
+//! exchange when a peer becomes reachable, and keep tombstones for a fixed time.
 
 mod agreement;
 mod answer;

@@ -1,5 +1,5 @@
-//! The queue of commands in front of the writer of a replica, for every kind. It keeps their order and is bounded in bytes,
-//! so that neither a slow disk nor a lost quorum can fill the memory.
+//! The command queue in front of a replica's writer, shared by all kinds. It preserves order and is bounded
+//! in bytes, so that neither a slow disk nor a lost quorum can exhaust memory.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,23 +14,23 @@ use crate::object::Value;
 use crate::state::{Command, Operation, Outcome, Step, Upkeep};
 use crate::{Error, Result};
 
-/// What a command costs beside its bytes.
+/// Fixed overhead charged per command.
 const COMMAND_BYTES: usize = 128;
-/// What a part of a command costs beside its bytes: a step or a check of a transaction, a key that is over.
+/// Fixed overhead charged per part of a command: a transaction step or check, or an expired key.
 const PART_BYTES: usize = 512;
 
-/// How a replica without a log writes.
+/// Write options for a replica without a log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// When a write survives a loss of power: `storage.data.sync`.
+    /// When a write becomes durable against power loss: `storage.data.sync`.
     pub durability: Durability,
-    /// After how long a write gives up; its outcome is unknown then.
+    /// Write timeout; the outcome of a write that times out is unknown.
     pub deadline: Duration,
-    /// Bytes of commands that may wait; more is refused as busy.
+    /// Maximum bytes of queued commands; further commands are rejected as busy.
     pub inflight_bytes: u64,
-    /// The most commands of one batch.
+    /// Maximum number of commands per batch.
     pub batch_commands: usize,
-    /// How long answers are remembered by request id.
+    /// How long replies are cached by request id.
     pub rid_window: Duration,
 }
 
@@ -59,18 +59,19 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
-    /// What its command takes of the budget.
+    /// Returns the command's share of the budget.
     pub(super) fn bytes(&self) -> u64 {
         self.share.bytes
     }
 
-    /// Whether the caller has given up. It was told that the outcome is not known, and repeats the command if it wants it:
-    /// applying both would only lengthen the queue.
+    /// Returns whether the caller has given up. The caller was told that the outcome is unknown and retries
+    /// if needed; applying both attempts would only lengthen the queue.
     pub(super) fn is_gone(&self) -> bool {
         self.reply.is_closed()
     }
 
-    /// Gives the bytes back first, so that a caller with its answer can submit the next command.
+    /// Sends the outcome. Releases the budget first, so that the caller can submit its next command
+    /// immediately.
     pub(super) fn answer(self, outcome: Result<Outcome>) {
         drop(self.share);
         // The caller may have stopped waiting.
@@ -78,7 +79,7 @@ impl Waiter {
     }
 }
 
-/// Bytes of the budget, given back when dropped.
+/// A share of the budget, released on drop.
 struct BudgetShare {
     bytes: u64,
     budget: Arc<AtomicU64>,
@@ -90,11 +91,11 @@ impl Drop for BudgetShare {
     }
 }
 
-/// Takes commands.
+/// The sending end of the command queue.
 #[derive(Debug)]
 pub(super) struct Queue {
     sender: mpsc::UnboundedSender<Pending>,
-    /// Bytes that are free; what bounds the channel, since every command weighs something.
+    /// The free bytes. This bounds the channel, because every command has a nonzero cost.
     budget: Arc<AtomicU64>,
 }
 
@@ -104,23 +105,24 @@ impl fmt::Debug for Pending {
     }
 }
 
-/// A queue and its end.
+/// Creates a queue and its receiver.
 pub(super) fn channel(inflight_bytes: u64) -> (Queue, mpsc::UnboundedReceiver<Pending>) {
     let (sender, receiver) = mpsc::unbounded_channel();
     (Queue { sender, budget: Arc::new(AtomicU64::new(inflight_bytes)) }, receiver)
 }
 
 impl Queue {
-    /// Queues a command, in the order of the calls.
+    /// Queues a command, preserving call order.
     ///
     /// # Errors
-    /// [`Error::Busy`] over the budget, [`Error::NotLeader`] when the writer has ended: nothing happened.
+    /// [`Error::Busy`] if the budget is exceeded, [`Error::NotLeader`] if the writer has finished; neither
+    /// has any effect.
     pub(super) fn submit(&self, command: Command) -> Result<oneshot::Receiver<Result<Outcome>>> {
         let bytes = size(&command) as u64;
         let taken =
             self.budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |free| free.checked_sub(bytes));
         if taken.is_err() {
-            return Err(Error::Busy("too many bytes of commands are under way in this shard"));
+            return Err(Error::Busy("too many bytes of commands are in flight in this shard"));
         }
         let share = BudgetShare { bytes, budget: self.budget.clone() };
         let (reply, outcome) = oneshot::channel();
@@ -130,16 +132,16 @@ impl Queue {
     }
 }
 
-/// How long the bytes of a command may take to another replica: a write gets this time beside its deadline.
+/// Returns the maximum time to transfer a command to another replica; it is added to the write's deadline.
 pub(super) fn longest_way(command: &Command) -> Duration {
     odgm_transport::link::longest_way(size(command))
 }
 
 pub(super) fn stopped() -> Error {
-    Error::Unavailable("the shard stops".to_owned())
+    Error::Unavailable("the shard is stopping".to_owned())
 }
 
-/// About how many bytes a command takes.
+/// Returns the approximate size of a command in bytes.
 pub(crate) fn size(command: &Command) -> usize {
     let bytes = |value: &Value| value.payload.len() + value.attachment.as_ref().map_or(0, Bytes::len);
     let step = |step: &Step| match step {

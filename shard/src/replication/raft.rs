@@ -1,7 +1,7 @@
-//! Replication by Raft: [`RaftShard`] over openraft, and the [`RaftRouter`] between replicas.
+//! Raft replication: [`RaftShard`] on top of openraft, and the [`RaftRouter`] between replicas.
 //!
-//! This folder is the only place that names openraft. What leaves it are the types of this crate; what is
-//! written to disk or sent has its own encoding, described in `docs/formats/raft.md`.
+//! This module is the only place that uses openraft. It exposes only this crate's types; data on disk and on
+//! the wire has its own encoding, described in `docs/formats/raft.md`.
 
 mod admission;
 mod catch_up;

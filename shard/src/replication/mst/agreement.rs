@@ -1,13 +1,13 @@
-//! What a replica knows of the others' progress, and so which tombstones can be removed.
+//! Tracks the progress of the other replicas to determine which tombstones can be removed.
 //!
-//! A complete exchange proves that each side has everything that the other had when the exchange began, by their clocks.
-//! Once a replica has everything stamped up to a time H, and every other replica has everything that this one had at that
-//! moment, all of them have everything up to H. This time is the *floor*. It holds for all replicas, so they tell it to
-//! each other.
+//! A complete exchange proves that each side has everything that the other had when the exchange began, by
+//! their respective clocks. Once a replica has everything stamped up to a time H, and every other replica has
+//! everything that this replica had at that moment, all replicas have everything up to H. This time is the
+//! *floor*. It holds for all replicas, so they share it with each other.
 //!
-//! A replica leaves tombstones at or below the highest floor that it knows out of its fingerprints. It removes those at or
-//! below the floor that it found itself. Only a message from before the last exchange with its sender could bring such a
-//! key back, and these messages are ignored.
+//! A replica excludes tombstones at or below the highest known floor from its fingerprints. It removes
+//! tombstones at or below the floor that it established itself. Only a message sent before the last exchange
+//! with its sender could resurrect such a key, and those messages are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,24 +18,24 @@ use crate::object::ReplicaId;
 /// Stored in the data layer; times are NTP64.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct Agreement {
-    /// No stamp at or below this is given here any more.
+    /// This replica issues no further stamps at or below this time.
     pub(super) promised: u64,
-    /// This replica has everything that each of them had at this time of its clock.
+    /// Per peer: this replica has everything that the peer had at this time of the peer's clock.
     pub(super) have: BTreeMap<ReplicaId, u64>,
-    /// Each of them has everything that was here at this time of the own clock.
+    /// Per peer: the peer has everything that this replica had at this time of the local clock.
     pub(super) seen: BTreeMap<ReplicaId, u64>,
-    /// Everything up to the first is here, and was at the second, of the own clock.
+    /// A candidate floor, and the local time at which this replica had everything up to that floor.
     candidate: Option<(u64, u64)>,
-    /// The floor found here.
+    /// The floor established by this replica.
     pub(super) floor: u64,
-    /// The highest floor known.
+    /// The highest known floor.
     pub(super) retired: u64,
     /// The time of the newest tombstone that was removed.
     pub(super) dropped: u64,
 }
 
 impl Agreement {
-    /// An exchange with a replica is complete; it began at these times of the two clocks.
+    /// Records a completed exchange with a peer, which began at these times of the two clocks.
     pub(super) fn exchange_ended(&mut self, peer: ReplicaId, theirs: u64, ours: u64) {
         let have = self.have.entry(peer).or_default();
         *have = theirs.max(*have);
@@ -43,17 +43,17 @@ impl Agreement {
         *seen = ours.max(*seen);
     }
 
-    /// Whether a message that a replica sent at this time of its clock can hold nothing new.
+    /// Returns whether a message that a peer sent at this time of its clock cannot contain anything new.
     pub(super) fn is_stale(&self, peer: ReplicaId, clock: u64) -> bool {
         self.have.get(&peer).is_some_and(|have| clock <= *have)
     }
 
-    /// Raises the floor as far as the others of the placement allow. `now` is the own clock.
+    /// Raises the floor as far as the other replicas of the placement allow. `now` is the local clock.
     pub(super) fn advance(&mut self, others: &BTreeSet<ReplicaId>, now: u64) {
         let least = |times: &BTreeMap<ReplicaId, u64>| {
             others.iter().map(|other| times.get(other).copied().unwrap_or(0)).min().unwrap_or(now)
         };
-        // The own writes are complete up to now, and no further.
+        // Local writes are complete only up to `now`.
         let (complete, seen) = (least(&self.have).min(now), least(&self.seen));
         let (candidate, at) = *self.candidate.get_or_insert((complete, now));
         if at <= seen {
@@ -62,13 +62,13 @@ impl Agreement {
         }
     }
 
-    /// A floor that this replica found itself.
+    /// Raises the floor established by this replica.
     pub(super) fn raise(&mut self, floor: u64) {
         self.floor = self.floor.max(floor);
         self.retired = self.retired.max(self.floor);
     }
 
-    /// The placement changed: a floor that is not confirmed yet is dropped, since the new replicas were not asked.
+    /// Drops the unconfirmed floor after a placement change, because the new replicas were not consulted.
     pub(super) fn placement_changed(&mut self) {
         self.candidate = None;
     }
@@ -98,12 +98,12 @@ mod tests {
         let mut agreed = Agreement::default();
         agreed.exchange_ended(B, 100, 101);
         agreed.advance(&others, 110);
-        assert_eq!(agreed.floor, 0, "nothing was heard of C");
+        assert_eq!(agreed.floor, 0, "no exchange with C yet");
         agreed.exchange_ended(C, 120, 121);
         agreed.exchange_ended(B, 130, 131);
         agreed.advance(&others, 140);
         agreed.advance(&others, 141);
-        assert_eq!(agreed.floor, 0, "what is complete since 140 was shown to nobody yet");
+        assert_eq!(agreed.floor, 0, "no peer has seen the state that was complete at 140");
         agreed.exchange_ended(B, 150, 151);
         agreed.advance(&others, 152);
         assert_eq!(agreed.floor, 0);

@@ -1,5 +1,5 @@
-//! The answering side of an exchange. It answers each request from the present state of its table, and keeps nothing
-//! between requests.
+//! The responder side of an exchange. It answers each request from the current state of its table and keeps
+//! no state between requests.
 
 use bytes::Bytes;
 use odgm_storage::data::Durability;
@@ -12,13 +12,13 @@ use crate::object::ReplicaId;
 use crate::state::Change;
 use crate::{Error, Result};
 
-/// A range with at most so many items is not split any more.
+/// A range with at most this many items is not split further.
 pub(super) const SMALL: u64 = 64;
 
-/// Answers a request of another replica of the placement. May wait for the disk.
+/// Answers a request from another replica of the placement. May block on disk I/O.
 ///
 /// # Errors
-/// When the request is malformed, or the data layer fails.
+/// Fails if the request is malformed or the data layer fails.
 pub fn answer(
     table: &mut MstTable,
     initiator: ReplicaId,
@@ -71,10 +71,10 @@ fn answer_request(
     Ok((response, changes))
 }
 
-/// Answers a replica that is not of the placement: it may push what it has, and nothing else.
+/// Answers a replica outside the placement, which may only push its entries.
 ///
 /// # Errors
-/// As [`answer`].
+/// Same as [`answer`].
 pub(super) fn answer_stranger(
     table: &mut MstTable,
     request: &[u8],
@@ -85,7 +85,7 @@ pub(super) fn answer_stranger(
             let Merged { changes, .. } = table.inherit(entries, now, Durability::Now)?;
             Ok((encode(&Response::Given { held: 0 }), changes))
         }
-        _ => Err(unfit("the sender is no replica of this shard")),
+        _ => Err(unfit("the sender is not a replica of this shard")),
     }
 }
 
@@ -124,7 +124,7 @@ fn answer_leaves(table: &mut MstTable, leaves: Vec<Leaf>, now: u64) -> Result<Re
         let (more, rest) = table.entries(&leaf.range, &|mark| theirs.lacks(mark), &mut bytes)?;
         entries.extend(more);
         if let Some(rest) = rest {
-            // A leaf of which nothing fitted is asked for again as it is.
+            // If no entry of a leaf fits, the leaf is requested again unchanged.
             cut = Some((at, rest));
             break;
         }

@@ -1,4 +1,4 @@
-//! What the tasks of a divergent replica share: its table, its placement and its status.
+//! State shared by the tasks of a divergent replica: its table, placement and status.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,22 +20,22 @@ use crate::runtime::Runtime;
 use crate::state::Position;
 use crate::{Error, Result};
 
-/// A summary of what a divergent replica holds: replicas with the same `root` hold the same.
+/// A summary of a divergent replica's contents. Replicas with the same `root` hold the same data.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Digest {
-    /// Equal on replicas that hold the same: 32 hex digits.
+    /// The root fingerprint as 32 hex digits; equal on replicas with the same data.
     pub root: String,
-    /// Keys, and deletions that are remembered.
+    /// The number of keys and tombstones.
     pub items: u64,
-    /// How many changes this replica applied.
+    /// The number of changes that this replica has applied.
     pub revision: u64,
-    /// Deletions that are remembered.
+    /// The number of tombstones.
     pub tombstones: u64,
-    /// The traffic of the exchanges that this replica started, since its start.
+    /// The traffic of the exchanges that this replica has initiated since startup.
     pub traffic: Traffic,
 }
 
-/// What the tasks share.
+/// State shared by the tasks.
 pub(super) struct MstContext {
     pub(super) group: GroupId,
     pub(super) me: ReplicaId,
@@ -45,27 +45,27 @@ pub(super) struct MstContext {
     pub(super) sink: ChangeSink,
     pub(super) router: Arc<MstRouter>,
     pub(super) placement: Mutex<Vec<ReplicaRecord>>,
-    /// The time that the changes of this replica go by.
+    /// The clock that times this replica's changes.
     pub(super) clock: LogClock,
     pub(super) steps: Mutex<WallSteps>,
-    /// The wall clock stepped, and not all deadlines were moved yet.
+    /// Set when the wall clock has stepped and some deadlines still need to be adjusted.
     pub(super) moves_deadlines: AtomicBool,
     pub(super) status: watch::Sender<ShardStatus>,
-    /// The replicas that need an exchange: an entry could not be sent to them, or they asked for one.
+    /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
-    /// Entries were sent to others since this was last checked.
+    /// Set when entries were sent to other replicas since the last check.
     pub(super) has_sent: AtomicBool,
     pub(super) wake: Notify,
-    /// The placement changed, and the table does not know yet.
+    /// Set when the placement has changed and the table has not been notified yet.
     pub(super) placement_changed: AtomicBool,
-    /// As of the last change of the table, so that reading it does not wait for a batch.
+    /// The digest as of the last table change, cached so that reading it does not wait for a batch.
     pub(super) digest: Mutex<Digest>,
-    /// The highest floor known, as of the same moment.
+    /// The highest known floor, as of the same change.
     pub(super) retired: AtomicU64,
 }
 
 impl MstContext {
-    /// The wall clock. The table is told how much time has passed, and of steps of the clock.
+    /// Returns the wall-clock time, and notifies the table of elapsed time and clock steps.
     pub(super) fn now<R: Runtime>(&self, table: &mut MstTable) -> Result<u64> {
         let (wall, uptime) = R::clocks();
         let mut steps = self.steps.lock().unpoisoned();
@@ -79,7 +79,7 @@ impl MstContext {
         Ok(wall)
     }
 
-    /// Tells the table whether the disk has room for the values in a message of another replica.
+    /// Tells the table whether there is enough free disk space for the values in a peer's message.
     pub(super) fn look_at_room(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
         let has_room = self.router.room().take(message.len() as u64);
         table.set_has_room(has_room);
@@ -110,8 +110,8 @@ impl MstContext {
         Route { group: self.group, target, sender: self.me }
     }
 
-    /// Updates the role: the first reachable replica of the placement serves, preferring those with free disk space. During
-    /// a network partition there is one on each side.
+    /// Updates the role. The first reachable replica of the placement serves, with preference for those that
+    /// have free disk space. During a network partition, one replica serves on each side.
     pub(super) fn update_role(&self) {
         let placement = self.placement.lock().unpoisoned().clone();
         let reachable = placement.iter().filter(|record| self.router.sees(record.node));
@@ -127,7 +127,7 @@ impl MstContext {
             let changed = status.role != Role::Stopped
                 && (status.role, status.serving, &status.voters) != (role, serving, &voters);
             if changed {
-                // Nothing written is a state, too.
+                // An empty shard also has a valid state.
                 let applied = status.applied.or(Some(Position { term: 0, index: 0 }));
                 *status = ShardStatus { role, serving, voters, applied, ..status.clone() };
             }
@@ -135,9 +135,9 @@ impl MstContext {
         });
     }
 
-    /// The data layer failed: the replica stops.
+    /// Stops the replica after a failure of the data layer.
     pub(super) fn fail(&self, error: &Error) {
-        tracing::error!(group = %self.group, %error, "the data of a replica failed: it stops");
+        tracing::error!(group = %self.group, %error, "replica storage failed; stopping the replica");
         self.status.send_modify(|status| {
             (status.role, status.serving) = (Role::Stopped, None);
             status.failure.get_or_insert_with(|| error.to_string());
@@ -148,7 +148,7 @@ impl MstContext {
         self.status.borrow().role == Role::Stopped
     }
 
-    /// Sends entries to every other replica, without waiting for an answer.
+    /// Sends entries to every other replica without waiting for a response.
     pub(super) fn send_to_others(&self, messages: &[Bytes]) {
         if messages.is_empty() {
             return;
@@ -168,7 +168,7 @@ impl MstContext {
         self.digest.lock().unpoisoned().traffic += traffic;
     }
 
-    /// Updates the summary of what the table holds.
+    /// Updates the cached digest of the table.
     pub(super) fn update_digest(&self, table: &MstTable) {
         self.retired.store(table.retired(), Ordering::Relaxed);
         let root = table.root();
@@ -183,7 +183,7 @@ impl MstContext {
     }
 }
 
-/// Whether an error leaves the table unfit for use.
+/// Returns whether an error leaves the table unusable.
 pub(super) fn is_fatal(error: &Error) -> bool {
     matches!(error, Error::Storage(_) | Error::Internal(_))
 }

@@ -1,7 +1,7 @@
-//! One batch of changes of a replica: what clients wrote here, or what was merged from others.
+//! One batch of changes to a replica: local client writes, or entries merged from other replicas.
 //!
-//! Values, heads, numbers and answers are written as the state machine of every kind writes them; this adds
-//! the items.
+//! Values, heads, counters and cached replies are written as by the state machine of every kind; this module
+//! adds the items.
 
 mod merge;
 mod own;
@@ -28,23 +28,23 @@ use crate::state::requests::Requests;
 use crate::state::table::Derived;
 use crate::state::view::read_value;
 
-/// An item before and after.
+/// An item before and after the batch.
 #[derive(Debug, Clone, Copy)]
 struct Cell {
     before: Option<Item>,
     after: Option<Item>,
 }
 
-/// The times that a batch goes by, NTP64.
+/// The timestamps used by a batch, NTP64.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct EditTimes {
-    /// What the wall clock of this replica shows.
+    /// This replica's wall-clock time.
     pub(super) now: u64,
-    /// The greatest stamp that is here.
+    /// The greatest stamp on this replica.
     pub(super) newest: u64,
-    /// Own writes with stamps up to here may have deadlines that are too early.
+    /// Local writes stamped up to this time may have deadlines that are too early.
     pub(super) unmoved: u64,
-    /// The highest floor known.
+    /// The highest known floor.
     pub(super) retired: u64,
 }
 
@@ -87,7 +87,7 @@ impl<'a> Edit<'a> {
         }
     }
 
-    /// Adds the changes from one on to the history.
+    /// Appends the changes from index `first` onward to the history.
     fn record(&mut self, first: usize, sweep: u64) -> Result<()> {
         self.forget_numbers(first)?;
         let (batch, retain) = (self.overlay.derived(), self.settings.history.as_ref());
@@ -111,15 +111,15 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// A time of the own clock above all before.
+    /// Returns a local clock time greater than all earlier ones.
     fn fresh(&mut self) -> u64 {
         let counters = &mut self.counters;
         counters.commit_time = counters.log_time.max(counters.commit_time.saturating_add(1));
         counters.commit_time
     }
 
-    /// A stamp for a write of a slot: the time of the own clock, or one above the present stamp. The present one may come from
-    /// a clock that is ahead; a later write wins over it all the same.
+    /// Returns a stamp for a write to a slot: the local clock time, or one above the current stamp. The
+    /// current stamp may come from a clock that is ahead, and a later write must still win.
     fn stamp_above(&mut self, slot: &Bytes, object: &ObjectId, time: u64) -> Result<u64> {
         if time > self.times.newest {
             self.times.newest = time;
@@ -139,7 +139,7 @@ impl<'a> Edit<'a> {
         Ok(stamp)
     }
 
-    /// Objects have no numbers of their own here: they would differ from replica to replica.
+    /// Clears the objects' first revision and version, which would differ between replicas.
     fn forget_numbers(&mut self, first: usize) -> Result<()> {
         for at in first..self.changes.len() {
             let change = &mut self.changes[at];
@@ -155,7 +155,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// What is to be written, and how the items changed.
+    /// Returns the batch to write and the changes to the items.
     pub(super) fn finish(mut self) -> Result<EditResult> {
         let (mut batch, recent) = self.overlay.into_batch()?;
         self.history.end_row(&mut batch);
@@ -196,7 +196,7 @@ impl<'a> Edit<'a> {
     }
 }
 
-/// What an edit leaves to do.
+/// The result of an edit, still to be committed.
 pub(super) struct EditResult {
     pub(super) batch: WriteBatch,
     pub(super) deltas: Vec<Delta>,
@@ -206,7 +206,7 @@ pub(super) struct EditResult {
     pub(super) derived: Derived,
 }
 
-/// How the number of tombstones changed.
+/// The change in the number of tombstones.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Tombstones {
     pub(super) added: u64,
@@ -218,7 +218,7 @@ pub(super) fn read_item(view: &dyn DataView, slot: &[u8]) -> Result<Option<Item>
     row.map(|row| layout::decode_record("item", &row)).transpose()
 }
 
-/// The entry of an item, its value read from the view.
+/// Returns the entry for an item, reading its value from the view.
 pub(super) fn read_entry(view: &dyn DataView, slot: Bytes, item: Item) -> Result<Entry> {
     let body = match item.kind {
         Kind::Deleted => Body::Deleted,

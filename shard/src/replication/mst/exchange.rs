@@ -1,10 +1,11 @@
-//! The exchange: how two replicas find out which entries each lacks, and send them to each other.
+//! The exchange protocol, by which two replicas find and send each other's missing entries.
 //!
-//! One side, the initiator, sends requests. The other answers each of them from its present state, and keeps nothing
-//! between them. First they compare the roots of their trees, and where these differ the pages below, from the top. In a
-//! range with few items the initiator sends their marks; the answer brings the entries that it lacks, and names those that
-//! the other side lacks. Entries go in batches of [`BATCH_BYTES`], one at a time. Lost and repeated messages only cost time.
-//! An exchange may end at any point: the next one finds what is left.
+//! The initiator sends requests. The responder answers each from its current state and keeps no state between
+//! requests. They first compare the roots of their trees and then, top down, the pages below any that differ.
+//! For a range with few items, the initiator sends its marks; the response carries the entries that the
+//! initiator lacks and names those that the responder lacks. Entries are sent in batches of [`BATCH_BYTES`],
+//! one batch at a time. Lost and duplicated messages only cost time. An exchange may be aborted at any point:
+//! the next one finds the remaining differences.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -21,32 +22,32 @@ use crate::Result;
 use crate::object::ReplicaId;
 use crate::state::Change;
 
-/// Ranges of one comparison.
+/// Maximum number of ranges per comparison.
 const COMPARED: usize = 64;
-/// Ranges of one request for entries.
+/// Maximum number of ranges per request for entries.
 const LEAVES: usize = 256;
-/// Marks of one request for entries.
+/// Number of marks at which a request for entries is full.
 const MARKS: usize = 8192;
-/// A range with more items here is split here, even if the other has few.
+/// A range with more local items than this is split locally, even if the peer has few.
 const LARGE: u64 = 512;
 
 /// A range with entries that the other replica lacks.
 #[derive(Debug)]
 struct PendingEntries {
     range: Range,
-    /// `None`: all of the range.
+    /// `None` selects the whole range.
     wanted: Option<HashSet<Mark>>,
 }
 
-/// An exchange, on the side of its initiator.
+/// The initiator side of an exchange.
 #[derive(Debug)]
 pub struct Exchange {
     peer: ReplicaId,
     opened: bool,
     finished: bool,
-    /// When it began, by both clocks: the own one and the other's.
+    /// The start time by the local clock and by the peer's clock.
     clocks: (Option<u64>, Option<u64>),
-    /// Something was not taken, so it can't be complete.
+    /// Whether an entry was not accepted, so that the exchange cannot be complete.
     partial: bool,
     compare: Vec<(Range, Fingerprint)>,
     leaves: VecDeque<Leaf>,
@@ -58,7 +59,7 @@ pub struct Exchange {
 }
 
 impl Exchange {
-    /// An exchange with a replica, started by this one.
+    /// Starts an exchange with a peer.
     pub fn new(peer: ReplicaId) -> Self {
         Exchange {
             peer,
@@ -76,31 +77,31 @@ impl Exchange {
         }
     }
 
-    /// Whether the replicas held the same when it began.
+    /// Returns whether the replicas held the same data when the exchange began.
     pub fn was_equal(&self) -> bool {
         self.equal
     }
 
-    /// Whether the other has tombstones to agree on.
+    /// Returns whether the peer has tombstones to agree on.
     pub fn other_has_tombstones(&self) -> bool {
         self.has_tombstones
     }
 
-    /// Whether one of the two had no room for a value.
+    /// Returns whether either side skipped a value for lack of disk space.
     pub fn is_partial(&self) -> bool {
         self.partial
     }
 
-    /// What it moved so far.
+    /// Returns the traffic so far.
     pub fn traffic(&self) -> Traffic {
         self.traffic
     }
 
-    /// The next request; `None` when the exchange is over. May wait for the disk. `agree`: there may be
-    /// tombstones to agree on, at the price of a durable write on both sides.
+    /// Returns the next request, or `None` if the exchange is finished. May block on disk I/O. Set `agree` if
+    /// there may be tombstones to agree on; this costs a durable write on both sides.
     ///
     /// # Errors
-    /// When the data layer fails.
+    /// Fails if the data layer fails.
     pub fn next(&mut self, table: &mut MstTable, agree: bool, now: u64) -> Result<Option<Bytes>> {
         let Some(request) = self.next_request(table, agree, now)? else { return Ok(None) };
         let encoded = encode(&request);
@@ -172,14 +173,15 @@ impl Exchange {
         Ok(leaves)
     }
 
-    /// Takes the answer to the last request. May wait for the disk.
+    /// Processes the response to the last request. May block on disk I/O.
     ///
     /// # Errors
-    /// When it does not fit, or the data layer fails: the exchange is over.
+    /// Fails if the response does not match the request or the data layer fails; the exchange is then over.
     pub fn answered(&mut self, table: &mut MstTable, response: &[u8], now: u64) -> Result<Vec<Change>> {
         self.traffic.bytes_received += response.len() as u64;
         let response = decode(response)?;
-        let asked = self.asked.take().ok_or_else(|| unfit("nothing was asked"))?;
+        let asked =
+            self.asked.take().ok_or_else(|| unfit("received a response without a pending request"))?;
         match (asked, response) {
             (Request::Hello { .. }, Response::Same { has_tombstones, clock, retired }) => {
                 self.clocks.1 = clock;
@@ -190,7 +192,7 @@ impl Exchange {
             (Request::Hello { .. }, Response::Differs { root, retired, clock }) => {
                 self.clocks.1 = clock;
                 table.retire(retired, now)?;
-                // They may have differed in nothing but what one of them had retired already.
+                // The roots may have differed only in tombstones that one side had already retired.
                 self.equal = table.root() == root;
                 self.part(table, Range::all(), root)?;
                 Ok(Vec::new())
@@ -213,11 +215,11 @@ impl Exchange {
                 Ok(Vec::new())
             }
             (Request::Done { .. }, Response::Done) => Ok(Vec::new()),
-            _ => Err(unfit("an answer to another question")),
+            _ => Err(unfit("the response does not match the request")),
         }
     }
 
-    /// A range of which is known what the other has.
+    /// Schedules a range for which the peer's fingerprint is known.
     fn part(&mut self, table: &MstTable, range: Range, theirs: Fingerprint) -> Result<()> {
         let own = table.fingerprint(&range)?;
         if own == theirs {
@@ -247,13 +249,13 @@ impl Exchange {
                 let Range { mut from, to } = range;
                 let whole = parts.last().is_some_and(|(last, _)| *last == to);
                 if parts.len() < 2 || !whole {
-                    return Err(unfit("parts that are not the whole"));
+                    return Err(unfit("the parts do not cover the range"));
                 }
                 for (end, theirs) in parts {
                     let inside =
                         end.as_ref().is_none_or(|end| *end > from && to.as_ref().is_none_or(|to| end <= to));
                     if !inside {
-                        return Err(unfit("parts that are not the whole"));
+                        return Err(unfit("the parts do not cover the range"));
                     }
                     let part = Range { from: from.clone(), to: end.clone() };
                     self.part(table, part, theirs)?;
@@ -264,10 +266,10 @@ impl Exchange {
         Ok(())
     }
 
-    /// What is left to do behind a request for entries.
+    /// Schedules the work that remains after a request for entries.
     fn plan(&mut self, leaves: Vec<Leaf>, wanted: Vec<Vec<u32>>, rest: Option<(u32, Bytes)>) -> Result<()> {
         if wanted.len() > leaves.len() {
-            return Err(unfit("more wishes than ranges"));
+            return Err(unfit("the response lists more ranges than were requested"));
         }
         let cut = rest.as_ref().map_or(usize::MAX, |(leaf, _)| *leaf as usize);
         let mut wanted = wanted.into_iter();
@@ -284,7 +286,7 @@ impl Exchange {
                 && let Some((_, from)) = &rest
             {
                 if *from < leaf.range.from || (at == 0 && *from == leaf.range.from) {
-                    return Err(unfit("a rest that does not get smaller"));
+                    return Err(unfit("the remaining range does not shrink"));
                 }
                 let range = Range { from: from.clone(), to: leaf.range.to };
                 self.leaves.push_back(Leaf { range, marks: Vec::new(), compare: false });

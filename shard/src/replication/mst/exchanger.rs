@@ -1,8 +1,9 @@
-//! The exchanger of a replica: starts the exchanges with the replicas of higher ids, and does the periodic work of the
-//! table.
+//! The exchanger task of a replica: initiates exchanges with replicas that have higher ids, and runs the
+//! table's periodic maintenance.
 //!
-//! It starts an exchange in each interval, and at once when a replica becomes reachable. Replicas that do not exchange in
-//! each interval do so once no more entries are sent: a message may have been lost without the link being seen to end.
+//! It starts an exchange every interval, and immediately when a replica becomes reachable. Replicas that do
+//! not exchange every interval do so once they stop sending entries, because a message may have been lost
+//! without a visible link failure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,24 +27,27 @@ use crate::cluster::ReplicaRecord;
 use crate::object::ReplicaId;
 use crate::runtime::{Runtime, ntp64};
 
-/// How long one request of an exchange may take.
+/// Timeout of one exchange request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// After how many intervals replicas exchange though entries are still being sent.
+/// Number of intervals after which replicas exchange even though entries are still being sent.
 const MAX_INTERVALS_SENDING: u32 = 10;
 
-/// For how many intervals no exchange follows one in which a replica had no room: each sends all that it lacks.
+/// Number of intervals to pause after an exchange in which a replica was out of disk space, because every
+/// exchange resends all missing values.
 const INTERVALS_WITHOUT_ROOM: u32 = 10;
 
-/// Entries that were sent and are not confirmed by an exchange yet: they have no answer of their own.
+/// Tracks entries that were sent but not yet confirmed by an exchange; they are not acknowledged
+/// individually.
 #[derive(Debug, Default)]
 struct Unconfirmed {
-    /// Intervals since the first of them was sent.
+    /// Intervals since the first unconfirmed entry was sent.
     intervals: u32,
 }
 
 impl Unconfirmed {
-    /// Called once in each interval: whether an exchange is due. `more`: entries were sent since the last call.
+    /// Called once per interval; returns whether an exchange is due. `more` is set if entries were sent since
+    /// the last call.
     fn is_due(&mut self, more: bool) -> bool {
         if more || self.intervals > 0 {
             self.intervals += 1;
@@ -56,25 +60,25 @@ impl Unconfirmed {
     }
 }
 
-/// What the exchanger knows of another replica.
+/// The exchanger's state for one peer.
 #[derive(Debug, Clone, Copy, Default)]
 struct Peer {
     reachable: bool,
-    /// It has tombstones, whose removal needs an agreement.
+    /// Whether the peer has tombstones, whose removal requires agreement.
     has_tombstones: bool,
     /// Intervals until the next exchange may begin.
     pause: u32,
 }
 
-/// How an exchange ended.
+/// The result of an exchange.
 struct Ended {
-    /// The other replica has tombstones.
+    /// Whether the peer has tombstones.
     has_tombstones: bool,
-    /// One of the two had no room for a value.
+    /// Whether either side skipped a value for lack of disk space.
     is_partial: bool,
 }
 
-/// Exchanges with the other replicas until `stop`.
+/// Runs exchanges with the other replicas until `stop` is cancelled.
 pub(super) async fn run<R: Runtime>(
     context: Arc<MstContext>,
     lost: Arc<AtomicBool>,
@@ -92,7 +96,7 @@ pub(super) async fn run<R: Runtime>(
             next = R::Instant::now() + context.options.interval;
             let is_unconfirmed = unconfirmed.is_due(context.has_sent.swap(false, Ordering::SeqCst))
                 && context.policy() != ExchangePolicy::EachInterval;
-            // The sender of a message that did not fit the queue is not known: it may be any of them.
+            // The sender of a message dropped by a full queue is unknown, so exchange with all peers.
             if lost.swap(false, Ordering::SeqCst) || is_unconfirmed {
                 context
                     .pending_exchanges
@@ -115,7 +119,7 @@ pub(super) async fn run<R: Runtime>(
                     peer.pause -= u32::from(is_due);
                     continue;
                 }
-                // With a replica of a lower id an exchange is requested: that one starts it.
+                // A replica with a lower id initiates the exchange, so it is asked to start one.
                 let pending = is_due && context.pending_exchanges.lock().unpoisoned().remove(&other.replica);
                 let regularly = is_due && context.policy() == ExchangePolicy::EachInterval;
                 if reachable && other.replica > context.me && (reconnected || pending || regularly) {
@@ -130,7 +134,7 @@ pub(super) async fn run<R: Runtime>(
             let context = context.clone();
             async move { (other.replica, exchange_with::<R>(&context, other, has_tombstones).await) }
         });
-        // These have an answer, so that a lost one is noticed.
+        // These requests are acknowledged, so that a loss is detected.
         let requests = asked.into_iter().map(|other| {
             let context = context.clone();
             let has_tombstones = peer_state(&known, other.replica).has_tombstones;
@@ -158,7 +162,7 @@ pub(super) async fn run<R: Runtime>(
                 }
                 Err(error) if is_fatal(&error) => context.fail(&error),
                 Err(error) => {
-                    tracing::debug!(group = %context.group, replica = %other, %error, "an exchange broke off");
+                    tracing::debug!(group = %context.group, replica = %other, %error, "exchange failed");
                     context.pending_exchanges.lock().unpoisoned().insert(other);
                 }
             }
@@ -181,7 +185,7 @@ fn peer_state(known: &BTreeMap<ReplicaId, Peer>, replica: ReplicaId) -> Peer {
     known.get(&replica).copied().unwrap_or_default()
 }
 
-/// The periodic work of the table: moves deadlines, and removes old tombstones.
+/// Runs the table's periodic maintenance: adjusts deadlines and removes old tombstones.
 async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
     let context = context.clone();
     R::blocking(move || {
@@ -207,8 +211,8 @@ async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
     .await
 }
 
-/// After a step of the wall clock: writes the keys of this replica again with new deadlines, a page at a time, so that
-/// clients' writes can come between.
+/// Rewrites this replica's keys with new deadlines after a wall-clock step, one page at a time so that client
+/// writes can interleave.
 fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
     loop {
         let mut table = context.table.lock().unpoisoned();
@@ -269,7 +273,7 @@ async fn exchange_with<R: Runtime>(
     }
 }
 
-/// Sends all entries of a replica that leaves to one that stays.
+/// Sends all entries of a leaving replica to a remaining replica.
 pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: ReplicaRecord) -> Result<()> {
     let mut from = Bytes::new();
     loop {

@@ -1,4 +1,4 @@
-//! The intake of a replica: two tasks that take the commands of clients and the messages of the other replicas.
+//! The intake of a replica: two tasks that process client commands and messages from other replicas.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
 
-/// Writes what clients give, until the queue is gone, `stop`, or a failure of the data layer.
+/// Writes client commands until the queue is closed, `stop` is cancelled, or the data layer fails.
 pub(super) async fn write<R: Runtime>(
     context: Arc<MstContext>,
     mut commands: mpsc::UnboundedReceiver<Pending>,
@@ -73,7 +73,7 @@ pub(super) async fn write<R: Runtime>(
     }
 }
 
-/// Takes what the other replicas send, until `stop`.
+/// Processes messages from other replicas until `stop` is cancelled.
 pub(super) async fn listen<R: Runtime>(
     context: Arc<MstContext>,
     mut messages: mpsc::Receiver<Message>,

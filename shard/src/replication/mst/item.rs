@@ -1,12 +1,12 @@
-//! Items: what a divergent replica stores of each key beside its value, and the rows of the data layer.
+//! Items (the metadata that a divergent replica stores with each key) and their rows in the data layer.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `Index` | `6d` slot | version byte 1, then bincode of [`Item`] |
-//! | `Index` | `74` time (8, big-endian) slot | empty: the tombstones in the order in which they may go |
-//! | `Meta` | `mst` | version byte 1, then bincode of what was agreed with the other replicas |
+//! | `Index` | `74` time (8, big-endian) slot | empty: orders the tombstones for removal |
+//! | `Meta` | `mst` | version byte 1, then bincode of the agreement with the other replicas |
 //!
-//! A slot is the row key of a value, or that of an object's head, which stands for the object's deletion.
+//! A slot is the row key of a value, or of an object's head, which represents the object's deletion.
 
 use std::collections::HashMap;
 
@@ -21,21 +21,21 @@ use crate::{Result, codec};
 
 const ITEM: u8 = b'm';
 const TOMBSTONE: u8 = b't';
-/// `Meta`: what was agreed with the others.
+/// The `Meta` key of the agreement with the other replicas.
 pub(super) const AGREEMENT: &[u8] = b"mst";
 
-/// What a slot holds. Of two with the same stamp the later kind wins.
+/// The content of a slot. For equal stamps, the later variant wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Kind {
-    /// It has a value, of this hash.
+    /// A value with this hash.
     Put(u64),
-    /// Its value expired, and a replica deleted it at this time.
+    /// The value expired, and a replica deleted it at this time.
     Expired(u64),
-    /// It was deleted; in the slot of an object: the object was, with all that is older than this.
+    /// The key was deleted. In an object's slot, the object was deleted with all its older keys.
     Deleted,
 }
 
-/// The state of a slot. The greater one wins.
+/// The state of a slot. The greater item wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Item {
     pub(super) stamp: Stamp,
@@ -43,7 +43,7 @@ pub(super) struct Item {
 }
 
 impl Item {
-    /// When the key was deleted or expired; `None` for a value.
+    /// Returns when the key was deleted or expired, or `None` for a value.
     pub(super) fn tombstone_time(&self) -> Option<u64> {
         match self.kind {
             Kind::Put(_) => None,
@@ -56,12 +56,12 @@ impl Item {
         matches!(self.kind, Kind::Put(_))
     }
 
-    /// The short form by which another replica finds out whether its item is newer.
+    /// Returns the compact form that another replica uses to determine whether its item is newer.
     pub(super) fn mark(&self, slot: &[u8]) -> Mark {
         Mark { slot: xxh3_64(slot) as u32, digest: self.digest(slot) as u32, time: self.stamp.time }
     }
 
-    /// What stands for it in fingerprints.
+    /// Returns the item's contribution to fingerprints.
     pub(super) fn digest(&self, slot: &[u8]) -> u128 {
         let mut bytes = Vec::with_capacity(slot.len() + 40);
         codec::encode_into(self, &mut bytes);
@@ -70,16 +70,16 @@ impl Item {
     }
 }
 
-/// An item in short, to be compared within a range of few.
+/// A compact form of an item, for comparison within a small range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Mark {
-    /// The hash of its slot.
+    /// The hash of the item's slot.
     pub(super) slot: u32,
     pub(super) digest: u32,
     pub(super) time: u64,
 }
 
-/// The marks of a range on one side.
+/// One side's marks for a range.
 #[derive(Debug)]
 pub(super) struct Marks(HashMap<u32, Vec<Mark>>);
 
@@ -92,8 +92,8 @@ impl Marks {
         Marks(by_slot)
     }
 
-    /// Whether this side lacks an item of the other: it has none in the slot, or an older one. When two slots
-    /// have one hash it says yes: what is not newer is given in vain.
+    /// Returns whether this side lacks the other side's item, because its slot is empty or holds an older
+    /// item. A slot hash collision yields `true`; at worst, an entry is sent needlessly.
     pub(super) fn lacks(&self, other: &Mark) -> bool {
         match self.0.get(&other.slot).map(Vec::as_slice) {
             None => true,
@@ -103,7 +103,7 @@ impl Marks {
     }
 }
 
-/// An item as replicas send it to each other, with its value.
+/// An item with its value, as sent between replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     pub(super) slot: Bytes,
@@ -111,7 +111,7 @@ pub struct Entry {
     pub(super) body: Body,
 }
 
-/// What an entry brings.
+/// The content of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Body {
     Put { value: Value, expires_unix_ms: u64 },
@@ -120,17 +120,17 @@ pub(super) enum Body {
 }
 
 impl Entry {
-    /// The row key of the value that it is about; of an object's deletion, that of the object's head.
+    /// Returns the row key of the value or, for an object deletion, of the object's head.
     pub fn slot(&self) -> &[u8] {
         &self.slot
     }
 
-    /// When it was written, and by whom.
+    /// Returns the time and origin of the write.
     pub fn stamp(&self) -> Stamp {
         self.stamp
     }
 
-    /// The value, unless it ends one.
+    /// Returns the value, or `None` for a deletion or expiry.
     pub fn value(&self) -> Option<&Value> {
         match &self.body {
             Body::Put { value, .. } => Some(value),
@@ -147,7 +147,7 @@ impl Entry {
         Item { stamp: self.stamp, kind }
     }
 
-    /// About how many bytes it takes on the wire.
+    /// Returns the approximate size on the wire.
     pub(super) fn bytes(&self) -> usize {
         let value = match &self.body {
             Body::Put { value, .. } => value.size(),
@@ -157,7 +157,7 @@ impl Entry {
     }
 }
 
-/// The hash of a value with its deadline.
+/// Returns the hash of a value and its deadline.
 pub(super) fn content(value: &Value, expires_unix_ms: u64) -> u64 {
     let mut hasher = Xxh3::new();
     let attachment = value.attachment.as_deref();
@@ -170,7 +170,7 @@ pub(super) fn content(value: &Value, expires_unix_ms: u64) -> u64 {
     hasher.digest()
 }
 
-/// What a slot stands for.
+/// A parsed slot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Slot {
     Object(ObjectId),
@@ -186,22 +186,22 @@ impl Slot {
     }
 }
 
-/// The `Index` key of a slot's item.
+/// Returns the `Index` key of a slot's item.
 pub(super) fn item_key(slot: &[u8]) -> Bytes {
     [&[ITEM][..], slot].concat().into()
 }
 
-/// The slot of an item's row.
+/// Returns the slot of an item's row.
 pub(super) fn slot_of(item_key: &Bytes) -> Bytes {
     item_key.slice(1..)
 }
 
-/// Behind the last item's row.
+/// Returns the exclusive upper bound of the item rows.
 pub(super) fn items_end() -> Bytes {
     Bytes::from_static(&[ITEM + 1])
 }
 
-/// The `Index` key of a tombstone in the order of time.
+/// Returns the time-ordered `Index` key of a tombstone.
 pub(super) fn tombstone_key(time: u64, slot: &[u8]) -> Bytes {
     let mut key = BytesMut::with_capacity(9 + slot.len());
     key.put_u8(TOMBSTONE);
@@ -210,7 +210,7 @@ pub(super) fn tombstone_key(time: u64, slot: &[u8]) -> Bytes {
     key.freeze()
 }
 
-/// The time and slot of a tombstone's row.
+/// Parses a tombstone's row key into time and slot.
 pub(super) fn parse_tombstone(key: &Bytes) -> Option<(u64, Bytes)> {
     let mut time = key.get(1..9)?;
     Some((time.get_u64(), key.slice(9..)))

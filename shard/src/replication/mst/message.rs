@@ -1,4 +1,4 @@
-//! The messages of an exchange, and those that replicas send beside one.
+//! The messages that replicas send within and outside an exchange.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,27 +8,28 @@ use super::table::MstTable;
 use super::tree::{Fingerprint, Range};
 use crate::{Error, Result, codec};
 
-/// The format of the messages.
+/// The message format version.
 const VERSION: u8 = 1;
-/// About how many bytes of entries go into one message; one entry always fits.
+/// Approximate size of the entries in one message; at least one entry is always included.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
-/// A request of the side that started the exchange, the initiator.
+/// A request from the initiator of an exchange.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// "I have this." With the time of its clock when there are tombstones to agree on.
+    /// Opens the exchange with the initiator's root. Includes its clock time if there are tombstones to agree
+    /// on.
     Hello { root: u64, retired: u64, clock: Option<u64> },
-    /// Which of these ranges differ?
+    /// Asks which of these ranges differ.
     Compare(Vec<(Range, Fingerprint)>),
-    /// What is there beside these?
+    /// Requests the entries of these ranges that the initiator lacks.
     Leaves(Vec<Leaf>),
-    /// Take these.
+    /// Delivers entries to the responder.
     Give { clock: u64, entries: Vec<Entry> },
-    /// The exchange that began at these times of the initiator's and the responder's clock is complete.
+    /// Completes the exchange that began at these times of the initiator's and the responder's clocks.
     Done { initiator: u64, responder: u64 },
-    /// Last writes of a replica that left the placement.
+    /// The final entries of a replica that left the placement.
     Inherit { entries: Vec<Entry> },
-    /// Lead an exchange with me.
+    /// Asks the receiver to initiate an exchange with the sender.
     Nudge,
 }
 
@@ -36,39 +37,40 @@ pub(super) enum Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Leaf {
     pub(super) range: Range,
-    /// The initiator's items in it.
+    /// The initiator's items in the range.
     pub(super) marks: Vec<Mark>,
-    /// Whether to say which of them are not there.
+    /// Whether the responder reports which of these items it lacks.
     pub(super) compare: bool,
 }
 
-/// What is answered.
+/// A response from the responder.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Response {
-    /// The roots are the same. `has_tombstones`: tombstones are there.
+    /// The roots are equal. `has_tombstones` is set if the responder has tombstones.
     Same { has_tombstones: bool, clock: Option<u64>, retired: u64 },
-    /// They differ.
+    /// The roots differ.
     Differs { root: Fingerprint, retired: u64, clock: Option<u64> },
-    /// One for each range.
+    /// One verdict per range.
     Compared(Vec<Verdict>),
-    /// Entries that the initiator lacks; for each leaf which of its items lack here; and, when the entries
-    /// did not fit, in which leaf and where the rest begins.
+    /// The entries that the initiator lacks; per leaf, the items that the responder lacks; and, if not all
+    /// entries fit, the leaf and slot at which the rest begins.
     Entries { clock: u64, entries: Vec<Entry>, wanted: Vec<Vec<u32>>, rest: Option<(u32, Bytes)> },
-    /// Taken. An earlier version may keep some back until its clock has reached their stamps: so many.
+    /// The entries were received. `held` counts those not applied; an older version may hold some back until
+    /// its clock reaches their stamps.
     Given { held: u64 },
-    /// Noted.
+    /// Acknowledgement.
     Done,
 }
 
-/// How a range compares.
+/// The result of comparing a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Same,
-    /// There is nothing there.
+    /// The responder has no items in the range.
     Empty,
-    /// It has few items.
+    /// The responder has few items in the range.
     Few,
-    /// Its parts: where each ends, and what is in it.
+    /// The parts of the range, each with its end and fingerprint.
     Parts(Vec<(Option<Bytes>, Fingerprint)>),
 }
 
@@ -77,19 +79,20 @@ pub(super) fn encode<T: Serialize>(message: &T) -> Bytes {
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    codec::decode_versioned(VERSION, bytes).ok_or_else(|| unfit("a message that can't be read"))
+    codec::decode_versioned(VERSION, bytes).ok_or_else(|| unfit("malformed message"))
 }
 
 pub(super) fn unfit(what: &str) -> Error {
     Error::Invalid(format!("exchange: {what}"))
 }
 
-/// What of a fingerprint goes with every hello.
+/// Returns the short form of a fingerprint that is sent with every hello.
 pub(super) fn short(root: Fingerprint) -> u64 {
     (root.sum >> 64) as u64 ^ root.sum as u64 ^ root.count
 }
 
-/// Entries as messages for another replica of the placement, each answered like a request of an exchange.
+/// Encodes entries as messages for another replica of the placement. Each is handled like an exchange
+/// request.
 pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
     let mut messages = Vec::new();
     let (mut batch, mut bytes) = (Vec::new(), 0);
@@ -106,25 +109,26 @@ pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
     messages
 }
 
-/// A batch of all that this replica has, for one that stays when this one leaves; and where the rest begins. What
-/// others stamped may be nowhere else: they may have left before, and handed it to this one.
+/// Encodes one batch of this replica's entries for handover to a remaining replica, and returns where the
+/// rest begins. Entries stamped by other replicas are included: those replicas may have left earlier and
+/// handed their only copy to this one.
 pub(super) fn inheritance(table: &MstTable, from: Bytes) -> Result<(Bytes, Option<Bytes>)> {
     let mut bytes = BATCH_BYTES;
     let (entries, rest) = table.entries(&Range { from, to: None }, &|_| true, &mut bytes)?;
     Ok((encode(&Request::Inherit { entries }), rest))
 }
 
-/// Asks a replica of a lower id to start an exchange with this one.
+/// Encodes a request that asks a replica with a lower id to start an exchange with this one.
 pub(super) fn nudge() -> Bytes {
     encode(&Request::Nudge)
 }
 
-/// What a nudge is answered with: it will not be forgotten.
+/// Encodes the response to a nudge, which confirms that the request was recorded.
 pub(super) fn done() -> Bytes {
     encode(&Response::Done)
 }
 
-/// Whether a message asks for an exchange.
+/// Returns whether a message requests an exchange.
 pub(super) fn is_nudge(message: &[u8]) -> bool {
     matches!(decode(message), Ok(Request::Nudge))
 }

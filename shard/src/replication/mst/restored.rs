@@ -1,7 +1,8 @@
 //! The table of a replica whose data directory was restored from an earlier copy.
 //!
-//! It may hold keys that were deleted since, and whose tombstones the others have removed. So it takes part in no
-//! exchange. It hands its entries over as a replica does that leaves the placement, is deleted, and is filled again.
+//! It may hold keys that have since been deleted and whose tombstones the other replicas have removed, so it
+//! does not take part in exchanges. Instead it hands over its entries like a replica that leaves the
+//! placement, and is then deleted and repopulated.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,10 +20,10 @@ use crate::cluster::ReplicaRecord;
 use crate::object::{GroupId, ReplicaId};
 use crate::runtime::Runtime;
 
-/// How long the other replica may take for one batch of entries.
+/// Timeout for one batch of entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The table of a replica that does not run.
+/// The table of a replica that is not running.
 #[derive(Debug)]
 pub(crate) struct RestoredTable {
     group: GroupId,
@@ -40,12 +41,12 @@ impl RestoredTable {
         Ok(RestoredTable { group, replica, table: Arc::new(Mutex::new(table)) })
     }
 
-    /// The logical clock at the time of the copy.
+    /// Returns the logical clock at the time of the copy.
     pub(crate) fn clock(&self) -> u64 {
         self.table.lock().unpoisoned().clock()
     }
 
-    /// Sends all entries to another replica; they are durable there when it returns.
+    /// Sends all entries to another replica; they are durable there when this returns.
     pub(crate) async fn hand_over<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
         let route = Route { group: self.group, target: heir.replica, sender: self.replica };
         let mut next = Some(Bytes::new());
@@ -59,7 +60,7 @@ impl RestoredTable {
         Ok(())
     }
 
-    /// Gets all entries of another replica, in one exchange.
+    /// Fetches all entries from another replica in one exchange.
     pub(crate) async fn copy_from<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
         let route = Route { group: self.group, target: heir.replica, sender: self.replica };
         let (mut exchange, mut response) = (Exchange::new(heir.replica), None::<Bytes>);

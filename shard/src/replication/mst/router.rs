@@ -1,6 +1,7 @@
-//! The router: delivers the messages between divergent replicas.
+//! Routes messages between divergent replicas.
 //!
-//! It runs on the receiving thread of the links: it only decodes the header and queues the message.
+//! The router runs on the receiving thread of the links, so it only decodes the header and queues the
+//! message.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -20,16 +21,16 @@ use crate::{Error, Result};
 /// First byte of every message of this module on a link.
 pub const MST_MESSAGE: u8 = 3;
 
-/// Messages that may wait for one replica.
+/// Capacity of a replica's message queue.
 const QUEUE: usize = 256;
-/// Family, group, target and sender.
+/// Size of the header: family, group, target and sender.
 const HEADER_BYTES: usize = 1 + 3 * 8;
 
-/// A message for a replica, its header read.
+/// A message for a replica, with its header decoded.
 pub(super) struct Message {
     pub(super) sender: ReplicaId,
     pub(super) body: Bytes,
-    /// `None`: it is not to be answered.
+    /// `None` if no reply is expected.
     pub(super) reply: Option<ReplyToken>,
 }
 
@@ -39,10 +40,10 @@ struct Slot {
     lost: Arc<AtomicBool>,
 }
 
-/// Where the messages for a replica come out.
+/// The receiving end of a replica's message queue.
 pub(super) struct Mailbox {
     pub(super) messages: mpsc::Receiver<Message>,
-    /// Set when one found the queue full.
+    /// Set when a message was dropped because the queue was full.
     pub(super) lost: Arc<AtomicBool>,
 }
 
@@ -51,7 +52,7 @@ pub struct MstRouter {
     links: Arc<Links>,
     slots: RwLock<HashMap<GroupId, Slot>>,
     room: Room,
-    /// The nodes whose replicas serve only when no other one is in sight.
+    /// The nodes whose replicas serve only if no other replica is reachable.
     avoided: RwLock<BTreeSet<NodeId>>,
 }
 
@@ -88,8 +89,8 @@ impl Route {
 }
 
 impl MstRouter {
-    /// A router without groups, over the links of this node. The caller sets the links' handler and
-    /// passes to [`MstRouter::receive`] what begins with [`MST_MESSAGE`].
+    /// Creates an empty router on this node's links. The caller sets the links' handler and passes messages
+    /// that begin with [`MST_MESSAGE`] to [`MstRouter::receive`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
         Arc::new(MstRouter {
             links,
@@ -99,18 +100,19 @@ impl MstRouter {
         })
     }
 
-    /// The links it sends over.
+    /// Returns the links used for sending.
     pub fn links(&self) -> &Arc<Links> {
         &self.links
     }
 
-    /// The room for the values that come.
+    /// Returns the disk space budget for incoming values.
     pub fn room(&self) -> &Room {
         &self.room
     }
 
-    /// Sets the nodes whose replicas serve only when no other one is in sight. All nodes must come to the same set. Returns
-    /// whether it has changed: each replica must then [update its role](super::MstShard::update_role).
+    /// Sets the nodes whose replicas serve only if no other replica is reachable. All nodes must arrive at
+    /// the same set. Returns whether the set changed; each replica must then [update its
+    /// role](super::MstShard::update_role).
     pub fn avoid(&self, nodes: BTreeSet<NodeId>) -> bool {
         let mut avoided = self.avoided.write().unpoisoned();
         std::mem::replace(&mut *avoided, nodes) != *avoided
@@ -120,8 +122,8 @@ impl MstRouter {
         self.avoided.read().unpoisoned().contains(&node)
     }
 
-    /// Takes a message whose payload begins with [`MST_MESSAGE`]. Never blocks: what finds its queue
-    /// full, an unknown group or another replica is refused, or lost when nobody waits for an answer.
+    /// Accepts a message whose payload begins with [`MST_MESSAGE`]. Never blocks: a message for a full queue,
+    /// an unknown group or a different replica is rejected, or dropped if no reply is expected.
     pub fn receive(&self, incoming: Incoming) {
         let Incoming { payload, reply, .. } = incoming;
         let refuse = |reply: Option<ReplyToken>, reason: &str| {
@@ -130,11 +132,11 @@ impl MstRouter {
             }
         };
         let Some((route, body)) = Route::read(payload) else {
-            return refuse(reply, "a malformed message between replicas");
+            return refuse(reply, "malformed message between replicas");
         };
         let slots = self.slots.read().unpoisoned();
         let Some(slot) = slots.get(&route.group).filter(|slot| slot.replica == route.target) else {
-            return refuse(reply, "no such replica here");
+            return refuse(reply, "no such replica on this node");
         };
         let message = Message { sender: route.sender, body, reply };
         if let Err(full) = slot.messages.try_send(message) {
@@ -143,7 +145,7 @@ impl MstRouter {
         }
     }
 
-    /// Opens the mailbox of a replica; `None` when the group has a replica here already.
+    /// Opens the mailbox of a replica; returns `None` if the group already has a replica on this node.
     pub(super) fn register(&self, group: GroupId, replica: ReplicaId) -> Option<Mailbox> {
         let mut slots = self.slots.write().unpoisoned();
         if slots.contains_key(&group) {
@@ -155,22 +157,22 @@ impl MstRouter {
         Some(Mailbox { messages, lost })
     }
 
-    /// Closes the mailbox of a group: its receiver ends.
+    /// Closes the mailbox of a group, which ends its receiver.
     pub(super) fn unregister(&self, group: GroupId) {
         self.slots.write().unpoisoned().remove(&group);
     }
 
-    /// Whether a node is reachable, as far as is known.
+    /// Returns whether a node is believed to be reachable.
     pub(super) fn sees(&self, node: NodeId) -> bool {
         self.links.me().0 == node.0 || self.links.peers().contains_key(&PeerId(node.0))
     }
 
-    /// Sends without waiting for an answer.
+    /// Sends a message without waiting for a response.
     pub(super) fn send(&self, node: NodeId, route: Route, body: &[u8]) -> Result<()> {
         Ok(self.links.send(PeerId(node.0), Class::Log.flow(route.group.0), route.frame(body))?)
     }
 
-    /// Sends a request, and waits for its answer.
+    /// Sends a request and waits for the response.
     pub(super) fn request(
         &self,
         node: NodeId,

@@ -1,12 +1,13 @@
-//! A divergent replica: takes writes, sends them to the others, and exchanges with them what either side lacks.
+//! A divergent replica: accepts writes, sends them to the other replicas, and exchanges missing entries with
+//! them.
 //!
-//! | task | does |
+//! | task | purpose |
 //! |---|---|
-//! | writer | takes commands, many a batch; fsynced, then answered, then sent to the others once |
-//! | listener | takes what the others send, and answers their exchanges |
-//! | exchanger | starts the exchanges with the replicas of higher ids: in each interval, and at once with one that becomes reachable |
+//! | writer | batches commands; fsyncs them, replies, then sends them to the peers once |
+//! | listener | merges entries from peers and responds to their exchanges |
+//! | exchanger | initiates exchanges with replicas that have higher ids: every interval, and on reconnect |
 //!
-//! All access to the table runs where waiting for the disk is allowed, one call at a time.
+//! All table access runs on threads that may block on disk I/O, one call at a time.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,21 +37,21 @@ use crate::state::view::ViewSource;
 use crate::state::{Command, ObjectView, Outcome};
 use crate::{Error, Result};
 
-/// How much slower a replica's clock goes while it is ahead of the wall clock: half as fast, so that they soon meet. Keys
-/// expire by the wall clock, and are not affected.
+/// While a replica's clock is ahead of the wall clock, it runs at half speed so that the two converge
+/// quickly. Keys expire by the wall clock and are not affected.
 const SLOWDOWN: u32 = 2;
 
-/// What a replica is made of.
+/// The components of a replica.
 pub struct MstParts {
     /// The group, the same on all its replicas.
     pub group: GroupId,
-    /// This replica: given once, never reused.
+    /// The id of this replica; never reused.
     pub replica: ReplicaId,
-    /// All replicas, this one too, the preferred first.
+    /// All replicas including this one, the preferred replica first.
     pub placement: Vec<ReplicaRecord>,
     /// The data of this replica.
     pub data: Arc<dyn ApplicationDataStorage>,
-    /// Gets the changes, own and merged, in order.
+    /// Receives local and merged changes, in order.
     pub sink: ChangeSink,
     /// The router of this node.
     pub router: Arc<MstRouter>,
@@ -65,7 +66,7 @@ impl fmt::Debug for MstParts {
     }
 }
 
-/// One replica of a divergent shard. Close it before its data.
+/// One replica of a divergent shard. Close it before closing its data.
 pub struct MstShard<R: Runtime> {
     context: Arc<MstContext>,
     views: ViewSource,
@@ -76,10 +77,10 @@ pub struct MstShard<R: Runtime> {
 }
 
 impl<R: Runtime> MstShard<R> {
-    /// Opens what the data layer holds, and takes part.
+    /// Opens the existing data and joins replication.
     ///
     /// # Errors
-    /// When the data layer fails, or the group has a replica on this node already.
+    /// Fails if the data layer fails or the group already has a replica on this node.
     pub async fn start(parts: MstParts, options: MstOptions) -> Result<Arc<Self>> {
         let MstParts { group, replica, placement, data, sink, router } = parts;
         let table = R::blocking(move || {
@@ -90,7 +91,7 @@ impl<R: Runtime> MstShard<R> {
         .await?;
         let Mailbox { messages, lost } = router
             .register(group, replica)
-            .ok_or_else(|| Error::Invalid(format!("group {group} has a replica on this node already")))?;
+            .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
         let views = table.views();
         let clock = LogClock::new(table.clock(), R::uptime(), SLOWDOWN);
         let (status_sender, status) = watch::channel(ShardStatus::unknown());
@@ -127,12 +128,12 @@ impl<R: Runtime> MstShard<R> {
         Ok(Arc::new(MstShard { context, views, status, queue: Mutex::new(Some(queue)), stop, tasks }))
     }
 
-    /// This replica.
+    /// Returns the id of this replica.
     pub fn replica(&self) -> ReplicaId {
         self.context.me
     }
 
-    /// The group.
+    /// Returns the group id.
     pub fn group(&self) -> GroupId {
         self.context.group
     }
@@ -149,35 +150,36 @@ impl<R: Runtime> MstShard<R> {
         }
     }
 
-    /// Decides again whether this replica serves, without waiting for an exchange to finish.
+    /// Re-evaluates whether this replica serves, without waiting for an exchange to finish.
     pub fn update_role(&self) {
         self.context.update_role();
     }
 
-    /// Sets how long tombstones are kept; without effect on a replica that keeps them until the others have them.
+    /// Sets how long tombstones are kept. Has no effect on a replica that keeps them until all peers have
+    /// them.
     pub fn remember(&self, deletions: Duration) {
         if let ExchangePolicy::OnReconnect { retain } = &mut *self.context.policy.lock().unpoisoned() {
             *retain = deletions;
         }
     }
 
-    /// A summary of what it holds.
+    /// Returns a summary of the replica's contents.
     pub fn digest(&self) -> Digest {
         self.context.digest.lock().unpoisoned().clone()
     }
 
-    /// The time up to which tombstones may have been removed, NTP64.
+    /// Returns the time up to which tombstones may have been removed, NTP64.
     pub(crate) fn retired(&self) -> u64 {
         self.context.retired.load(Ordering::Relaxed)
     }
 
-    /// Sends all entries of this replica, which left the placement, to one that stays.
+    /// Sends all entries of this replica, which has left the placement, to a remaining replica.
     ///
     /// # Errors
-    /// When no replica that stays took them: some may be on this replica only.
+    /// Fails if no remaining replica accepted them; some entries may then exist only on this replica.
     pub async fn push_all(&self) -> Result<()> {
         let others = self.context.others();
-        let mut failed = Error::Unavailable("no replica of the shard is in sight".to_owned());
+        let mut failed = Error::Unavailable("no replica of the shard is reachable".to_owned());
         for other in others {
             match push_all_to::<R>(&self.context, other).await {
                 Ok(()) => return Ok(()),
@@ -229,7 +231,8 @@ impl<R: Runtime> ShardState for MstShard<R> {
         self.views.view()
     }
 
-    /// The wall clock: the replicas have no other time in common. 0 after a step of it, until the deadlines were moved.
+    /// Returns the wall-clock time, the only time that the replicas share. After a clock step, returns 0
+    /// until the deadlines have been adjusted.
     fn log_time(&self) -> LogTime {
         let (wall, uptime) = R::clocks();
         let is_unsettled = self.context.steps.lock().unpoisoned().has_stepped(wall, uptime)
@@ -254,7 +257,7 @@ impl<R: Runtime> ShardState for MstShard<R> {
             let tasks = std::mem::take(&mut *tasks.lock().unpoisoned());
             for task in tasks {
                 if let Err(error) = task.await {
-                    tracing::error!(group = %context.group, %error, "a task of the replica failed");
+                    tracing::error!(group = %context.group, %error, "replica task failed");
                 }
             }
             context.status.send_modify(|status| (status.role, status.serving) = (Role::Stopped, None));

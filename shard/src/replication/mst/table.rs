@@ -1,9 +1,10 @@
-//! The table of a divergent replica: runs clients' commands, merges the entries of other replicas, and keeps the tree by
-//! which replicas compare what they hold.
+//! The table of a divergent replica: runs client commands, merges entries from other replicas, and maintains
+//! the tree that replicas use to compare their contents.
 //!
-//! Synchronous, without a clock: wall time comes in with each call. Merging is commutative, associative and idempotent:
-//! for each key the greatest (time, replica) wins, and the deletion of an object covers all older writes to it. So replicas
-//! that have merged the same writes hold the same, in whatever order and however often the writes came.
+//! It is synchronous and has no clock: wall time is passed to each call. Merging is commutative, associative
+//! and idempotent: for each key the greatest (time, replica) wins, and the deletion of an object covers all
+//! older writes to it. Replicas that have merged the same writes therefore hold the same data, regardless of
+//! order or duplication.
 
 mod deadlines;
 mod items;
@@ -30,35 +31,35 @@ use crate::state::view::{ViewSource, read_settings};
 use crate::state::{Change, Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 
-/// What clients' commands did.
+/// The result of client commands.
 #[derive(Debug, Default)]
 pub struct Written {
-    /// One for each command.
+    /// One outcome per command.
     pub outcomes: Vec<Outcome>,
-    /// The changes, by revision.
+    /// The changes, in revision order.
     pub changes: Vec<Change>,
     /// The entries to send to the other replicas.
     pub entries: Vec<Entry>,
 }
 
-/// What merging did.
+/// The result of a merge.
 #[derive(Debug, Default)]
 pub struct Merged {
-    /// The changes, by revision.
+    /// The changes, in revision order.
     pub changes: Vec<Change>,
-    /// Entries that were newer than what was here.
+    /// The number of entries that were newer than the local ones.
     pub taken: u64,
-    /// Values that were left out for lack of room.
+    /// The number of values skipped for lack of disk space.
     pub left_out: u64,
 }
 
-/// Deadlines to be moved.
+/// A pending adjustment of deadlines.
 #[derive(Debug, Clone, Copy)]
 struct Move {
     by_ms: i64,
-    /// Those of own writes with stamps up to here.
+    /// Applies to local writes stamped up to this time.
     upto: u64,
-    /// From this deadline on.
+    /// The deadline at which the scan resumes.
     from: u64,
     limit: usize,
 }
@@ -70,26 +71,26 @@ pub struct MstTable {
     me: ReplicaId,
     counters: Counters,
     settings: StoredSettings,
-    /// `None` after a call that failed half-way: read anew by the next one.
+    /// `None` after a call that failed midway; the next call reloads it.
     derived: Option<Derived>,
     tree: Tree,
     agreed: Agreement,
     tombstones: u64,
-    /// The greatest stamp that it holds, or held since it was opened.
+    /// The greatest stamp that the table holds, or has held since it was opened.
     newest: u64,
-    /// Deadlines that have to be moved after steps of the wall clock, in order.
+    /// Deadline adjustments pending after wall-clock steps, in order.
     moves: Vec<Move>,
     /// See [`MstTable::set_has_room`].
     has_room: bool,
-    /// Memory and disk may differ: every call fails from now on.
+    /// Set when memory and disk may have diverged; every later call fails.
     broken: bool,
 }
 
 impl MstTable {
-    /// Opens what the data layer holds for this replica; reads all items, but no values.
+    /// Opens this replica's existing data; reads all items but no values.
     ///
     /// # Errors
-    /// When the data layer fails, or holds records that this build does not read.
+    /// Fails if the data layer fails or holds records that this build cannot read.
     pub fn open(storage: Arc<dyn ApplicationDataStorage>, me: ReplicaId) -> Result<Self> {
         let counters = load_counters(storage.as_ref())?;
         let view = storage.view();
@@ -124,53 +125,53 @@ impl MstTable {
         })
     }
 
-    /// This replica.
+    /// Returns the id of this replica.
     pub fn replica(&self) -> ReplicaId {
         self.me
     }
 
-    /// How many changes this replica applied.
+    /// Returns the number of changes that this replica has applied.
     pub fn revision(&self) -> u64 {
         self.counters.revision
     }
 
-    /// How many tombstones it keeps.
+    /// Returns the number of tombstones.
     pub fn tombstones(&self) -> u64 {
         self.tombstones
     }
 
-    /// How many pages its tree has.
+    /// Returns the number of pages in the tree.
     pub fn pages(&self) -> usize {
         self.tree.pages()
     }
 
-    /// What it holds, for comparison with another replica.
+    /// Returns the root fingerprint, for comparison with another replica.
     pub fn root(&self) -> Fingerprint {
         self.tree.root()
     }
 
-    /// The present state.
+    /// Returns a view of the current state.
     pub fn view(&self) -> ObjectView {
         self.views().view()
     }
 
-    /// A source of views that needs no access to the table.
+    /// Returns a source of views that needs no access to the table.
     pub fn views(&self) -> ViewSource {
         ViewSource::new(self.storage.clone())
     }
 
-    /// Every stamp that is given from now on is above this.
+    /// Returns the clock; every future stamp is greater.
     pub(super) fn clock(&self) -> u64 {
         let Agreement { promised, retired, .. } = self.agreed;
         self.counters.commit_time.max(self.counters.log_time).max(promised).max(retired)
     }
 
-    /// Moves the clock up to this time, also when the wall clock was set back.
+    /// Advances the clock to this time, even if the wall clock was set back.
     pub(super) fn advance_clock(&mut self, time: u64) {
         self.counters.log_time = self.counters.log_time.max(time);
     }
 
-    /// Advances the clock: the result is above every time it gave before.
+    /// Advances the clock and returns a time greater than all earlier ones.
     pub(super) fn tick(&mut self, now: u64) -> u64 {
         let time = now.max(self.clock() + 1);
         self.counters.log_time = time;
@@ -178,7 +179,8 @@ impl MstTable {
         time
     }
 
-    /// A time of the clock, made durable: no stamp at or below it is given later, not even after a restart.
+    /// Returns a clock time and makes it durable: no stamp at or below it is issued later, even after a
+    /// restart.
     pub(super) fn promise(&mut self, now: u64) -> Result<u64> {
         let time = self.tick(now);
         let mut agreed = self.agreed.clone();
@@ -187,10 +189,10 @@ impl MstTable {
         Ok(time)
     }
 
-    /// Runs clients' commands in order, in one batch.
+    /// Runs client commands in order, in one batch.
     ///
     /// # Errors
-    /// After a failure of the data layer the replica must stop.
+    /// Fails if the data layer fails; the replica must then stop.
     pub fn write(
         &mut self,
         commands: Vec<Command>,
@@ -214,16 +216,18 @@ impl MstTable {
         Ok(written)
     }
 
-    /// Without room, [`MstTable::merge`] takes deletions and leaves values out.
+    /// Without free disk space, [`MstTable::merge`] applies deletions and skips values.
     pub(super) fn set_has_room(&mut self, has_room: bool) {
         self.has_room = has_room;
     }
 
-    /// Merges the entries that another replica sent at a time of its clock. A message from before the last exchange with its
-    /// sender is ignored: it holds nothing new, and may hold keys whose tombstones are gone.
+    /// Merges the entries that another replica sent at the given time of its clock. A message sent before the
+    /// last exchange with its sender is ignored: it holds nothing new, and may hold keys whose tombstones
+    /// have been removed.
     ///
     /// # Errors
-    /// When an entry is malformed: nothing was taken. After a failure of the data layer the replica must stop.
+    /// Fails without effect if an entry is malformed. After a failure of the data layer the replica must
+    /// stop.
     pub fn merge(
         &mut self,
         sender: (ReplicaId, u64),
@@ -241,11 +245,11 @@ impl MstTable {
         Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }
 
-    /// Merges the entries of a replica that left the placement. The others may have removed tombstones without it, so only
-    /// entries that are newer than those are taken.
+    /// Merges the entries of a replica that left the placement. The other replicas may have removed
+    /// tombstones without it, so only entries newer than those tombstones are applied.
     ///
     /// # Errors
-    /// As [`MstTable::merge`].
+    /// Same as [`MstTable::merge`].
     pub fn inherit(&mut self, mut entries: Vec<Entry>, now: u64, durability: Durability) -> Result<Merged> {
         self.check()?;
         entries.retain(|entry| entry.stamp.time > self.agreed.dropped);
@@ -274,7 +278,7 @@ impl MstTable {
     /// Deletes keys whose deadline has passed.
     ///
     /// # Errors
-    /// After a failure of the data layer the replica must stop.
+    /// Fails if the data layer fails; the replica must then stop.
     pub fn expire(&mut self, keys: &[ObjectKey], now: u64, durability: Durability) -> Result<Written> {
         self.check()?;
         let storage = self.storage.clone();

@@ -1,8 +1,8 @@
-//! What an exchange moved and looked at.
+//! Traffic statistics of exchanges.
 
 use std::ops::AddAssign;
 
-/// What was counted on the initiator's side.
+/// Counters collected on the initiator's side.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traffic {
     /// Ranges compared.
@@ -15,12 +15,12 @@ pub struct Traffic {
     pub requests: u64,
     /// Bytes of the requests.
     pub bytes_sent: u64,
-    /// Bytes of the answers.
+    /// Bytes of the responses.
     pub bytes_received: u64,
 }
 
 impl Traffic {
-    /// What came since an earlier count.
+    /// Returns the difference from an earlier reading.
     pub(super) fn since(self, earlier: Traffic) -> Traffic {
         Traffic {
             pages: self.pages - earlier.pages,

@@ -1,12 +1,12 @@
-//! The tree: fingerprints of key ranges, whose boundaries follow from the keys alone.
+//! A tree of key range fingerprints, whose range boundaries depend only on the keys.
 //!
-//! A Merkle search tree (Auvolat and Taïani, 2019): a key's level is drawn from its hash, one in
-//! 32 reaches the next; a page of a level lies between two keys of a higher one, so replicas with the
-//! same keys have the same pages, whatever the order they came in. It differs in what a page's fingerprint
-//! is: the sum of its items' digests (as in range-based set reconciliation, Meyer 2022), so that an insert or a
-//! removal changes one number a level, any range can be compared, and the items themselves need not be
-//! here: only the pages are, one for about 32 items; items are read from the data layer's rows where a page
-//! splits. A million items take about 4 MiB. Rebuilt at open from the items' rows.
+//! This is a Merkle search tree (Auvolat and Taïani, 2019). A key's level is derived from its hash, and one
+//! key in 32 reaches the next level. A page spans the range between two keys of a higher level, so replicas
+//! with the same keys have the same pages regardless of insertion order. Unlike in the paper, a page's
+//! fingerprint is the sum of its items' digests (as in range-based set reconciliation, Meyer 2022). An insert
+//! or removal therefore changes one number per level, any range can be compared, and only the pages are kept
+//! in memory, one per about 32 items; items are read from the data layer when a page splits. A million items
+//! take about 4 MiB. The tree is rebuilt from the item rows on open.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{AddAssign, Bound};
@@ -17,15 +17,16 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Result;
 
-/// Items of a page, and pages of a page above, on average.
+/// Base-2 logarithm of the average number of items, or child pages, per page.
 const FANOUT_BITS: u32 = 5;
 /// Levels of pages; enough for 2^40 items.
 const LEVELS: usize = 8;
 
-/// What a set of items looks like: equal sets are equal, others differ but for a chance of 2^-128.
+/// The fingerprint of a set of items. Equal sets have equal fingerprints; different sets collide with
+/// probability 2^-128.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Fingerprint {
-    /// How many items.
+    /// The number of items.
     pub count: u64,
     /// The sum of their digests.
     pub sum: u128,
@@ -51,7 +52,7 @@ impl AddAssign for Fingerprint {
     }
 }
 
-/// Slots from one to another; `None` is the end of all.
+/// A half-open range of slots; `to` is `None` for an unbounded end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Range {
     pub(super) from: Bytes,
@@ -75,7 +76,7 @@ impl Range {
 /// A change of one item: its slot, and its digests before and after.
 pub(super) type Delta = (Bytes, Option<u128>, Option<u128>);
 
-/// One level: where its pages begin.
+/// The pages of one level, keyed by their first slot.
 type Pages = BTreeMap<Bytes, Fingerprint>;
 
 /// The pages of all levels.
@@ -94,7 +95,7 @@ impl Tree {
         Tree { levels: (0..LEVELS).map(|_| empty()).collect() }
     }
 
-    /// Adds an item behind all others.
+    /// Appends an item that sorts after all existing items.
     pub(super) fn push(&mut self, slot: &Bytes, digest: u128) {
         let height = level(slot);
         for (at, pages) in self.levels.iter_mut().enumerate() {
@@ -107,7 +108,7 @@ impl Tree {
         }
     }
 
-    /// How many pages there are.
+    /// Returns the number of pages.
     pub(super) fn pages(&self) -> usize {
         self.levels.iter().map(Pages::len).sum()
     }
@@ -119,8 +120,8 @@ impl Tree {
         })
     }
 
-    /// Takes over the changes of items, each slot once; `read` gives the fingerprint of a range of items
-    /// as they are after all of them.
+    /// Applies item changes, at most one per slot. `read` returns the fingerprint of a range after all the
+    /// changes.
     pub(super) fn apply(
         &mut self,
         deltas: &[Delta],
@@ -137,7 +138,8 @@ impl Tree {
                         cut.insert(slot.clone());
                     }
                     (Some(_), None) => {
-                        // Joined without a read, which would pass over all rows that were deleted before it.
+                        // Merge the pages without a read, which would have to skip all previously deleted
+                        // rows.
                         let known = pages.remove(slot).filter(|_| !cut.remove(slot));
                         let start = page_of(pages, slot);
                         match known.zip(pages.get_mut(&start)) {
@@ -172,7 +174,7 @@ impl Tree {
         Range { from: start.clone(), to: next.map(|(start, _)| start.clone()) }
     }
 
-    /// The fingerprint of a range; `read` is asked for the parts of pages, two at most.
+    /// Returns the fingerprint of a range; `read` is called for partial pages, at most twice.
     pub(super) fn fingerprint(
         &self,
         range: &Range,
@@ -212,8 +214,8 @@ impl Tree {
         }
     }
 
-    /// Cuts a range at the boundaries of the highest level that has any inside it; `None` when there are none:
-    /// the range is within one page.
+    /// Splits a range at the boundaries of the highest level that has any inside it. Returns `None` if the
+    /// range lies within one page.
     pub(super) fn split(&self, range: &Range) -> Option<Vec<Range>> {
         if range.is_empty() {
             return None;
@@ -235,7 +237,7 @@ fn bound(to: Option<&Bytes>) -> Bound<Bytes> {
     to.map_or(Bound::Unbounded, |to| Bound::Excluded(to.clone()))
 }
 
-/// Where the page begins that a slot is in.
+/// Returns the start of the page that contains a slot.
 fn page_of(pages: &Pages, slot: &Bytes) -> Bytes {
     pages.range(..=slot.clone()).next_back().map(|(start, _)| start.clone()).unwrap_or_default()
 }

@@ -1,15 +1,15 @@
-//! What a divergent kind refuses, and why.
+//! The commands that divergent kinds reject, with the reasons.
 
 use crate::state::{Command, Condition, Operation, Step};
 
-/// The reason why replicas that write without asking each other can't do a command; `None` when they can.
+/// Returns why replicas that write without coordination cannot run a command, or `None` if they can.
 pub fn unsupported(command: &Command) -> Option<&'static str> {
-    const CONDITION: &str = "a condition: in this collection every replica writes without asking the others, so none \
-                             can say what holds; use a raft or none collection";
-    const INCREMENT: &str = "increment: in this collection every replica writes without asking the others, and of two \
-                             increments the newer would win; use a raft or none collection";
-    const IF: &str = "a transaction with if: in this collection every replica writes without asking the others, so \
-                      none can say what holds; use a raft or none collection";
+    const CONDITION: &str = "conditional write: the replicas of this collection write without coordination, so none can evaluate \
+     a condition; use a raft or none collection";
+    const INCREMENT: &str = "increment: the replicas of this collection write without coordination, so one of two concurrent \
+     increments would be lost; use a raft or none collection";
+    const IF: &str = "transaction with if: the replicas of this collection write without coordination, so none can \
+     evaluate a condition; use a raft or none collection";
     let increments = |step: &Step| matches!(step, Step::Increment { .. });
     match &command.operation {
         Operation::Put { condition, .. } => (*condition != Condition::None).then_some(CONDITION),

@@ -1,8 +1,9 @@
-//! Which appends a follower takes while its disk is short of room.
+//! Admission of appends on a follower that is low on disk space.
 //!
-//! It leaves out values that the group can commit without it, and so keeps the room that it needs to catch up later: by the
-//! log when its disk has grown, or by a snapshot when objects were deleted. What the group needs it for, it takes: else
-//! the deletes behind it could not be committed.
+//! The follower rejects values that the group can commit without it. This preserves the space that it needs
+//! to catch up later: from the log once its disk has grown, or from a snapshot once objects have been
+//! deleted. It accepts entries that the group cannot commit without it; otherwise subsequent deletes could
+//! not be committed.
 
 use std::sync::Arc;
 
@@ -16,12 +17,12 @@ use super::types::{Entry, EntryPayload, Types};
 use crate::object::{GroupId, NodeId};
 use crate::runtime::Runtime;
 
-/// Decides on the appends that come to one replica.
+/// Decides which appends one replica accepts.
 pub(crate) struct Admission<R: Runtime> {
     router: Arc<RaftRouter<R>>,
     raft: Raft<R>,
     group: GroupId,
-    /// The sender and the number of the stream that was refused last. Its later appends would leave a hole.
+    /// The sender and number of the last rejected stream. Its later appends would leave a gap in the log.
     refused: Option<(u64, u64)>,
 }
 
@@ -30,7 +31,7 @@ impl<R: Runtime> Admission<R> {
         Admission { router, raft, group, refused: None }
     }
 
-    /// Whether to take an append of the stream with this sender and number.
+    /// Returns whether to accept an append from the stream with this sender and number.
     pub(crate) fn admits(&mut self, stream: (u64, u64), append: &AppendEntriesRequest<Types<R>>) -> bool {
         if self.refused == Some(stream) {
             return false;
@@ -46,7 +47,7 @@ impl<R: Runtime> Admission<R> {
     }
 
     fn leaves_out(&self, append: &AppendEntriesRequest<Types<R>>) -> bool {
-        // The records of the cluster are small, and a node needs them to be replaced.
+        // The cluster's records are small, and a node needs them in order to be replaced.
         if self.group == GroupId::SYSTEM || self.router.room().take(append.entries.iter().map(bytes).sum()) {
             return false;
         }
@@ -54,7 +55,8 @@ impl<R: Runtime> Admission<R> {
         append.leader_commit.is_some_and(|commit| commit.index >= first.log_id.index) || self.is_spare()
     }
 
-    /// Whether the group commits without this replica, and without others that are short of room.
+    /// Returns whether the group can commit without this replica and without others that are low on disk
+    /// space.
     fn is_spare(&self) -> bool {
         let members = self.raft.metrics().borrow_watched().membership_config.clone();
         let node = |voter: &u64| Some(NodeId(members.membership().get_node(voter)?.node));

@@ -1,4 +1,4 @@
-//! How far a replica has come since its start, as the node sees it, and what the node has it do before it has caught up.
+//! A replica's catch-up progress since startup, and the controls that the node uses until it has caught up.
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::WatchReceiver;
@@ -13,45 +13,48 @@ use crate::runtime::Runtime;
 use crate::state::Position;
 
 impl<R: Runtime> RaftShard<R> {
-    /// Whether this replica has once followed a leader, or led, and applied all that was committed by then. Before
-    /// that the loss of another replica may cost the group its majority.
+    /// Returns whether this replica has followed a leader, or been the leader, and applied everything
+    /// committed by then. Until then, the loss of another replica may cost the group its majority.
     pub fn has_caught_up(&self) -> bool {
         self.recovery.check(&*self.raft.metrics().borrow_watched())
     }
 
-    /// How far a replica that has not caught up has come: the last entry applied, and the one that it must reach;
-    /// `None` while no leader was heard.
+    /// Returns the catch-up progress: the last applied index and the target index. Returns `None` until a
+    /// leader has been heard from.
     pub fn catching_up(&self) -> Option<(u64, u64)> {
         let target = *self.recovery.target.get()?;
         Some((self.applied().map_or(0, |at| at.index), target))
     }
 
-    /// Whether this replica may still lack entries that it acknowledged: see [`super::RaftShardOptions::incomplete`].
+    /// Returns whether this replica may still lack entries that it acknowledged; see
+    /// [`super::RaftShardOptions::incomplete`].
     pub fn is_incomplete(&self) -> bool {
         (self.options.incomplete || self.recovery.trust() != Trust::Any) && !self.has_caught_up()
     }
 
-    /// The last entry that this replica has.
+    /// Returns the last entry of this replica.
     pub fn last_entry(&self) -> Option<Position> {
         self.log.state().last.max(self.applied())
     }
 
-    /// Has an incomplete replica vote all the same: for when no majority of complete replicas can come, so that what
-    /// is missing here may be lost for good.
+    /// Lets an incomplete replica vote anyway. Used when no majority of complete replicas can form; the
+    /// missing entries may be lost permanently.
     pub fn vote_incomplete(&self) {
         self.follow_from(Position { term: 0, index: 0 });
         self.recovery.raise(Part::Votes);
     }
 
-    /// As [`RaftShard::vote_incomplete`], and has it campaign: for the replica that lacks least.
+    /// Like [`RaftShard::vote_incomplete`], but also lets the replica campaign. Used for the replica that
+    /// lacks the fewest entries.
     pub fn campaign_incomplete(&self) {
         self.follow_from(Position { term: 0, index: 0 });
         self.recovery.raise(Part::Campaigns);
     }
 
-    /// Takes a running replica out of its group, because its data directory turned out to be an earlier copy: see
-    /// [`VolumeGuard::rejoin`](crate::replication::volume::VolumeGuard::rejoin). Returns `false`, and changes nothing, if it
-    /// is too late for that: the replica has caught up with a leader, or led, since its start.
+    /// Takes a running replica out of its group because its data directory turned out to be an older copy;
+    /// see [`VolumeGuard::rejoin`](crate::replication::volume::VolumeGuard::rejoin). Returns `false` and
+    /// changes nothing if it is too late: since startup, the replica has caught up with a leader or been the
+    /// leader.
     pub fn set_restored(&self) -> bool {
         if self.has_caught_up() || !self.recovery.set_restored() {
             return false;
@@ -77,7 +80,7 @@ impl<R: Runtime> RaftShard<R> {
         true
     }
 
-    /// Whether this replica was restored, and follows no leader yet.
+    /// Returns whether this replica was restored and does not follow a leader yet.
     pub(crate) fn awaits_leader(&self) -> bool {
         self.recovery.trust() == Trust::Unconfirmed
     }
@@ -87,7 +90,7 @@ impl<R: Runtime> RaftShard<R> {
         self.recovery.follow_from(last);
     }
 
-    /// The end of the log, if this replica leads and a quorum confirms that.
+    /// Returns the end of the log if this replica is the leader and a quorum confirms its leadership.
     pub(crate) async fn confirmed_end(&self) -> Option<Position> {
         if !self.serves() {
             return None;
@@ -107,7 +110,7 @@ impl<R: Runtime> RaftShard<R> {
         self.raft.runtime_config().elect(false);
     }
 
-    /// The last entry of the log when the replica started.
+    /// Returns the last log entry at the time the replica started.
     pub(crate) fn last_entry_at_start(&self) -> Option<Position> {
         self.forks.last_at_start
     }
@@ -124,7 +127,7 @@ impl<R: Runtime> RaftShard<R> {
         }
     }
 
-    /// A hash of the term and payload of an entry; `None` when it is not in the log.
+    /// Returns a hash of an entry's term and payload, or `None` if the entry is not in the log.
     pub(crate) async fn entry_hash(&self, index: u64) -> Option<u64> {
         let log = self.log.clone();
         R::blocking(move || {

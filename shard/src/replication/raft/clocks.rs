@@ -1,7 +1,8 @@
-//! The wall clocks of the voters. The leader gets them with the answers to votes and heartbeats, and log time follows them.
+//! The wall clocks of the voters. The leader receives them with vote and heartbeat responses, and log time
+//! follows them.
 //!
-//! A clock that is far ahead of the majority does not move log time. Otherwise one node with a wrong clock would change the
-//! times of events and expiries of the whole group, and log time never goes back.
+//! A clock that is far ahead of the majority does not advance log time. Otherwise one node with a wrong clock
+//! would change the event and expiry times of the whole group, and log time never goes back.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -18,23 +19,24 @@ use crate::runtime::{Runtime, ntp64};
 
 /// How far ahead of the majority a leader's clock may be.
 const TOLERANCE: Duration = Duration::from_secs(1);
-/// How much slower log time goes while it is ahead of the wall clocks: by one part of so many. Keys expire later by it.
+/// While log time is ahead of the wall clocks, it runs slower by one part in this number. Keys expire
+/// correspondingly later.
 const SLOWDOWN: u32 = 1024;
 
-/// What the other clocks showed, with the time of the own monotonic clock at that moment; and the log time.
+/// The log clock, and the last reading of each peer's clock with the local monotonic time of its receipt.
 pub(crate) struct VoterClocks<R: Runtime> {
     heard: Mutex<BTreeMap<u64, (u64, R::Instant)>>,
     log: LogClock,
 }
 
 impl<R: Runtime> VoterClocks<R> {
-    /// Of a replica whose data show this log time.
+    /// Creates the clocks for a replica whose data has this log time.
     pub(crate) fn new(log_time: u64) -> Self {
         VoterClocks { heard: Mutex::default(), log: LogClock::new(log_time, R::uptime(), SLOWDOWN) }
     }
 
-    /// Notes the clock in front of the answer to a request that was `sent` then, and returns the rest of the answer. A clock
-    /// in a slow answer would seem to be behind, so it does not replace an earlier one.
+    /// Records the clock that prefixes the response to a request sent at `sent`, and returns the rest of the
+    /// response. A clock in a slow response would appear to lag, so it does not replace an earlier reading.
     pub(crate) fn take_clock(
         &self,
         replica: u64,
@@ -49,31 +51,31 @@ impl<R: Runtime> VoterClocks<R> {
         Ok(answer)
     }
 
-    /// Notes the log time of what was applied.
+    /// Records the log time of an applied entry.
     pub(crate) fn applied(&self, log_time: u64) {
         let (wall, uptime) = R::clocks();
         self.log.follow(log_time, wall, uptime);
     }
 
-    /// Log time for a leader; `None` while too few of the voters were heard.
+    /// Returns the log time for a leader, or `None` until enough voters have been heard from.
     pub(crate) fn log_time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<LogTime> {
         let (wall, uptime) = R::clocks();
         Some(self.log.log_time(self.wall_time(wall, own, voters)?, uptime))
     }
 
-    /// Log time for a replica that does not lead.
+    /// Returns the log time for a replica that is not the leader.
     pub(crate) fn followed(&self) -> LogTime {
         let (wall, uptime) = R::clocks();
         self.log.followed(wall, uptime)
     }
 
-    /// The time for a command, NTP64: log time without its steps.
+    /// Returns the time for a command, NTP64: log time without its steps.
     pub(crate) fn time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
         let (wall, uptime) = R::clocks();
         Some(self.log.read(self.wall_time(wall, own, voters)?, uptime))
     }
 
-    /// The own wall clock, but at most the tolerance ahead of a majority of the voters.
+    /// Returns the local wall-clock time, capped at the tolerance ahead of a majority of the voters.
     fn wall_time(&self, wall: u64, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
         let heard = self.lock();
         let shows = |voter: u64| {
@@ -91,7 +93,7 @@ impl<R: Runtime> VoterClocks<R> {
     }
 }
 
-/// `wall`, or what a majority of the clocks has reached with the tolerance on top.
+/// Caps `wall` at the time that a majority of the clocks has reached, plus the tolerance.
 fn limited(wall: u64, mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable_by(|one, other| other.cmp(one));
     match clocks.get(clocks.len() / 2) {

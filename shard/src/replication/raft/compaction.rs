@@ -1,4 +1,5 @@
-//! Compaction of the log: takes snapshots when they are due, purges the log behind them, and removes old snapshots.
+//! Log compaction: takes snapshots when they are due, purges the log that they cover, and removes old
+//! snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use crate::object::ReplicaId;
 use crate::runtime::{Runtime, unix_ms, until_next_second};
 use crate::{Error, Result};
 
-/// The least time between two checks of superseded snapshots.
+/// Minimum interval between checks for superseded snapshots.
 const SWEEP: Duration = Duration::from_secs(14);
-/// How long a snapshot that is due may take before it is tried again.
+/// Timeout after which a due snapshot is retried.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// A follower that lacks no more entries than this gets them from the log.
+/// A follower that lacks at most this many entries gets them from the log.
 const NEARLY_CAUGHT_UP: u64 = 32;
 
 /// Takes snapshots as they become due and removes old ones, until dropped.
@@ -34,28 +35,28 @@ pub(crate) async fn run<R: Runtime>(
             Either::Left(_) => {
                 let previous = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
                 if let Err(error) = snapshot(&raft, &state, SNAPSHOT_TIMEOUT).await {
-                    tracing::warn!(%error, "a snapshot that was due was not taken");
+                    tracing::warn!(%error, "failed to take a scheduled snapshot");
                 } else {
-                    // The entries that are kept may be large: none stay that the snapshot before holds.
+                    // The retained entries may be large, so purge all that the previous snapshot covers.
                     purge(&raft, previous, keep_entries).await;
                 }
             }
             Either::Right(_) if state.snapshots.current().is_none() => {}
             Either::Right(_) => {
-                // A snapshot may have ended after its caller had given up.
+                // A snapshot may have completed after its caller gave up.
                 purge(&raft, None, keep_entries).await;
                 let (snapshots, now) = (state.snapshots.clone(), started.elapsed());
                 let unix = unix_ms(R::wall_clock());
                 if let Err(error) = R::blocking(move || snapshots.sweep(now, unix)).await {
-                    tracing::warn!(%error, "an old snapshot could not be removed");
+                    tracing::warn!(%error, "failed to remove an old snapshot");
                 }
             }
         }
     }
 }
 
-/// Takes a snapshot and purges the log behind it, but for the last entries that a follower still needs. Those
-/// in `by_snapshot` need none.
+/// Takes a snapshot and purges the log that it covers, except for the last entries that a follower still
+/// needs. Followers in `by_snapshot` need no entries.
 pub(crate) async fn compact<R: Runtime>(
     raft: &Raft<R>,
     state: &Arc<ReplicaState>,
@@ -79,7 +80,8 @@ pub(crate) async fn compact<R: Runtime>(
     Ok(())
 }
 
-/// Purges up to an index, and further when more than `keep_entries` of the snapshot would stay.
+/// Purges up to an index, and further if more than `keep_entries` entries covered by the snapshot would
+/// remain.
 async fn purge<R: Runtime>(raft: &Raft<R>, upto: Option<u64>, keep_entries: u64) {
     let (snapshot, purged) = {
         let metrics = raft.metrics();
@@ -89,18 +91,18 @@ async fn purge<R: Runtime>(raft: &Raft<R>, upto: Option<u64>, keep_entries: u64)
     let upto = upto.max(snapshot.and_then(|id| id.index.checked_sub(keep_entries)));
     let Some(upto) = upto.filter(|upto| Some(*upto) > purged) else { return };
     if let Err(fatal) = raft.trigger().purge_log(upto).await {
-        tracing::warn!(%fatal, "the log was not purged behind a snapshot");
+        tracing::warn!(%fatal, "failed to purge the log after a snapshot");
     }
 }
 
-/// Takes a snapshot and waits until it is there.
+/// Takes a snapshot and waits for it to complete.
 async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout: Duration) -> Result<()> {
     let metrics = raft.metrics();
     let Some(applied) = metrics.borrow_watched().last_applied.map(|id| id.index) else { return Ok(()) };
     if metrics.borrow_watched().snapshot.is_some_and(|id| id.index >= applied) {
         return Ok(());
     }
-    // Most of the bytes reach the disk here, while further commands are applied.
+    // Most of the data reaches the disk here, while further commands are applied.
     let data = state.snapshots.data();
     R::blocking(move || data.sync()).await?;
     raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;

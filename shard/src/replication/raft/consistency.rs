@@ -1,4 +1,4 @@
-//! What the node needs of a replica to compare it with the others, and to rebuild it when it differs.
+//! The operations that a node uses to compare a replica with its peers, and to rebuild it if it differs.
 
 use std::sync::Arc;
 
@@ -17,19 +17,19 @@ use crate::state::Position;
 use crate::{Error, Result};
 
 impl<R: Runtime> RaftShard<R> {
-    /// Pins the present view, and the views at the markers that follow. Does not wake a hibernating group. May wait for
-    /// the disk.
+    /// Pins the current view and the views at subsequent markers. Does not wake a hibernating group. May
+    /// block on disk I/O.
     ///
     /// # Errors
-    /// When the applied position cannot be read.
+    /// Fails if the applied position cannot be read.
     pub fn pin(&self) -> Result<Arc<Pin>> {
         self.state.pins.pin(&*self.state.snapshots.data())
     }
 
-    /// Commits a marker and returns its position. On the leader only.
+    /// Commits a marker and returns its position. Only valid on the leader.
     ///
     /// # Errors
-    /// As [`ShardState::write`].
+    /// Same as [`ShardState::write`].
     pub fn write_marker(&self) -> BoxFuture<'static, Result<Position>> {
         if self.router.refuses_commands() {
             return Box::pin(async { Err(Error::Busy("the disk of this node is full")) });
@@ -47,17 +47,18 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
-    /// Stops this replica from serving until a snapshot replaces its data. Durable when it returns; waits for the disk.
+    /// Stops this replica from serving until a snapshot replaces its data. Durable on return; blocks on disk
+    /// I/O.
     ///
     /// # Errors
-    /// When the data layer rejects the write. The quarantine then lasts until the replica restarts.
+    /// Fails if the data layer rejects the write. The quarantine then lasts until the replica restarts.
     pub fn quarantine(&self) -> Result<()> {
         let stored = self.state.quarantine.begin(&*self.state.snapshots.data());
         self.hibernation.changed.notify_one();
         stored
     }
 
-    /// Whether this replica is quarantined.
+    /// Returns whether this replica is quarantined.
     pub fn is_quarantined(&self) -> bool {
         self.state.quarantine.is_active()
     }
@@ -68,7 +69,8 @@ impl<R: Runtime> RaftShard<R> {
         self.state.quarantine.pause_appends()
     }
 
-    /// Whether this replica is the Raft leader. The status of a quarantined replica does not show that.
+    /// Returns whether this replica is the Raft leader, which the status of a quarantined replica does not
+    /// show.
     pub fn is_leader(&self) -> bool {
         self.raft.metrics().borrow_watched().state == ServerState::Leader
     }

@@ -1,7 +1,7 @@
-//! The clock of a replica's openraft, by which it sends heartbeats and stands for election.
+//! Controls a replica's openraft tick, which drives heartbeats and elections.
 //!
-//! It is off while the replica does not need it: while it hibernates, leads a group without others, can't stand for election
-//! yet, or waits for its turn to do so ([`ElectionTurns`]).
+//! The tick is off while the replica does not need it: while it hibernates, leads a single-member group,
+//! cannot campaign yet, or waits for its turn to campaign ([`ElectionTurns`]).
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -12,12 +12,12 @@ use super::state_machine::Raft;
 use crate::object::GroupId;
 use crate::runtime::Runtime;
 
-/// Switches the clock of one replica.
+/// Switches the tick of one replica on and off.
 pub(crate) struct ElectionClock<R: Runtime> {
     raft: Raft<R>,
     turns: Arc<ElectionTurns<R>>,
     group: GroupId,
-    /// How many replicas of this node may look for a leader at a time.
+    /// Maximum number of this node's replicas that may seek a leader concurrently.
     most_seekers: usize,
     state: Mutex<State>,
 }
@@ -26,9 +26,9 @@ pub(crate) struct ElectionClock<R: Runtime> {
 struct State {
     /// Neither a heartbeat nor an election is due.
     needless: bool,
-    /// It looks for a leader.
+    /// The replica is seeking a leader.
     seeks: bool,
-    /// It waits for its turn to stand for election.
+    /// The replica is waiting for its turn to campaign.
     waits: bool,
     hibernates: bool,
 }
@@ -66,7 +66,8 @@ impl<R: Runtime> ElectionClock<R> {
         }
     }
 
-    /// Whether neither a heartbeat nor an election is due: then openraft need not look at the clock fifty times a second.
+    /// Sets whether neither a heartbeat nor an election is due, in which case openraft need not tick 50 times
+    /// per second.
     pub(crate) fn set_needless(&self, needless: bool) {
         self.switch(|state| state.needless = needless);
     }
@@ -75,12 +76,12 @@ impl<R: Runtime> ElectionClock<R> {
         self.switch(|state| state.hibernates = hibernates);
     }
 
-    /// Whether it has to wait for its turn to stand for election.
+    /// Sets whether the replica must wait for its turn to campaign.
     pub(crate) fn set_waiting(&self, waits: bool) {
         self.switch(|state| state.waits = waits);
     }
 
-    /// Whether this replica looks for a leader.
+    /// Sets whether this replica is seeking a leader.
     pub(crate) fn set_seeking(self: &Arc<Self>, seeks: bool) {
         if std::mem::replace(&mut self.lock().seeks, seeks) == seeks {
             return;

@@ -1,7 +1,8 @@
-//! Turns to stand for election: how many replicas of a node look for a leader at a time.
+//! Election turns limit how many of a node's replicas seek a leader concurrently.
 //!
-//! After a start, or the loss of a node, thousands may do so. All at once they would slow each other down until no
-//! election ends. So most of them wait with their clocks off; they still vote, and follow a leader that another one finds.
+//! After startup or the loss of a node, thousands of replicas may need a leader. Campaigning all at once,
+//! they would slow each other down until no election completes. Most therefore wait with their ticks off;
+//! they still vote, and follow any leader that is elected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,28 +14,28 @@ use openraft_rt::Instant;
 use crate::object::GroupId;
 use crate::runtime::Runtime;
 
-/// How long a turn lasts: most of the group may be gone, and others wait.
+/// Duration of a turn. It is limited because most of the group may be down while other groups wait.
 const TURN: Duration = Duration::from_secs(3);
-/// How often it is checked whose turn is over.
+/// Interval between checks for expired turns.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The replicas of a node that look for a leader.
+/// The replicas of a node that are seeking a leader.
 pub(crate) struct ElectionTurns<R: Runtime>(Mutex<Seekers<R>>);
 
-/// A replica that looks for a leader.
+/// A replica that is seeking a leader.
 struct Seeker {
     group: GroupId,
-    /// Tells it whether it has to wait for its turn.
+    /// Notifies the replica whether it must wait for its turn.
     set_waiting: Box<dyn Fn(bool) + Send + Sync>,
 }
 
 struct Seekers<R: Runtime> {
-    /// How many have a turn at a time.
+    /// Maximum number of concurrent turns.
     most: usize,
-    /// Since when they have a turn.
+    /// The replicas that have a turn, with its start time.
     active: BTreeMap<GroupId, (Seeker, R::Instant)>,
     waiting: VecDeque<Seeker>,
-    /// Whether a task gives out the turns.
+    /// Whether the task that assigns turns is running.
     rotates: bool,
 }
 
@@ -54,7 +55,7 @@ impl<R: Runtime> ElectionTurns<R> {
         self.0.lock().unpoisoned()
     }
 
-    /// A replica looks for a leader from now on; it is told whether it has to wait for its turn.
+    /// Registers a replica that is seeking a leader; it is notified if it must wait for its turn.
     pub(crate) fn enter(
         self: &Arc<Self>,
         group: GroupId,
@@ -75,7 +76,7 @@ impl<R: Runtime> ElectionTurns<R> {
         }
     }
 
-    /// The replica of a group has a leader, or stops.
+    /// Unregisters a group's replica that has found a leader or is stopping.
     pub(crate) fn leave(&self, group: GroupId) {
         let mut seekers = self.lock();
         if seekers.active.remove(&group).is_none() {
@@ -83,7 +84,7 @@ impl<R: Runtime> ElectionTurns<R> {
         }
     }
 
-    /// Gives free turns, and those that are over, to the replicas that wait; `false` when none does.
+    /// Assigns free and expired turns to waiting replicas; returns `false` if none is left waiting.
     fn rotate(&self) -> bool {
         let mut seekers = self.lock();
         let now = R::Instant::now();

@@ -1,4 +1,4 @@
-//! The bytes of votes, memberships and log entries, on disk and on the wire. See `docs/formats/raft.md`.
+//! The encoding of votes, memberships and log entries, on disk and on the wire. See `docs/formats/raft.md`.
 //!
 //! Integers are little-endian and of fixed width. [`Reader`] never reads past its end and never panics.
 
@@ -13,15 +13,15 @@ use super::types::{log_id, position};
 use crate::codec;
 use crate::state::Batch;
 
-/// The version of a vote, a membership and a batch of commands as they are stored.
+/// The storage format version of votes, memberships and command batches.
 const VERSION: u8 = 1;
 
-/// Bytes that are not what this version writes.
+/// Bytes that do not match this version's format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Takes fields off the front of a message.
+/// Reads fields from the front of a message.
 pub(crate) struct Reader(pub(crate) Bytes);
 
 impl Reader {
@@ -41,7 +41,7 @@ impl Reader {
         self.0.try_get_u128_le().map_err(|_| Malformed("message"))
     }
 
-    /// A length and that many bytes, not copied.
+    /// Reads a length-prefixed byte string without copying.
     pub(crate) fn bytes(&mut self) -> Result<Bytes, Malformed> {
         let length = self.u32()? as usize;
         if length > self.0.len() {
@@ -71,7 +71,7 @@ impl Reader {
         Ok(if committed { Vote::new_committed(term, replica) } else { Vote::new(term, replica) })
     }
 
-    /// Ends the message.
+    /// Checks that the whole message was consumed.
     pub(crate) fn finish(self) -> Result<(), Malformed> {
         if self.0.is_empty() { Ok(()) } else { Err(Malformed("end of message")) }
     }
@@ -101,7 +101,7 @@ pub(crate) fn put_vote(into: &mut BytesMut, vote: &Vote) {
     into.put_u8(u8::from(vote.committed));
 }
 
-/// A vote as the log keeps it.
+/// Encodes a vote as stored in the log.
 pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
     let mut bytes = BytesMut::with_capacity(18);
     bytes.put_u8(VERSION);
@@ -112,19 +112,19 @@ pub(crate) fn encode_vote(vote: &Vote) -> Bytes {
 pub(crate) fn decode_vote(bytes: Bytes) -> Result<Vote, Malformed> {
     let mut reader = Reader(bytes);
     if reader.u8()? != VERSION {
-        return Err(Malformed("version of a vote"));
+        return Err(Malformed("vote version"));
     }
     let vote = reader.vote()?;
     reader.finish()?;
     Ok(vote)
 }
 
-/// A membership as the log and the data keep it.
+/// A membership as stored in the log and in the data.
 #[derive(Serialize, Deserialize)]
 struct MembershipRecord {
-    /// Its position in the log; only in the data.
+    /// The position in the log; set only in the data.
     position: Option<(u64, u64)>,
-    /// One set of voters; two while it changes.
+    /// One set of voters, or two during a membership change.
     voters: Vec<BTreeSet<u64>>,
     /// All replicas with their nodes.
     members: BTreeMap<u64, u64>,
@@ -161,7 +161,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<StoredMembership, Malfor
     Ok(StoredMembership::new(position, membership))
 }
 
-/// A batch as an entry's payload.
+/// Encodes a batch as an entry's payload.
 pub(crate) fn encode_batch(batch: &Batch) -> Payload {
     Payload(codec::encode_versioned(VERSION, batch).into())
 }
@@ -170,7 +170,7 @@ pub(crate) fn decode_batch(payload: &Payload) -> Result<Batch, Malformed> {
     codec::decode_versioned(VERSION, &payload.0).ok_or(Malformed("batch of commands"))
 }
 
-/// An entry as the log keeps it.
+/// Converts an entry to its stored form.
 pub(crate) fn to_log_entry(entry: Entry) -> LogEntry {
     let position = position(&entry.log_id);
     let (kind, payload) = match entry.payload {
@@ -204,7 +204,7 @@ pub(crate) fn get_entry(reader: &mut Reader) -> Result<Entry, Malformed> {
         0 => EntryKind::Normal,
         1 => EntryKind::Membership,
         2 => EntryKind::Blank,
-        _ => return Err(Malformed("kind of entry")),
+        _ => return Err(Malformed("entry kind")),
     };
     from_log_entry(LogEntry { position, kind, payload: reader.bytes()? })
 }

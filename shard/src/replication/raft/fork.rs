@@ -1,4 +1,4 @@
-//! Checks each message of a leader against what this replica has committed, before openraft sees it.
+//! Checks each message from a leader against this replica's committed entries before openraft sees it.
 //!
 //! Raft assumes that a leader has every committed entry, and openraft does not compare the logs below its commit index. A
 //! majority with a restored data directory breaks that assumption. Without this check, a replica that holds the lost
@@ -22,9 +22,9 @@ use crate::state::Position;
 /// Proof that the history of a group has forked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fork {
-    /// A leader that this replica would have to follow has another history.
+    /// A leader that this replica would have to follow has a different history.
     Abandoned,
-    /// A leader of an earlier term, or a second leader of the same term, has another history.
+    /// A leader of an earlier term, or a second leader of the same term, has a different history.
     Disputed { leader: ReplicaId, term: u64 },
 }
 
@@ -62,7 +62,7 @@ impl<R: Runtime> ForkCheck<R> {
     /// Admits an append or a heartbeat.
     ///
     /// # Errors
-    /// The reason with which it is refused.
+    /// Returns the reason for the rejection.
     pub(super) async fn admit_append(&self, request: &AppendEntriesRequest<Types<R>>) -> Result<(), String> {
         let entries = request.entries.iter().map(|entry| position(&entry.log_id));
         let held = request.prev_log_id.iter().map(position).chain(entries);
@@ -72,7 +72,7 @@ impl<R: Runtime> ForkCheck<R> {
     /// Admits the offer of a snapshot that ends at `last`.
     ///
     /// # Errors
-    /// The reason with which it is refused.
+    /// Returns the reason for the rejection.
     pub(super) async fn admit_snapshot(&self, vote: &Vote, last: Option<&LogId>) -> Result<(), String> {
         self.admit(vote, last, std::iter::empty()).await
     }
@@ -111,7 +111,7 @@ impl<R: Runtime> ForkCheck<R> {
             *found = Some(fork);
         }
         self.notify.notify_one();
-        Err("this replica has committed another history".to_owned())
+        Err("this replica has committed a different history".to_owned())
     }
 
     async fn contradicts(&self, own: Position, claimed: impl Iterator<Item = Position> + Send) -> bool {
@@ -127,7 +127,7 @@ impl<R: Runtime> ForkCheck<R> {
         if earlier.is_empty() {
             return false;
         }
-        // Only after a change of leader: the terms of earlier entries are looked up.
+        // Reached only after a leader change: look up the terms of the earlier entries.
         let differs = move |state: &openraft::RaftState<Types<R>>| {
             earlier
                 .iter()
@@ -136,7 +136,7 @@ impl<R: Runtime> ForkCheck<R> {
         self.raft.with_raft_state(differs).await.unwrap_or(false)
     }
 
-    /// Waits for the next proof of a fork. For one caller.
+    /// Waits for the next proof of a fork. Supports only one caller.
     pub(super) async fn next(&self) -> Fork {
         loop {
             if let Some(fork) = self.found.lock().unpoisoned().take() {
@@ -147,7 +147,7 @@ impl<R: Runtime> ForkCheck<R> {
     }
 }
 
-/// Whether two positions cannot be in the same log, where terms never decrease.
+/// Returns whether two positions cannot be in the same log, given that terms never decrease.
 fn cannot_share_a_log(one: Position, other: Position) -> bool {
     (one.term < other.term && one.index >= other.index) || (one.term > other.term && one.index <= other.index)
 }

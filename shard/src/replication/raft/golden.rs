@@ -1,4 +1,4 @@
-//! The bytes of `docs/formats/raft.md`, pinned; and that no bytes make a decoder panic.
+//! Pins the encodings of `docs/formats/raft.md`, and checks that no input makes a decoder panic.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -164,7 +164,7 @@ proptest! {
         bytes.extend(&body);
         let reader = || Header::decode(Bytes::from(bytes.clone())).unwrap().1;
         let body = || Bytes::from(body.clone());
-        // Whatever they say, they return.
+        // The results are irrelevant; the decoders only must not panic.
         let _ = message::decode_append::<Rt>(reader());
         let _ = message::decode_vote_request::<Rt>(reader());
         let _ = message::decode_transfer::<Rt>(reader());

@@ -1,9 +1,9 @@
-//! How a follower answers heartbeats, also while it writes a large entry to its disk.
+//! Heartbeat responses of a follower, including while it writes a large entry to disk.
 //!
-//! openraft answers a heartbeat when everything before it is on the follower's disk. A large entry reaches all followers
-//! at about the same time, and their leader would lose its leadership while they write it. But a heartbeat only asks
-//! whether the follower follows this leader. For that the leader's vote must be on disk, and it is once one heartbeat of
-//! this leader was answered in full.
+//! openraft answers a heartbeat only when everything before it is on the follower's disk. A large entry
+//! reaches all followers at about the same time, so the leader would lose its leadership while they write it.
+//! But a heartbeat only asks whether the follower follows this leader. That requires only that the leader's
+//! vote is on disk, which is true once one heartbeat from this leader has been answered in full.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -22,15 +22,15 @@ use super::status::LeaderContact;
 use super::types::{Types, Vote};
 use crate::runtime::Runtime;
 
-/// How long an answer may wait for the disk: a small part of the leader's timeout.
+/// How long a response may wait for the disk: a small fraction of the leader's timeout.
 const DISK_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// Answers the heartbeats that come to one replica.
+/// Answers the heartbeats sent to one replica.
 pub(crate) struct Heartbeats<R: Runtime> {
     raft: Raft<R>,
     contact: Arc<LeaderContact<R>>,
     hibernation: Arc<Hibernation<R>>,
-    /// For how long openraft gives no vote after it has accepted a heartbeat.
+    /// How long openraft withholds its vote after accepting a heartbeat.
     promise: Duration,
     /// The last vote that is known to be on disk.
     durable: Mutex<Option<Vote>>,
@@ -46,7 +46,7 @@ impl<R: Runtime> Heartbeats<R> {
         Heartbeats { raft, contact, hibernation, promise, durable: Mutex::default() }
     }
 
-    /// The answer, without a clock.
+    /// Returns the response, without the clock prefix.
     pub(crate) async fn answer(
         &self,
         stream: u64,
@@ -56,7 +56,7 @@ impl<R: Runtime> Heartbeats<R> {
         let answer = std::pin::pin!(self.raft.append_entries(request));
         let response = match select(answer, std::pin::pin!(self.has_renewed(vote, came))).await {
             Either::Left((response, _)) => Some(response),
-            // A refusal does not wait for the disk.
+            // A rejection does not wait for the disk.
             Either::Right((true, answer)) => answer.now_or_never(),
             Either::Right((false, answer)) => Some(answer.await),
         };
@@ -81,8 +81,8 @@ impl<R: Runtime> Heartbeats<R> {
         })
     }
 
-    /// Whether the replica, [`DISK_TIMEOUT`] later, has renewed the lease of this leader since the heartbeat came, and has its
-    /// vote on disk.
+    /// Waits for [`DISK_TIMEOUT`], then returns whether the replica has renewed this leader's lease since the
+    /// heartbeat arrived and has its vote on disk.
     async fn has_renewed(&self, vote: Vote, came: R::Instant) -> bool {
         R::sleep(DISK_TIMEOUT).await;
         if *self.durable.lock().unpoisoned() != Some(vote) {

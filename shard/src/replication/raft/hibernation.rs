@@ -1,13 +1,14 @@
-//! A group that nobody uses hibernates: its replicas send no messages and look at no clock.
+//! An idle group hibernates: its replicas send no messages and run no timers.
 //!
-//! The leader proposes it when nothing was asked of the group for a while. Every other replica that is reachable must
-//! agree, which it does when it has applied all entries. From then on only the nodes send each other signs of life, see
-//! [`pulse`](super::pulse). The group wakes with the next write or linearizable read, and when the node of another replica
-//! falls silent. A leader that wakes sends a heartbeat: it wakes the others, and their answers let it write and read.
+//! The leader proposes hibernation when the group has had no requests for a while. Every other reachable
+//! replica must agree, which it does if it has applied all entries. From then on, only the nodes exchange
+//! liveness messages; see [`pulse`](super::pulse). The group wakes on the next write or linearizable read, or
+//! when the node of another replica falls silent. A waking leader sends a heartbeat, which wakes the other
+//! replicas; their responses allow it to write and read.
 //!
-//! Safety does not depend on hibernation: a replica that wakes is like one that has not heard of the others for long. But
-//! such a replica would stand for election and could win it from a healthy leader. So a replica that hibernates gives no
-//! vote while it knows that the leader's node is alive.
+//! Safety does not depend on hibernation: a waking replica behaves like one that has not heard from its peers
+//! for a long time. Such a replica, however, would campaign and could depose a healthy leader. A hibernating
+//! replica therefore withholds its vote while it knows that the leader's node is alive.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -30,11 +31,11 @@ use super::types::{LogId, Vote};
 use crate::object::GroupId;
 use crate::runtime::Runtime;
 
-/// For each so many replicas of a node that are awake, the next one hibernates sooner: after a half, a third and so on of
+/// For every this many awake replicas on a node, groups hibernate sooner: after a half, a third and so on of
 /// the configured time.
 const CROWD: usize = 32;
 
-/// Whether one replica hibernates, and what ends it.
+/// The hibernation state of one replica.
 pub(crate) struct Hibernation<R: Runtime> {
     raft: Raft<R>,
     clock: Arc<ElectionClock<R>>,
@@ -45,25 +46,25 @@ pub(crate) struct Hibernation<R: Runtime> {
     /// Counts the requests to the group.
     uses: AtomicU64,
     asleep: AtomicBool,
-    /// Counts what must end before the replica proposes to hibernate.
+    /// Counts the activities that must finish before the replica proposes hibernation.
     held_awake: AtomicUsize,
     state: Mutex<State<R>>,
-    /// The replica began or ended to hibernate: its status may be another one.
+    /// Notified when the replica starts or stops hibernating, which may change its status.
     pub(crate) changed: Notify,
     woken: Notify,
 }
 
 struct State<R: Runtime> {
-    /// Its role while it hibernates, or when it last did.
+    /// The replica's role in its current or last hibernation.
     role: Role,
-    /// The nodes whose signs of life it needs while it hibernates.
+    /// The nodes whose liveness the replica monitors while it hibernates.
     nodes: Vec<PeerId>,
-    /// The vote of the group when it began to hibernate.
+    /// The group's vote when hibernation began.
     vote: Option<Vote>,
-    /// Until when it gives no vote: its leader was alive when it last woke.
+    /// The replica withholds its vote until this time, because its leader was alive when it last woke.
     no_vote_until: Option<R::Instant>,
     woke: R::Instant,
-    /// Whether it woke as a leader, and has yet to wake the others by a heartbeat.
+    /// Whether the replica woke as leader and has yet to wake its peers with a heartbeat.
     wakes_others: bool,
 }
 
@@ -82,12 +83,12 @@ enum Role {
     Follows,
 }
 
-/// What a leader asks the others to agree to.
+/// A leader's proposal to hibernate.
 struct Proposal {
     vote: Vote,
     last: LogId,
     voters: BTreeSet<u64>,
-    /// The other replicas, and where they are.
+    /// The other replicas and their nodes.
     others: Vec<(u64, PeerId)>,
 }
 
@@ -135,24 +136,24 @@ impl<R: Runtime> Hibernation<R> {
         self.asleep.load(Ordering::SeqCst)
     }
 
-    /// For how long the replica has not hibernated.
+    /// Returns the time since the replica last woke.
     pub(crate) fn awake_for(&self) -> Duration {
         self.lock().woke.elapsed()
     }
 
-    /// A request to the group: it wakes.
+    /// Records a request to the group and wakes the replica.
     pub(crate) fn note_use(&self) {
         self.uses.fetch_add(1, Ordering::SeqCst);
         self.wake();
     }
 
-    /// As long as this is held, the replica does not propose to hibernate.
+    /// Returns a guard that prevents the replica from proposing hibernation.
     pub(crate) fn stay_awake(self: &Arc<Self>) -> StaysAwake<R> {
         self.held_awake.fetch_add(1, Ordering::SeqCst);
         StaysAwake(self.clone())
     }
 
-    /// The replica takes part in its group again.
+    /// Resumes the replica's participation in its group.
     pub(crate) fn wake(&self) {
         if !self.is_asleep() {
             return;
@@ -162,7 +163,7 @@ impl<R: Runtime> Hibernation<R> {
             return;
         }
         state.woke = R::Instant::now();
-        // Until the others have answered its first heartbeat.
+        // A leader withholds its vote until its peers have answered its first heartbeat.
         state.wakes_others = state.role == Role::Leads;
         state.no_vote_until = (state.role == Role::Leads).then(|| state.woke + self.options.election_min);
         self.clock.set_hibernating(false);
@@ -172,7 +173,8 @@ impl<R: Runtime> Hibernation<R> {
         self.woken.notify_one();
     }
 
-    /// The replica stops. If it leads, the others are told, so that they can elect another leader at once.
+    /// Called when the replica stops. A hibernating leader notifies its peers so that they can elect a new
+    /// leader immediately.
     pub(crate) fn stop(&self) {
         self.router.turns().leave(self.group);
         let nodes = {
@@ -183,7 +185,8 @@ impl<R: Runtime> Hibernation<R> {
         self.wake();
     }
 
-    /// Wakes the other replicas of the group. All nodes are told, since an empty replica does not know the members.
+    /// Wakes the other replicas of the group. All nodes are notified, because an empty replica does not know
+    /// the members.
     pub(crate) fn wake_group(&self) {
         self.send_wake(self.router.links().peers().into_keys());
     }
@@ -191,14 +194,14 @@ impl<R: Runtime> Hibernation<R> {
     fn send_wake(&self, nodes: impl IntoIterator<Item = PeerId>) {
         let wake = Header { kind: Kind::Wake, group: self.group, target: 0, sender: self.replica }.alone();
         for node in nodes {
-            // A node that is not reachable wakes its replica by itself.
+            // An unreachable node wakes its replica on its own.
             let _ = self.router.links().send(node, Class::Control, wake.clone());
         }
     }
 
-    /// Whether the group has a leader that is alive, though openraft has not heard from it for a while: then this replica
-    /// gives no vote. It wakes, and so does the leader when it is asked for its vote: if the leader is not heard soon, the
-    /// next candidate gets the vote.
+    /// Returns whether the group has a live leader although openraft has not heard from it for a while; this
+    /// replica then withholds its vote. The call wakes this replica, and the leader also wakes when asked for
+    /// its vote. If the leader is not heard from soon, the next candidate gets the vote.
     pub(crate) fn has_live_leader(&self) -> bool {
         if self.is_asleep() {
             let follows = {
@@ -216,22 +219,22 @@ impl<R: Runtime> Hibernation<R> {
         self.lock().no_vote_until.is_some_and(|end| R::Instant::now() < end)
     }
 
-    /// Wakes when the group has another vote than the one it began to hibernate with: the replica agreed too late, or has
-    /// heard from another leader since.
+    /// Wakes the replica if the group's vote differs from the vote when hibernation began: the replica agreed
+    /// too late, or has since heard from another leader.
     pub(crate) fn check_vote(&self, vote: &Vote) {
         if self.is_asleep() && self.lock().vote.as_ref() != Some(vote) {
             self.wake();
         }
     }
 
-    /// Proposes to hibernate whenever nobody uses the group. On a replica that does not lead it does nothing.
+    /// Proposes hibernation whenever the group is idle. Does nothing on a replica that is not the leader.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut seen = None;
         loop {
             while self.is_asleep() {
                 self.woken.notified().await;
             }
-            // Without their answers a leader neither writes nor reads.
+            // A leader can neither write nor read until its peers respond.
             if std::mem::take(&mut self.lock().wakes_others) {
                 let _ = self.raft.trigger().heartbeat().await;
             }
@@ -243,8 +246,8 @@ impl<R: Runtime> Hibernation<R> {
         }
     }
 
-    /// After how long without a request a group hibernates: the more are awake, the sooner, so that thousands that start
-    /// together do not slow each other down.
+    /// Returns the idle time after which a group hibernates. It shrinks as more groups are awake, so that
+    /// thousands of groups starting together do not slow each other down.
     fn idle_time(&self) -> Duration {
         let awake = self.router.replicas().saturating_sub(self.router.pulses().asleep());
         let share = u32::try_from(awake / CROWD).unwrap_or(u32::MAX).saturating_add(1);
@@ -255,7 +258,7 @@ impl<R: Runtime> Hibernation<R> {
 
     async fn propose(self: &Arc<Self>, uses: u64) {
         let Some(proposal) = self.proposal() else { return };
-        // A heartbeat that is under way would wake the others again.
+        // A heartbeat in flight would wake the other replicas again.
         self.raft.runtime_config().heartbeat(false);
         R::sleep(self.options.heartbeat / 2).await;
         if let Some(nodes) = self.ask(&proposal).await {
@@ -264,7 +267,7 @@ impl<R: Runtime> Hibernation<R> {
         self.raft.runtime_config().heartbeat(true);
     }
 
-    /// `None` unless this replica leads, and nothing is under way.
+    /// Returns `None` unless this replica is the leader and nothing is in progress.
     fn proposal(&self) -> Option<Proposal> {
         if self.held_awake.load(Ordering::SeqCst) > 0 {
             return None;
@@ -280,7 +283,8 @@ impl<R: Runtime> Hibernation<R> {
         leads.then(|| Proposal { vote: metrics.vote, last, voters: voters.clone(), others })
     }
 
-    /// The nodes of the other replicas, when all that are reachable agree, and are a majority with this one.
+    /// Returns the nodes of the other replicas if all reachable replicas agree and form a majority with this
+    /// one.
     async fn ask(&self, proposal: &Proposal) -> Option<Vec<PeerId>> {
         let answers = proposal.others.iter().map(|(replica, node)| {
             let header =
@@ -296,7 +300,7 @@ impl<R: Runtime> Hibernation<R> {
                     nodes.push(*node);
                     votes += usize::from(proposal.voters.contains(replica));
                 }
-                // A replica that comes back wakes its leader: see `waking`.
+                // A replica that returns wakes its leader; see `waking`.
                 Err(odgm_transport::Error::Unreachable(_)) => {}
                 Err(_) => return None,
             }
@@ -304,7 +308,7 @@ impl<R: Runtime> Hibernation<R> {
         (votes * 2 > proposal.voters.len()).then_some(nodes)
     }
 
-    /// Answers a leader that proposes to hibernate: agrees, or says why not.
+    /// Answers a leader's proposal to hibernate: agrees, or returns the reason for declining.
     pub(crate) fn agree(
         self: &Arc<Self>,
         node: PeerId,
@@ -316,10 +320,10 @@ impl<R: Runtime> Hibernation<R> {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             if metrics.vote != *vote {
-                return Err("this replica has another leader");
+                return Err("this replica has a different leader");
             }
             if metrics.last_log_index != Some(last.index) || metrics.last_applied.as_ref() != Some(last) {
-                return Err("this replica has not the same entries, or not applied them");
+                return Err("this replica has different entries or has not applied them");
             }
             let voters = metrics.membership_config.membership().voter_ids();
             voters.filter(|voter| *voter < self.replica && *voter != leader).count()
@@ -329,8 +333,9 @@ impl<R: Runtime> Hibernation<R> {
         Ok(())
     }
 
-    /// `delay`: how much longer than others it waits when a node falls silent, so that the replicas do not all stand for
-    /// election at once. `uses`: the count of requests at which it was decided; with another one the replica stays awake.
+    /// Starts hibernating. `delay` is this replica's extra wait when a node falls silent, so that the
+    /// replicas do not all campaign at once. `uses` is the request count at the time of the decision; if it
+    /// has changed, the replica stays awake.
     fn fall_asleep(
         self: &Arc<Self>,
         role: Role,
@@ -349,7 +354,7 @@ impl<R: Runtime> Hibernation<R> {
         }
         (state.role, state.vote, state.nodes) = (role, Some(vote), nodes);
         self.clock.set_hibernating(true);
-        // At least as long as a leader may be silent while awake.
+        // At least as long as an awake leader may be silent.
         let patience = self.options.election_min + self.options.election_max + delay;
         let this = self.clone();
         let sleeper = Sleeper { group: self.group, patience, wake: Arc::new(move || this.wake()) };

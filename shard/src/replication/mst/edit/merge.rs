@@ -1,4 +1,4 @@
-//! Changes that other replicas made: what is newer than what is here is taken over.
+//! Merges changes from other replicas: an entry is applied if it is newer than the local one.
 
 use bytes::Bytes;
 
@@ -10,14 +10,14 @@ use crate::replication::mst::stamp::is_future;
 use crate::state::layout::{self, Stored};
 
 impl Edit<'_> {
-    /// Takes over an entry of another replica when it is newer than what is here; says whether it was.
+    /// Applies another replica's entry if it is newer than the local one, and returns whether it was.
     pub(in crate::replication::mst) fn merge(&mut self, entry: Entry) -> Result<bool> {
         let (slot, item) = (entry.slot.clone(), entry.item());
         if self.item(&slot)?.is_some_and(|present| present >= item) {
             return Ok(false);
         }
-        // Later stamps of this replica are above those that it has merged. Stamps of a clock that is ahead do not move the own
-        // clock: a write to the same key gets a stamp above the present one anyway.
+        // This replica's later stamps must exceed those that it has merged. Stamps from a clock that is ahead
+        // do not advance the local clock: a write to the same key is stamped above the current stamp anyway.
         let newest = item.tombstone_time().unwrap_or(item.stamp.time);
         if !is_future(newest, self.times.now) {
             self.counters.log_time = self.counters.log_time.max(newest);
@@ -56,7 +56,7 @@ impl Edit<'_> {
         Ok(true)
     }
 
-    /// The deletion of an object, with all of its keys that are older.
+    /// Merges the deletion of an object, which covers all its older keys.
     fn merge_object_deletion(&mut self, slot: &Bytes, object: &ObjectId, item: Item) -> Result<bool> {
         if item.kind != Kind::Deleted {
             return Ok(false);
@@ -74,7 +74,7 @@ impl Edit<'_> {
         Ok(true)
     }
 
-    /// Whether a tombstone is one that every replica has, or had.
+    /// Returns whether every replica has, or once had, this tombstone.
     fn is_forgotten(&self, item: &Item) -> bool {
         item.tombstone_time().is_some_and(|time| time <= self.times.retired)
     }

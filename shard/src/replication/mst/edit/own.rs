@@ -1,4 +1,5 @@
-//! Changes that this replica makes itself: commands of its clients, the ends of keys, and moved deadlines. Each gets a stamp.
+//! Changes that originate on this replica: client commands, key expiry and deadline adjustments. Each gets a
+//! stamp.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -17,7 +18,7 @@ use crate::state::layout::{self, Stored};
 use crate::state::{Change, ChangeKind, Command, Done, Due, Operation, Outcome, Step, Upkeep};
 
 impl Edit<'_> {
-    /// Runs a command that a client gave, stamped by this replica; gives the slots that it changed.
+    /// Runs a client command with this replica's stamp, and returns the slots that it changed.
     pub(in crate::replication::mst) fn command(
         &mut self,
         me: ReplicaId,
@@ -61,8 +62,8 @@ impl Edit<'_> {
         Ok((without_numbers(outcome), slots))
     }
 
-    /// Gives stamps to what a command changed, and to what it deleted though it was not here: another
-    /// replica may have it.
+    /// Stamps the keys that a command changed, and also deleted keys that are absent locally, since another
+    /// replica may have them.
     fn stamp(
         &mut self,
         me: ReplicaId,
@@ -84,7 +85,7 @@ impl Edit<'_> {
             if stamp != *time
                 && let Some(stored) = self.overlay.value(key)?.cloned()
             {
-                // Read anywhere, a value has the time of its stamp.
+                // A value's time must equal its stamp on every replica.
                 self.overlay.set_value(key, Some(Stored { time: stamp, ..stored }));
             }
             self.set_item(&slot, Some(Item { stamp: Stamp { time: stamp, replica: me }, kind }))?;
@@ -111,7 +112,7 @@ impl Edit<'_> {
             self.set_item(&slot, Some(item))?;
             slots.insert(slot);
         }
-        // After the stamps, which must be above those of these items.
+        // Done after stamping, because the new stamps must exceed those of these items.
         for (key, ..) in changed.iter().filter(|(key, _, content)| content.is_none() && whole(key)) {
             self.set_item(&layout::value_key(key), None)?;
         }
@@ -121,7 +122,7 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Ends the keys whose deadlines are over and still theirs.
+    /// Expires the keys whose deadlines have passed and are unchanged.
     fn expire_due(&mut self, me: ReplicaId, due: &[Due]) -> Result<(Outcome, BTreeSet<Bytes>)> {
         let now_ms = unix_ms(self.times.now);
         let (mut slots, mut left) = (BTreeSet::new(), RemovalBudget::LOG_ENTRY.entries);
@@ -140,7 +141,7 @@ impl Edit<'_> {
                     left = left.saturating_sub(entries);
                     slots.extend(self.expire(key)?);
                 } else if entries > RemovalBudget::LOG_ENTRY.entries {
-                    // One tombstone stands for all entries. A smaller object waits for the next command.
+                    // One tombstone covers all entries. A smaller object waits for the next command.
                     let operation = Operation::Delete { key: key.clone(), if_revision: None };
                     slots.extend(self.command(me, Command { rid: None, operation }, u64::MAX)?.1);
                 }
@@ -150,7 +151,7 @@ impl Edit<'_> {
         Ok((Outcome::Done(Done { revision, ..Done::default() }), slots))
     }
 
-    /// Whether a value is a write of this replica with a stamp up to this time.
+    /// Returns whether a value was written by this replica with a stamp of at most `upto`.
     fn is_own(&self, me: ReplicaId, key: &ObjectKey, upto: u64) -> Result<bool> {
         if upto == 0 {
             return Ok(false);
@@ -159,7 +160,7 @@ impl Edit<'_> {
         Ok(item.is_some_and(|item| item.is_value() && item.stamp.replica == me && item.stamp.time <= upto))
     }
 
-    /// Writes an own value again, with another deadline.
+    /// Rewrites a locally written value with an adjusted deadline.
     pub(in crate::replication::mst) fn move_deadline(
         &mut self,
         me: ReplicaId,
@@ -181,7 +182,7 @@ impl Edit<'_> {
         Ok(slots)
     }
 
-    /// Ends a key, and with an object's own value its entries, as a delete does.
+    /// Expires a key. As with a delete, expiring an object's own value also expires its entries.
     pub(in crate::replication::mst) fn expire(&mut self, key: &ObjectKey) -> Result<Vec<Bytes>> {
         let mut slots = Vec::new();
         if key.entry.is_none() && self.item(&layout::value_key(key))?.is_some_and(|item| item.is_value()) {
@@ -193,7 +194,7 @@ impl Edit<'_> {
         Ok(slots)
     }
 
-    /// Marks as expired, by this replica, what an expiry deleted.
+    /// Removes an expired key and marks its item as expired by this replica.
     fn end(&mut self, key: &ObjectKey) -> Result<Option<Bytes>> {
         let slot = layout::value_key(key);
         let Some(item) = self.item(&slot)?.filter(Item::is_value) else { return Ok(None) };
@@ -213,7 +214,7 @@ fn content_of(change: &Change) -> Option<u64> {
     }
 }
 
-/// The keys that an operation deletes, whether they are here or not.
+/// Returns the keys that an operation deletes, whether or not they exist locally.
 fn deleted(operation: &Operation) -> Vec<ObjectKey> {
     let of_step = |step: &Step| match step {
         Step::Delete { key } => Some(key.clone()),

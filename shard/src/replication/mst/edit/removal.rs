@@ -1,7 +1,8 @@
-//! Removes the keys that the deletion of an object covers, a bounded number at a time.
+//! Removes the keys covered by an object's deletion, a bounded number at a time.
 //!
-//! What is left stays in place with its items, and the head goes on counting it. A [`Deletion`] hides it from readers and
-//! from other replicas, and the replica keeps its tombstones until the last step is done.
+//! The remaining keys stay in place with their items, and the head continues to count them. A [`Deletion`]
+//! hides them from readers and other replicas, and the replica keeps its tombstones until the last step is
+//! done.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -18,7 +19,7 @@ use crate::state::deletion::{Deletion, RemovalBudget};
 use crate::state::layout;
 
 impl<'a> Edit<'a> {
-    /// Removes what a new deletion of an object covers, as far as the budget of the batch allows.
+    /// Removes the keys covered by a new object deletion, within the budget of the batch.
     pub(super) fn begin_removal(&mut self, object: &ObjectId) -> Result<()> {
         let mut budget = self.overlay.removal_budget.unwrap_or(RemovalBudget::UNLIMITED);
         self.remove_next(object, None, &mut budget)?;
@@ -26,7 +27,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Takes one step with the first deletions that are not finished.
+    /// Advances the first unfinished deletions by one step.
     pub(super) fn continue_removals(&mut self) -> Result<()> {
         let (mut budget, mut last) = (RemovalBudget::STEP, None);
         while !budget.is_spent()
@@ -39,7 +40,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Whether a key is stored although the deletion of its object covers it.
+    /// Returns whether a key is still stored although its object's deletion covers it.
     pub(super) fn is_covered(&self, key: &ObjectKey) -> Result<bool> {
         let Some(deletion) = self.item(&layout::head_key(&key.object))? else { return Ok(false) };
         Ok(self.item(&layout::value_key(key))?.is_some_and(|item| item.stamp <= deletion.stamp))
@@ -53,7 +54,7 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// The stamps of the items of an object's keys, lazily, in no order.
+    /// Returns a lazy, unordered iterator over the stamps of an object's keys.
     pub(super) fn stamps_of(&self, object: &ObjectId) -> impl Iterator<Item = Result<Stamp>> + use<'_, 'a> {
         let (head, end) = (layout::head_key(object), layout::object_end(object));
         let stored = self.unchanged_items(&head, &end).map(|found| Ok(found?.1.stamp));
@@ -98,7 +99,7 @@ impl<'a> Edit<'a> {
         self.executor().store_deletion(object, (!is_last).then_some(deletion))
     }
 
-    /// Returns the bytes of the value, if the key had one.
+    /// Removes a key and its item; returns the size of the value, or 0 if there was none.
     fn remove_with_item(&mut self, key: &ObjectKey) -> Result<u64> {
         let value = self.overlay.summary(key)?;
         if value.is_some() {
@@ -108,8 +109,8 @@ impl<'a> Edit<'a> {
         Ok(value.map_or(0, |value| value.bytes))
     }
 
-    /// The next items of an object's entries: `limit` of the view, and the changed ones among them. Also returns whether they
-    /// are the last.
+    /// Returns the next items of an object's entries: up to `limit` from the view, plus the changed items in
+    /// that range. Also returns whether they are the last.
     fn entry_items(
         &self,
         object: &ObjectId,
@@ -131,7 +132,7 @@ impl<'a> Edit<'a> {
         Ok((found, is_last))
     }
 
-    /// The items of the view between two slots that this batch has not changed.
+    /// Returns the view's items between two slots that this batch has not changed.
     fn unchanged_items(
         &self,
         after: &[u8],
@@ -148,7 +149,8 @@ impl<'a> Edit<'a> {
     }
 }
 
-/// Whether a stored item waits for its removal. It is not sent: the receiver may have forgotten the deletion already.
+/// Returns whether a stored item is awaiting removal. Such an item is not sent, because the receiver may
+/// already have dropped the tombstone.
 pub(in crate::replication::mst) fn is_being_removed(
     view: &dyn DataView,
     slot: &[u8],

@@ -1,8 +1,9 @@
-//! What a replica does about ttls when its wall clock steps.
+//! Adjusts TTLs when a replica's wall clock steps.
 //!
-//! Deadlines are times of the wall clock: the replicas have no other in common. When the clock of a replica steps, what
-//! it wrote before would end too early or too late by the step. So it writes these keys again, as a touch does, with
-//! deadlines by the clock as it is now; the others take them as any write.
+//! Deadlines are wall-clock times, because the replicas share no other time. When a replica's clock steps,
+//! the keys that it wrote earlier would expire too early or too late by the size of the step. It therefore
+//! rewrites these keys, like a touch, with deadlines by the new clock; the other replicas merge them like any
+//! write.
 
 use std::collections::BTreeSet;
 
@@ -14,18 +15,18 @@ use crate::state::layout;
 use crate::state::view::ObjectView;
 use crate::{Error, Result};
 
-/// `Meta`: how far the stamps were ahead of the wall clock when it had stepped last, NTP64.
+/// `Meta` key: how far the stamps were ahead of the wall clock after its last step, NTP64.
 const AHEAD: &[u8] = b"mst-ahead";
-/// How many keys are looked at together.
+/// Number of keys processed per page.
 const KEYS: usize = 500;
-/// How far the stamps may be ahead at a start, NTP64, without a step of the wall clock.
+/// How far the stamps may be ahead at startup, NTP64, before a wall-clock step is assumed.
 const NORMAL: u64 = 2 << 32;
 
 impl MstTable {
-    /// The wall clock of this replica steps by so much: it is `now` after it.
+    /// Records that this replica's wall clock stepped by `by_ms`; `now` is the time after the step.
     ///
     /// # Errors
-    /// When the data layer fails.
+    /// Fails if the data layer fails.
     pub fn clock_stepped(&mut self, by_ms: i64, now: u64) -> Result<()> {
         self.check()?;
         let ahead = layout::encode_record(&self.clock().saturating_sub(now));
@@ -36,10 +37,10 @@ impl MstTable {
         Ok(())
     }
 
-    /// The replica starts while its wall clock is `now`, which may have been set back since it ended.
+    /// Checks at startup whether the wall clock, which reads `now`, was set back while the replica was down.
     ///
     /// # Errors
-    /// When the data layer fails.
+    /// Fails if the data layer fails.
     pub fn clock_begins(&mut self, now: u64) -> Result<()> {
         let known: Option<u64> = match self.storage.view().get(Keyspace::Meta, AHEAD)? {
             Some(row) => Some(layout::decode_record("clock", &row)?),
@@ -53,15 +54,15 @@ impl MstTable {
         Ok(())
     }
 
-    /// Own writes with stamps up to here may have deadlines that are too early.
+    /// Returns the stamp up to which local writes may have deadlines that are too early.
     pub(super) fn unmoved(&self) -> u64 {
         self.moves.iter().filter(|step| step.by_ms > 0).map(|step| step.upto).max().unwrap_or(0)
     }
 
-    /// Moves the next deadlines; `None` when there are none to be moved.
+    /// Adjusts the next page of deadlines; returns `None` if none remain.
     ///
     /// # Errors
-    /// After a failure of the data layer the replica must stop.
+    /// Fails if the data layer fails; the replica must then stop.
     pub fn move_deadlines(&mut self, now: u64, durability: Durability) -> Result<Option<Written>> {
         self.check()?;
         let Some(step) = self.moves.first().copied() else { return Ok(None) };
@@ -78,8 +79,11 @@ impl MstTable {
         match due.last().filter(|_| due.len() == step.limit) {
             None => drop(self.moves.remove(0)),
             Some(last) => {
-                let first = self.moves.first_mut().ok_or_else(|| Error::Internal("no move".to_owned()))?;
-                // More than a page may end at one moment.
+                let first = self
+                    .moves
+                    .first_mut()
+                    .ok_or_else(|| Error::Internal("no pending deadline adjustment".to_owned()))?;
+                // More than one page of keys may share a deadline.
                 first.limit = if last.expires_unix_ms > step.from { KEYS } else { 2 * step.limit };
                 first.from = last.expires_unix_ms;
             }

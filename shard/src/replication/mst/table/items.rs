@@ -1,4 +1,4 @@
-//! Reads the items of a range, by slot.
+//! Reads the items of a range in slot order.
 
 use std::ops::Bound;
 
@@ -10,7 +10,7 @@ use crate::replication::mst::item::{self, Item};
 use crate::replication::mst::tree::{Fingerprint, Range};
 use crate::state::layout;
 
-/// The items of a range, by slot.
+/// Returns the items of a range in slot order.
 pub(super) fn items<'a>(
     view: &'a dyn DataView,
     range: &Range,
@@ -23,7 +23,7 @@ pub(super) fn items<'a>(
     })
 }
 
-/// The fingerprint of a range, without the tombstones up to `retired`.
+/// Returns the fingerprint of a range, excluding tombstones up to `retired`.
 pub(super) fn read_fingerprint(view: &dyn DataView, range: &Range, retired: u64) -> Result<Fingerprint> {
     let mut sum = Fingerprint::default();
     for found in items(view, range) {

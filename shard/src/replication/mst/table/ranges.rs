@@ -1,4 +1,4 @@
-//! What an exchange asks of a table: fingerprints, marks and entries of ranges.
+//! The table queries used by an exchange: fingerprints, marks and entries of ranges.
 
 use bytes::Bytes;
 
@@ -10,19 +10,19 @@ use crate::replication::mst::item::{Entry, Item, Mark};
 use crate::replication::mst::tree::{Fingerprint, Range};
 
 impl MstTable {
-    /// The fingerprint of a range.
+    /// Returns the fingerprint of a range.
     pub(in crate::replication::mst) fn fingerprint(&self, range: &Range) -> Result<Fingerprint> {
         let view = self.storage.view();
         let retired = self.agreed.retired;
         self.tree.fingerprint(range, &mut |part| read_fingerprint(view.as_ref(), part, retired))
     }
 
-    /// Parts of a range, by the tree's pages.
+    /// Splits a range at the tree's page boundaries.
     pub(in crate::replication::mst) fn split(&self, range: &Range) -> Option<Vec<Range>> {
         self.tree.split(range)
     }
 
-    /// The marks of a range's items that count.
+    /// Returns the marks of a range's items, excluding retired tombstones.
     pub(in crate::replication::mst) fn marks(&self, range: &Range) -> Result<Vec<Mark>> {
         let view = self.storage.view();
         let mut marks = Vec::new();
@@ -35,8 +35,8 @@ impl MstTable {
         Ok(marks)
     }
 
-    /// Entries of a range, those whose marks `wanted` picks, up to about so many bytes; and where the rest
-    /// begins.
+    /// Returns the entries of a range whose marks `wanted` selects, up to about `bytes` bytes, and the slot
+    /// at which the rest begins.
     pub(in crate::replication::mst) fn entries(
         &self,
         range: &Range,

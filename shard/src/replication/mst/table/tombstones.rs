@@ -1,4 +1,4 @@
-//! When a replica removes its tombstones.
+//! Tombstone removal.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -18,7 +18,8 @@ use crate::state::layout;
 use crate::{Error, Result};
 
 impl MstTable {
-    /// An exchange with a replica is complete; it began at these times of its clock and the own one.
+    /// Records a completed exchange with a peer, which began at these times of the peer's and the local
+    /// clock.
     pub(in crate::replication::mst) fn exchange_ended(&mut self, peer: ReplicaId, theirs: u64, ours: u64) {
         self.agreed.exchange_ended(peer, theirs, ours);
     }
@@ -26,7 +27,7 @@ impl MstTable {
     /// Removes the tombstones that every replica of the placement has. `others` are the other replicas.
     ///
     /// # Errors
-    /// After a failure of the data layer the replica must stop.
+    /// Fails if the data layer fails; the replica must then stop.
     pub fn collect_tombstones(&mut self, others: &BTreeSet<ReplicaId>, now: u64) -> Result<u64> {
         self.check()?;
         if self.tombstones == 0 {
@@ -39,10 +40,10 @@ impl MstTable {
         self.remove(agreed)
     }
 
-    /// Removes the tombstones up to a time, whether the others have them or not.
+    /// Removes the tombstones up to a time, whether or not the other replicas have them.
     ///
     /// # Errors
-    /// As [`MstTable::collect_tombstones`].
+    /// Same as [`MstTable::collect_tombstones`].
     pub fn collect_tombstones_until(&mut self, time: u64) -> Result<u64> {
         self.check()?;
         let mut agreed = self.agreed.clone();
@@ -54,17 +55,17 @@ impl MstTable {
         self.remove(agreed)
     }
 
-    /// The placement changed.
+    /// Notifies the table that the placement changed.
     pub fn placement_changed(&mut self) {
         self.agreed.placement_changed();
     }
 
-    /// The highest floor known: tombstones at or below it are in no fingerprint.
+    /// Returns the highest known floor; tombstones at or below it are excluded from fingerprints.
     pub(in crate::replication::mst) fn retired(&self) -> u64 {
         self.agreed.retired
     }
 
-    /// Takes over the floor of another replica, unless its clock is ahead.
+    /// Adopts the floor of another replica, unless that replica's clock is ahead.
     pub(in crate::replication::mst) fn retire(&mut self, floor: u64, now: u64) -> Result<()> {
         self.check()?;
         if floor <= self.agreed.retired || is_future(floor, now.max(self.clock())) {
@@ -85,7 +86,7 @@ impl MstTable {
     }
 
     fn remove(&mut self, agreed: Agreement) -> Result<u64> {
-        // The steps of a delete need its tombstone.
+        // An incremental delete needs its tombstone until it finishes.
         if self.counters.has_deletions() {
             return Ok(0);
         }
@@ -109,7 +110,7 @@ impl MstTable {
         Ok(removed)
     }
 
-    /// How the tree changes when the tombstones above one floor and up to another leave it.
+    /// Returns the tree changes that exclude the tombstones above one floor and up to another.
     fn retiring(&self, above: u64, to: u64) -> Result<Vec<Delta>> {
         let view = self.storage.view();
         let mut deltas = Vec::new();
@@ -137,7 +138,7 @@ impl MstTable {
     }
 }
 
-/// The tombstones that were made from one time to another, in that order.
+/// Returns the tombstones created between two times, in time order.
 fn tombstones(view: &dyn DataView, from: u64, to: u64) -> impl Iterator<Item = Result<(u64, Bytes)>> + '_ {
     let from = Bound::Included(item::tombstone_key(from, b""));
     let to = Bound::Excluded(item::tombstone_key(to.saturating_add(1), b""));
