@@ -110,7 +110,7 @@ fn left_behind(context: &NodeContext) -> Vec<String> {
         let (name, partition) = (&running.collection, running.partition);
         is_left_behind.then(|| format!("shard {name}/{partition} is behind: out of disk space"))
     };
-    context.behind_for_lack_of_room().into_iter().filter_map(failure).collect()
+    context.groups_out_of_space().into_iter().filter_map(failure).collect()
 }
 
 /// Returns why a replica is not a full member of its group yet. After it has caught up once, elections and

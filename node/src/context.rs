@@ -170,7 +170,7 @@ impl NodeContext {
 
     /// Returns the groups whose local replica lags for lack of disk space. A replica that dropped an entry
     /// may have been elected leader since.
-    pub(crate) fn behind_for_lack_of_room(&self) -> BTreeSet<GroupId> {
+    pub(crate) fn groups_out_of_space(&self) -> BTreeSet<GroupId> {
         let mut groups = self.factory.raft_router.room().behind();
         groups.retain(|group| {
             self.raft(*group).is_some_and(|raft| raft.status().borrow().role != Role::Serving)

@@ -384,6 +384,6 @@ fn spawn_membership(
     tasks.spawn(names::follow(system.clone(), links.clone(), node, configured, stop.clone()));
     let (links, stop) = (links.clone(), stop.clone());
     tasks.spawn(async move {
-        stop.run_until_cancelled(bootstrap::tell_initial_members(&links, node, &membership)).await;
+        stop.run_until_cancelled(bootstrap::notify_initial_members(&links, node, &membership)).await;
     });
 }

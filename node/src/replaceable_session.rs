@@ -18,13 +18,13 @@ use odgm_transport::{Error, KeyExpr, OwnedKeyExpr, Result, Session};
 pub(crate) struct ReplaceableSession {
     current: RwLock<Current>,
     /// The declarations that are still alive are redeclared on every session. Locked before `current`.
-    declared: Mutex<Vec<Weak<dyn Renewed>>>,
+    declared: Mutex<Vec<Weak<dyn Redeclarable>>>,
 }
 
 #[derive(Debug, Clone)]
 enum Current {
     Open(Arc<dyn Session>),
-    BetweenTwo,
+    Replacing,
     Closed,
 }
 
@@ -38,7 +38,7 @@ impl Current {
 }
 
 /// A declaration that is redeclared on each session.
-trait Renewed: Send + Sync + fmt::Debug {
+trait Redeclarable: Send + Sync + fmt::Debug {
     fn renew(&self, session: &dyn Session) -> Result<()>;
     fn end(&self);
     /// Whether the declaration sends data. zenoh reports errors if such a declaration outlives its session.
@@ -67,7 +67,7 @@ impl<T: ?Sized> fmt::Debug for Slot<T> {
     }
 }
 
-impl<T: ?Sized + Send + Sync> Renewed for Slot<T> {
+impl<T: ?Sized + Send + Sync> Redeclarable for Slot<T> {
     fn renew(&self, session: &dyn Session) -> Result<()> {
         self.set(Some((self.declare)(session)?));
         Ok(())
@@ -112,9 +112,9 @@ impl ReplaceableSession {
         let mut current = self.current.write().unpoisoned();
         let Current::Open(session) = &*current else { return false };
         let session = session.clone();
-        *current = Current::BetweenTwo;
+        *current = Current::Replacing;
         drop(current);
-        let end = |of: fn(&dyn Renewed) -> bool| {
+        let end = |of: fn(&dyn Redeclarable) -> bool| {
             let declared: Vec<_> = self.declared().iter().filter_map(Weak::upgrade).collect();
             declared.iter().filter(|slot| of(&***slot)).for_each(|slot| slot.end());
         };
@@ -150,7 +150,7 @@ impl ReplaceableSession {
         self.current.read().unpoisoned().clone()
     }
 
-    fn declared(&self) -> MutexGuard<'_, Vec<Weak<dyn Renewed>>> {
+    fn declared(&self) -> MutexGuard<'_, Vec<Weak<dyn Redeclarable>>> {
         self.declared.lock().unpoisoned()
     }
 
@@ -164,7 +164,7 @@ impl ReplaceableSession {
             // Declare outside the lock, so that shards that start together do not block each other.
             let made = match &session {
                 Current::Open(session) => Some(declare(&**session)),
-                Current::BetweenTwo => None,
+                Current::Replacing => None,
                 Current::Closed => return Err(closed()),
             };
             let declared = self.declared();
@@ -176,7 +176,7 @@ impl ReplaceableSession {
         if declared.len() == declared.capacity() {
             declared.retain(|slot| slot.strong_count() > 0);
         }
-        let renewed: Weak<dyn Renewed> = Arc::downgrade(&(slot.clone() as Arc<dyn Renewed>));
+        let renewed: Weak<dyn Redeclarable> = Arc::downgrade(&(slot.clone() as Arc<dyn Redeclarable>));
         declared.push(renewed);
         Ok(Renewable(slot))
     }
@@ -190,7 +190,7 @@ impl Session for ReplaceableSession {
     fn call(&self, call: Call) -> Result<Replies> {
         match self.current() {
             Current::Open(session) => session.call(call),
-            Current::BetweenTwo => Err(Error::Session("the session is being replaced".into())),
+            Current::Replacing => Err(Error::Session("the session is being replaced".into())),
             Current::Closed => Err(closed()),
         }
     }
@@ -208,7 +208,7 @@ impl Session for ReplaceableSession {
     fn publish(&self, sample: Sample, priority: Priority, congestion: Congestion) -> Result<()> {
         match self.current() {
             Current::Open(session) => session.publish(sample, priority, congestion),
-            Current::BetweenTwo => Ok(()),
+            Current::Replacing => Ok(()),
             Current::Closed => Err(closed()),
         }
     }
@@ -262,7 +262,7 @@ impl Session for ReplaceableSession {
         drop(current);
         match before {
             Current::Open(session) => session.close(),
-            Current::BetweenTwo | Current::Closed => Ok(()),
+            Current::Replacing | Current::Closed => Ok(()),
         }
     }
 }

@@ -166,7 +166,7 @@ impl Stores {
     }
 
     /// Writes and syncs a few bytes to test whether the disk responds. Blocks on disk I/O.
-    pub(crate) fn write_something(&self) -> odgm_storage::Result<()> {
+    pub(crate) fn probe_write(&self) -> odgm_storage::Result<()> {
         let file = self.disk.open(&self.dir.join("disk-check"), OpenMode::Create)?;
         file.write_at(&self.opened.elapsed().as_millis().to_le_bytes(), 0)?;
         file.sync_data()

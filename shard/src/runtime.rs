@@ -13,7 +13,7 @@ use tokio::runtime::RuntimeFlavor;
 pub use self::core::{CoreRuntime, JoinError, JoinHandle};
 
 /// Maximum gap between two clock readings that are treated as simultaneous.
-const ONE_MOMENT: Duration = Duration::from_millis(50);
+const MAX_READING_GAP: Duration = Duration::from_millis(50);
 
 /// An async runtime with a wall clock and support for calls that block on disk I/O.
 pub trait Runtime: AsyncRuntime + Send + Sync {
@@ -31,7 +31,7 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
             let (before, wall, uptime) = (Self::uptime(), Self::wall_clock(), Self::uptime());
             // Otherwise the thread was paused between the readings, and one clock would appear to have
             // stepped.
-            if uptime.saturating_sub(before) <= ONE_MOMENT {
+            if uptime.saturating_sub(before) <= MAX_READING_GAP {
                 return (wall, uptime);
             }
         }

@@ -133,14 +133,14 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
         settle(&cluster).await;
         // One client per group.
         for client in back.iter_mut().filter(|client| lasts && client.number % 100 == 1) {
-            client.look_at_ttl().await;
+            client.check_ttl().await;
         }
         for client in &mut back {
             client.read_all().await;
         }
         // The upkeep may have written in the meantime.
         settle(&cluster).await;
-        tell_states(&cluster);
+        report_states(&cluster);
         oracle.end();
     }
     let faults = cluster.all_fired();
@@ -174,7 +174,7 @@ async fn settle(cluster: &Arc<Cluster>) {
     }
 }
 
-fn tell_states(cluster: &Arc<Cluster>) {
+fn report_states(cluster: &Arc<Cluster>) {
     for (at, running) in cluster.all_running() {
         if let Some((applied, state)) = running.standing() {
             cluster.around.oracle.see(at, Seen::Settled { applied, state });

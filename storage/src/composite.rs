@@ -137,7 +137,7 @@ impl CompositeStorage {
         let (storage, faults) = (Arc::<StorageCounters>::default(), Arc::<Faults>::default());
         let meter = LayerMeter { layer: Layer::Log, group: None, storage, faults, clock };
         let log = Arc::new(MeteredLog::new(log, meter.clone()));
-        removal::go_on(&*disk, dir, &*log)?;
+        removal::resume_pending(&*disk, dir, &*log)?;
         let (shards, locks) = (Mutex::default(), ReplicaLocks::default());
         let dir = dir.to_owned();
         Ok(Arc::new(CompositeStorage {

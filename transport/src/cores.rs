@@ -124,7 +124,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Returns core threads for a single processor, separate from those of the process.
     fn cores() -> &'static Cores {
@@ -139,7 +139,7 @@ mod tests {
     fn thread_of_call(cores: &'static Cores) -> String {
         let (tell, told) = mpsc::channel();
         cores.call(Box::new(move || tell.send(thread_name()).unwrap()));
-        told.recv_timeout(PATIENCE).unwrap()
+        told.recv_timeout(TIMEOUT).unwrap()
     }
 
     #[test]
@@ -153,7 +153,7 @@ mod tests {
                 tell.send(()).unwrap();
             }));
         }
-        (0..8).for_each(|_| told.recv_timeout(PATIENCE).unwrap());
+        (0..8).for_each(|_| told.recv_timeout(TIMEOUT).unwrap());
     }
 
     #[test]
@@ -163,12 +163,12 @@ mod tests {
             tell.send(()).unwrap();
             released.recv().unwrap_err();
         }));
-        told.recv_timeout(PATIENCE).unwrap();
+        told.recv_timeout(TIMEOUT).unwrap();
         assert_eq!(thread_of_call(cores), "core-waits");
         drop(release);
         let since = Instant::now();
         while thread_of_call(cores) != "core" {
-            assert!(since.elapsed() < PATIENCE);
+            assert!(since.elapsed() < TIMEOUT);
         }
     }
 
@@ -187,7 +187,7 @@ mod tests {
                     }));
                     for number in 0..2_000 {
                         ask.send(number).unwrap();
-                        assert_eq!(told.recv_timeout(PATIENCE), Ok(number));
+                        assert_eq!(told.recv_timeout(TIMEOUT), Ok(number));
                     }
                 });
             }

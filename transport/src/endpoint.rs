@@ -63,13 +63,14 @@ fn leads_to(listen: &[String], endpoint: &str, ips: impl Fn(&Address<'_>) -> Vec
         return true;
     }
     let Some(to) = Address::parse(endpoint) else { return false };
-    let same_door = |own: &Address<'_>| own.port == to.port && own.protocol.eq_ignore_ascii_case(to.protocol);
-    let doors: Vec<_> = listen
+    let same_port_and_protocol =
+        |own: &Address<'_>| own.port == to.port && own.protocol.eq_ignore_ascii_case(to.protocol);
+    let listeners: Vec<_> = listen
         .iter()
         .filter_map(|own| Address::parse(own))
-        .filter(|own| own.port != 0 && same_door(own))
+        .filter(|own| own.port != 0 && same_port_and_protocol(own))
         .collect();
-    !doors.is_empty() && ips(&to).into_iter().any(|ip| doors.iter().any(|own| own.covers(ip)))
+    !listeners.is_empty() && ips(&to).into_iter().any(|ip| listeners.iter().any(|own| own.covers(ip)))
 }
 
 /// Returns whether `endpoint` refers to a listener in `listen`, without a DNS lookup. Addresses of this

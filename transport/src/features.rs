@@ -68,7 +68,7 @@ pub(crate) fn refused_endpoint(endpoint: &str, config: &Map<String, Value>) -> O
 impl Refused {
     fn holds(self, value: &Value) -> bool {
         match self {
-            Refused::Given => says_something(value),
+            Refused::Given => is_non_empty(value),
             // Templates pass booleans and numbers as quoted strings.
             Refused::On => *value == true || value == "true",
             Refused::Many => {
@@ -80,10 +80,10 @@ impl Refused {
 }
 
 /// Returns whether the value is non-empty, searching nested maps.
-fn says_something(value: &Value) -> bool {
+fn is_non_empty(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        Value::Object(fields) => fields.values().any(says_something),
+        Value::Object(fields) => fields.values().any(is_non_empty),
         Value::Array(items) => !items.is_empty(),
         _ => true,
     }

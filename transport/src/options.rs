@@ -12,7 +12,7 @@ use zenoh::config::EndPoint;
 use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
 use crate::node_identity::NodeIdentity;
 use crate::relay::{LOCAL_PROTOCOL, Route};
-use crate::zenoh::said;
+use crate::zenoh::strip_source_locations;
 use crate::{Error, Result, endpoint, features, redact};
 
 /// The role of a session in the network.
@@ -326,7 +326,7 @@ fn refused(key: &str, value: &Value, reason: &dyn std::fmt::Display) -> Error {
             "{key}: unknown key or invalid value (not shown: it may be secret)"
         ));
     }
-    Error::Configuration(format!("{key}: invalid value {value}: {}", said(reason)))
+    Error::Configuration(format!("{key}: invalid value {value}: {}", strip_source_locations(reason)))
 }
 
 fn dotted(key: &str) -> String {

@@ -85,13 +85,13 @@ pub struct Pull {
     options: PullOptions,
     /// Offset up to which data has been requested.
     asked: u64,
-    under_way: VecDeque<(u32, BoxFuture<'static, Result<Bytes>>)>,
+    in_flight: VecDeque<(u32, BoxFuture<'static, Result<Bytes>>)>,
 }
 
 impl Pull {
     /// Creates a pull that starts at `options.offset`. Nothing is requested before the first [`Pull::next`].
     pub fn new(links: Arc<Links>, from: PeerId, options: PullOptions) -> Self {
-        Pull { links, from, asked: options.offset, options, under_way: VecDeque::new() }
+        Pull { links, from, asked: options.offset, options, in_flight: VecDeque::new() }
     }
 
     /// Returns the offset up to which parts have been returned, which is where to resume.
@@ -106,7 +106,7 @@ impl Pull {
     /// next call retries from [`Pull::offset`].
     pub async fn next(&mut self) -> Result<Option<Bytes>> {
         self.ask();
-        let Some((length, part)) = self.under_way.front_mut() else { return Ok(None) };
+        let Some((length, part)) = self.in_flight.front_mut() else { return Ok(None) };
         let length = *length;
         let answer = Pin::new(part).await;
         let answer = answer.and_then(|part| match part.len() == length as usize {
@@ -115,13 +115,13 @@ impl Pull {
         });
         match answer {
             Ok(part) => {
-                self.under_way.pop_front();
+                self.in_flight.pop_front();
                 self.options.offset += u64::from(length);
                 self.ask();
                 Ok(Some(part))
             }
             Err(error) => {
-                self.under_way.clear();
+                self.in_flight.clear();
                 self.asked = self.options.offset;
                 Err(error)
             }
@@ -129,12 +129,12 @@ impl Pull {
     }
 
     fn ask(&mut self) {
-        while self.under_way.len() < self.options.window.max(1) && self.asked < self.options.total {
+        while self.in_flight.len() < self.options.window.max(1) && self.asked < self.options.total {
             let left = self.options.total - self.asked;
             let length = u32::try_from(left).unwrap_or(STEP_BYTES).min(STEP_BYTES);
             let request = RangeRequest { name: self.options.name.clone(), offset: self.asked, length };
             let answer = self.links.request(self.from, Class::Bulk, request.encode(), self.options.timeout);
-            self.under_way.push_back((length, Box::pin(answer)));
+            self.in_flight.push_back((length, Box::pin(answer)));
             self.asked += u64::from(length);
         }
     }
@@ -145,7 +145,7 @@ impl fmt::Debug for Pull {
         f.debug_struct("Pull")
             .field("from", &self.from)
             .field("options", &self.options)
-            .field("under_way", &self.under_way.len())
+            .field("under_way", &self.in_flight.len())
             .finish_non_exhaustive()
     }
 }

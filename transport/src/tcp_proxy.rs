@@ -15,11 +15,11 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 /// Maximum number of chunks in flight per direction; further data waits in the sender's socket.
-const UNDER_WAY: usize = 64;
+const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 /// Maximum chunk size.
-const PIECE: usize = 64 << 10;
+const MAX_CHUNK_BYTES: usize = 64 << 10;
 /// Chunks per second in a throttled direction. Small chunks let urgent data pass between them.
-const PIECES_PER_SECOND: u64 = 250;
+const CHUNKS_PER_SECOND: u64 = 250;
 
 /// One direction between two ends. Clones refer to the same direction, so several proxies can share it.
 #[derive(Debug, Clone, Default)]
@@ -218,12 +218,12 @@ async fn pump(
     way: &Way,
     bytes: &AtomicU64,
 ) {
-    let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(UNDER_WAY);
+    let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_CHUNKS_IN_FLIGHT);
     let reading = async move {
         let mut free = Instant::now();
         loop {
-            let size = way.condition().rate.map_or(PIECE as u64, |rate| rate / PIECES_PER_SECOND);
-            let mut piece = vec![0; size.clamp(1, PIECE as u64) as usize];
+            let size = way.condition().rate.map_or(MAX_CHUNK_BYTES as u64, |rate| rate / CHUNKS_PER_SECOND);
+            let mut piece = vec![0; size.clamp(1, MAX_CHUNK_BYTES as u64) as usize];
             let Ok(count @ 1..) = from.read(&mut piece).await else { return };
             piece.truncate(count);
             if let Some(rate) = way.condition().rate {

@@ -32,9 +32,9 @@ use zenoh::sample::Locality;
 
 use self::clients::{ClientWatch, ConnectionLimits};
 use self::delivery::Delivery;
-pub(crate) use self::error::{said, session_error};
+pub(crate) use self::error::{session_error, strip_source_locations};
 use self::large::LargeSamples;
-use self::links::{AllOrNone, Follower};
+use self::links::{Follower, TransportGuard};
 use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyPool;
@@ -67,7 +67,7 @@ pub struct ZenohSession {
     /// Cloned for each call in flight.
     calls: Arc<()>,
     large: LargeSamples,
-    links: Arc<AllOrNone>,
+    links: Arc<TransportGuard>,
     has_login: bool,
     tunnels: Tunnels,
     /// The socket through which a gateway reaches this session.
@@ -118,13 +118,13 @@ impl ZenohSession {
     ) -> Result<Arc<ZenohSession>> {
         let config = options.to_zenoh()?;
         let (tell, opened) = unbounded_channel();
-        let links = Arc::new(AllOrNone::new(
+        let links = Arc::new(TransportGuard::new(
             (options.mode != Mode::Client).then_some(tell),
             options.certified.clone(),
         ));
         let sessions =
             config.get_json("transport/unicast/max_sessions").ok().and_then(|most| most.parse().ok());
-        let room = (!options.listen.is_empty()).then(|| ConnectionLimits {
+        let limits = (!options.listen.is_empty()).then(|| ConnectionLimits {
             sessions: sessions.unwrap_or(usize::MAX),
             nodes: options.connect.iter().filter(|to| !options.listen.contains(to)).count(),
         });
@@ -139,7 +139,7 @@ impl ZenohSession {
             replies: ReplyPool::new(name),
             calls: Arc::default(),
             large: LargeSamples::new(),
-            _clients: room.map(|room| ClientWatch::start(links.clone(), room, name)).transpose()?,
+            _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
             has_login: options.mode == Mode::Client && options.get("transport/auth/usrpwd/user").is_some(),
             tunnels,
@@ -236,7 +236,7 @@ impl Session for ZenohSession {
         wire::check_key(&call.key)?;
         wire::check_encoding(&call.encoding)?;
         let (delivery, groups) = Delivery::new(if call.many { GROUP } else { 1 });
-        let under_way = self.calls.clone();
+        let in_flight = self.calls.clone();
         // The replies inherit the express flag from the query.
         let alone = Arc::strong_count(&self.calls) <= ALONE && !call.many;
         let mut get = self
@@ -257,7 +257,7 @@ impl Session for ZenohSession {
             get = get.attachment(attachment);
         }
         get.callback(move |reply| {
-            let _ = &under_way;
+            let _ = &in_flight;
             if let Some(reply) = convert::reply(reply) {
                 delivery.take(reply);
             }

@@ -52,7 +52,7 @@ fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
 pub(crate) async fn create(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
     let specs = context.config.collection_specs();
-    let mut told = String::new();
+    let mut last_logged = String::new();
     let mut records = system.map();
     loop {
         let map = records.borrow_and_update().clone();
@@ -66,10 +66,10 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
             }
             if let Err(reason) =
                 ask_system_shard(&context, NodeRequest::CreateCollections { collections }).await
-                && reason != told
+                && reason != last_logged
             {
                 tracing::warn!(reason, "failed to create configured collections; retrying");
-                told = reason;
+                last_logged = reason;
             }
         }
         tokio::select! {

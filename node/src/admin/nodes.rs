@@ -43,8 +43,8 @@ pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
     let mut moving = survey.moving(map);
     // The version that the node currently reports, or else its last recorded version.
     let version = |id: NodeId, last: &Program| {
-        let said = hellos.iter().find(|hello| hello.node == id).map(|hello| &hello.program);
-        let program = if id == context.node { Program::this() } else { said.unwrap_or(last).clone() };
+        let reported = hellos.iter().find(|hello| hello.node == id).map(|hello| &hello.program);
+        let program = if id == context.node { Program::this() } else { reported.unwrap_or(last).clone() };
         Some(program.version).filter(|version| !version.is_empty())
     };
     let mut nodes: Vec<Value> = map
@@ -156,7 +156,7 @@ pub(super) async fn replace(
             let only = waiting.len() == 1 && request.parameter("with").is_none();
             only.then(|| waiting.iter().next()).flatten()
         });
-        found.map(|(new, said)| (*new, said.clone()))
+        found.map(|(new, reported)| (*new, reported.clone()))
     };
     // A node that has just started, or is busy, may not reply to the first request.
     let deadline = context.now() + NEW_NODE_TIMEOUT;

@@ -17,7 +17,7 @@ const OBJECTS: usize = 1_000;
 /// Maximum total size of the values in a transaction with more than one object.
 const BYTES: usize = 1 << 20;
 /// Number of transactions in flight.
-const UNDER_WAY: usize = 4;
+const IN_FLIGHT: usize = 4;
 
 /// Writes every object of the target once and returns the rate. The collection must support transactions.
 pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure> {
@@ -32,7 +32,7 @@ pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure
     let started = Instant::now();
     stream::iter(transactions)
         .map(Ok)
-        .try_for_each_concurrent(UNDER_WAY, |(partition, keys)| async move {
+        .try_for_each_concurrent(IN_FLIGHT, |(partition, keys)| async move {
             let puts = keys.iter().map(|key| json!({"put": {"object": key.object.as_str(), "value": value}}));
             let body = json!({"then": puts.collect::<Vec<_>>()});
             target.client().txn(target.collection(), partition, &body, None).await.map(drop)

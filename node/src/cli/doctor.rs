@@ -53,7 +53,7 @@ pub(super) fn run(arguments: &arguments::Doctor, format: Format) -> Result<u8, F
             });
             output::read_or_not(output::line(shown.to_string()).map_err(Failure::from))?;
         }
-        Format::Text => output::read_or_not(tell(&done, &report))?,
+        Format::Text => output::read_or_not(print_report(&done, &report))?,
     }
     Ok(if report.is_healthy() { output::DONE } else { output::REFUSED })
 }
@@ -64,41 +64,41 @@ fn refused(error: &Error) -> Failure {
 
 /// Migrates a layer and prints what must be configured before the next start.
 fn migrate(doctor: &Doctor, wanted: LayerMove, format: Format) -> Result<u8, Failure> {
-    let (shown, told) = match wanted {
+    let (shown, summary) = match wanted {
         LayerMove::Log(to) => {
             let moved = doctor.migrate_log(to, &LogLayer::default()).map_err(|error| refused(&error))?;
-            let told = (moved.from != moved.to).then(|| {
+            let summary = (moved.from != moved.to).then(|| {
                 let (groups, entries) = (moved.groups, moved.entries);
                 format!("moved {groups} groups with {entries} entries; set storage.log.backend before the node starts")
             });
-            (json!(moved), told)
+            (json!(moved), summary)
         }
         LayerMove::Snapshot(to) => {
             let moved = doctor.migrate_snapshots(to, &describe).map_err(|error| refused(&error))?;
-            let told = (moved.from != moved.to).then(|| {
+            let summary = (moved.from != moved.to).then(|| {
                 format!(
                     "{} replicas take new snapshots when they need them; set storage.snapshot.backend before the \
                      node starts",
                     moved.replicas
                 )
             });
-            (json!(moved), told)
+            (json!(moved), summary)
         }
         LayerMove::Data(to) => {
             let now = unix_ms(CoreRuntime::wall_clock());
             let moved = doctor.migrate_data(to, &describe, now).map_err(|error| refused(&error))?;
-            let told = (moved.from != moved.to).then(|| tell_data(&moved));
-            (json!(moved), told)
+            let summary = (moved.from != moved.to).then(|| describe_data_migration(&moved));
+            (json!(moved), summary)
         }
     };
     output::line(match format {
         Format::Json => shown.to_string(),
-        Format::Text => told.unwrap_or_else(|| "the layer already uses this backend".to_owned()),
+        Format::Text => summary.unwrap_or_else(|| "the layer already uses this backend".to_owned()),
     })?;
     Ok(output::DONE)
 }
 
-fn tell_data(moved: &ReplicaMigration) -> String {
+fn describe_data_migration(moved: &ReplicaMigration) -> String {
     let replicas = moved.replicas;
     match moved.to.data {
         DataBackend::Fjall => format!(
@@ -130,7 +130,7 @@ fn check_identity(dir: &std::path::Path) -> Vec<Finding> {
     findings
 }
 
-fn tell(done: &[String], report: &Report) -> Result<(), Failure> {
+fn print_report(done: &[String], report: &Report) -> Result<(), Failure> {
     for done in done {
         output::line(format!("done: {done}"))?;
     }

@@ -151,17 +151,17 @@ impl Connected {
 
     /// Returns the roots of the nodes, from their liveliness tokens. Waits until at least one is visible.
     async fn roots(&self) -> Option<BTreeSet<String>> {
-        let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         let seen: LivenessHandler = Arc::new(move |token, _| {
             if let Some((root, _)) = token.as_str().rsplit_once("/@live/node/") {
                 // The command may have finished.
-                let _ = tell.send(root.to_owned());
+                let _ = sender.send(root.to_owned());
             }
         });
         let _watch = self.session.watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
-        let first = told.recv().await?;
+        let first = receiver.recv().await?;
         tokio::time::sleep(PROBE_TIMEOUT).await;
-        Some(std::iter::from_fn(|| told.try_recv().ok()).chain([first]).collect())
+        Some(std::iter::from_fn(|| receiver.try_recv().ok()).chain([first]).collect())
     }
 
     /// Closes the session, without waiting long.

@@ -189,10 +189,10 @@ async fn write(
     };
     let Record { value, .. } = record;
     let encoding = wire::fitting_encoding(value.encoding.clone());
-    let is_whole = encoding == value.encoding;
+    let is_intact = encoding == value.encoding;
     let put = Put { value: value.payload, encoding, attachment: value.attachment, ttl, condition };
     match client.put(collection, &key, put, None).await {
-        Ok(_) if is_whole => Ok(Outcome::Written),
+        Ok(_) if is_intact => Ok(Outcome::Written),
         Ok(_) => Ok(Outcome::Cut),
         Err(error) if error.code() == Some(Code::Exists) => Ok(Outcome::Kept),
         Err(error) => Err(error),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 use super::error::Fault;
-use super::secret::{Password, wrong_password};
+use super::secret::{Password, password_problem};
 use super::{NodeConfig, ZenohMode};
 
 /// Matches all collections in a grant.
@@ -153,7 +153,7 @@ impl AccessOptions {
                 (_, false) => faults.push(fault(&path, "password and password_file are mutually exclusive")),
                 (password, true) => {
                     let path = [path[0], path[1], "password"];
-                    faults.extend(wrong_password(password).map(|problem| fault(&path, problem)));
+                    faults.extend(password_problem(password).map(|problem| fault(&path, problem)));
                 }
             }
             faults.extend(self.check_roles(&path, Some("roles"), &user.roles));

@@ -217,18 +217,18 @@ impl NodeConfig {
 
     /// Splits a zenoh configuration error into the odgm name of its leading key, and the problem.
     fn in_zenoh_config(&self, error: odgm_transport::Error) -> (String, String) {
-        let said = match error {
-            odgm_transport::Error::Configuration(said) => said,
+        let message = match error {
+            odgm_transport::Error::Configuration(message) => message,
             other => other.to_string(),
         };
         let all = "zenoh.config".to_owned();
-        let Some((key, problem)) = said.split_once(": ") else { return (all, said) };
+        let Some((key, problem)) = message.split_once(": ") else { return (all, message) };
         let key = key.strip_prefix("config.").unwrap_or(key);
         let mut steps = key.split('.');
         let first = steps.next().and_then(|step| self.zenoh.config.get(step));
         match steps.try_fold(first, |value, step| Some(value?.get(step))) {
             Some(Some(_)) => (format!("{all}.{key}"), problem.to_owned()),
-            _ => (all, said),
+            _ => (all, message),
         }
     }
 

@@ -18,7 +18,7 @@ const MESSAGE: (Size, Size) = (Size::mib(16), Size::mib(64));
 /// Memory per replica, used to limit the number of replicas. An idle replica uses a third of this.
 const REPLICA_BYTES: u64 = 2 << 20;
 /// Lower bound on the derived replica limit.
-const LEAST_REPLICAS: u32 = 256;
+const MIN_REPLICAS: u32 = 256;
 
 /// The memory available to this process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl NodeConfig {
             }
         }
         if !gave("limits.replicas_per_node") {
-            let room = (limit.bytes.bytes() / REPLICA_BYTES).max(LEAST_REPLICAS.into());
+            let room = (limit.bytes.bytes() / REPLICA_BYTES).max(MIN_REPLICAS.into());
             let replicas = &mut self.limits.replicas_per_node;
             *replicas = u32::try_from(room).unwrap_or(u32::MAX).min(*replicas);
         }

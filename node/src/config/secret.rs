@@ -136,12 +136,12 @@ pub(crate) fn read_password(user: &str, file: &str) -> Result<Password, String> 
     let failed = |problem: String| format!("access.users.{user}.password_file {file}: {problem}");
     let text = std::fs::read_to_string(file).map_err(|error| failed(error.to_string()))?;
     let password = text.trim_end_matches(['\r', '\n']);
-    wrong_password(password).map_or_else(|| Ok(password.to_owned().into()), |problem| Err(failed(problem)))
+    password_problem(password).map_or_else(|| Ok(password.to_owned().into()), |problem| Err(failed(problem)))
 }
 
 /// Returns the reason why a password is invalid, if any. zenoh reads passwords line by line and trims
 /// surrounding whitespace.
-pub(super) fn wrong_password(password: &str) -> Option<String> {
+pub(super) fn password_problem(password: &str) -> Option<String> {
     let problem = match password {
         HIDDEN => "is the placeholder for a redacted password; specify the actual password",
         short if short.len() < SHORTEST_PASSWORD => {

@@ -153,7 +153,7 @@ fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<
 }
 
 /// Sends the list of initial members to each of them, retrying until all have it.
-pub(crate) async fn tell_initial_members(links: &Links, me: NodeId, membership: &Membership) {
+pub(crate) async fn notify_initial_members(links: &Links, me: NodeId, membership: &Membership) {
     let mut missing: Vec<&NodeRecord> =
         membership.initial_members.iter().filter(|member| member.id != me).collect();
     let request =
@@ -175,7 +175,7 @@ pub(crate) async fn tell_initial_members(links: &Links, me: NodeId, membership: 
 }
 
 /// Notifies nodes that are listed in the records but have not joined yet. Idempotent.
-async fn tell_new_members(links: &Links, cluster: Uuid, map: &ClusterMap) {
+async fn notify_new_members(links: &Links, cluster: Uuid, map: &ClusterMap) {
     for hello in hello_all(links).await.into_iter().filter(|hello| hello.cluster.is_none()) {
         let Some(node) = map.nodes.get(&hello.node) else { continue };
         let request = NodeRequest::Join { cluster, record: node.record.clone() };
@@ -197,7 +197,7 @@ pub(crate) async fn follow_new_members(
     loop {
         if system.serves() {
             let map = system.map().borrow().clone();
-            tell_new_members(&links, cluster, &map).await;
+            notify_new_members(&links, cluster, &map).await;
         }
         tokio::select! {
             () = stop.cancelled() => return,

@@ -30,19 +30,19 @@ pub(crate) async fn follow(
 ) {
     let (mut map, mut status) = (system.map(), system.raft.status());
     let mut refused = BTreeSet::new();
-    let mut is_told = false;
+    let mut has_warned = false;
     let mut asks = true;
     let mut waits_for = Vec::new();
     let (mut asked, mut oldest) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let known = map.borrow_and_update().nodes.get(&node).map(|node| node.record.name.clone());
-        if let Some(known) = known.filter(|known| *known != configured.name && !is_told) {
+        if let Some(known) = known.filter(|known| *known != configured.name && !has_warned) {
             tracing::warn!(
                 known,
                 configured = configured.name,
                 "the configured node name differs from the name in the cluster records"
             );
-            is_told = true;
+            has_warned = true;
         }
         if system.serves() {
             let mut nodes = vec![(node, configured.name.clone(), configured.zone.clone(), Program::this())];
@@ -60,7 +60,7 @@ pub(crate) async fn follow(
                 }
                 update(&system, node, (name, zone, program), &mut refused).await;
             }
-            tell_who_holds_back(&system, &oldest, &mut waits_for);
+            log_format_blockers(&system, &oldest, &mut waits_for);
         }
         asks = tokio::select! {
             () = stop.cancelled() => return,
@@ -81,21 +81,21 @@ async fn update(
 ) {
     let map = system.map().borrow().clone();
     let Some(known) = map.nodes.get(&node).map(|node| &node.record) else { return };
-    let mut said = NodeRecord { name, zone, program, ..known.clone() };
-    if map.node_named(&said.name).is_some_and(|named| named.id != node) {
-        if refused.insert((node, said.name.clone())) {
+    let mut reported = NodeRecord { name, zone, program, ..known.clone() };
+    if map.node_named(&reported.name).is_some_and(|named| named.id != node) {
+        if refused.insert((node, reported.name.clone())) {
             tracing::warn!(
-                name = said.name,
+                name = reported.name,
                 keeps = known.name,
                 "failed to rename node: the name is in use by another node"
             );
         }
-        said.name.clone_from(&known.name);
+        reported.name.clone_from(&known.name);
     }
-    if said == *known {
+    if reported == *known {
         return;
     }
-    let NodeRecord { name, zone, program, .. } = &said;
+    let NodeRecord { name, zone, program, .. } = &reported;
     let updated = system.change(|map| Ok((transaction::describe_node(map, node, name, zone, program)?, ())));
     match updated.await {
         Ok(()) if (name, zone) == (&known.name, &known.zone) => {
@@ -109,7 +109,7 @@ async fn update(
 /// Logs which nodes prevent the use of newer formats, whenever that set changes. Nodes of the first version
 /// do not report their program: `oldest` holds the nodes that replied without one, as opposed to nodes that
 /// have not replied yet.
-fn tell_who_holds_back(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &mut Vec<String>) {
+fn log_format_blockers(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &mut Vec<String>) {
     let map = system.map().borrow().clone();
     let is_known = |name: &&str| {
         map.node_named(name).is_some_and(|node| !node.program.is_unknown() || oldest.contains(&node.id))

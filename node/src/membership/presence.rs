@@ -33,7 +33,7 @@ use self::witness::{Witness, key, respond};
 
 /// An announcement that lasts this long is not from a recently killed process, whose announcement expires
 /// with its session lease after two seconds.
-const KILLED_IS_GONE: Duration = Duration::from_secs(5);
+const STALE_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// A start without a valid proof is ignored after this time.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
 /// A running process stops only after it has seen the duplicate for this long.
@@ -127,16 +127,16 @@ impl Presence {
         self.announce(Phase::Asks)?;
         let begun = Instant::now();
         let mut met: Option<Instant> = None;
-        let is_in_the_way = |other: &Start| other.phase == Phase::Runs || other.epoch < self.epoch;
+        let is_conflicting = |other: &Start| other.phase == Phase::Runs || other.epoch < self.epoch;
         loop {
             let others = self.others().await;
-            if !others.iter().any(is_in_the_way) {
+            if !others.iter().any(is_conflicting) {
                 if begun.elapsed() >= listen {
                     break;
                 }
                 met = None;
-            } else if met.get_or_insert_with(Instant::now).elapsed() >= KILLED_IS_GONE {
-                if let Some(other) = self.witness.proven().await.into_iter().find(is_in_the_way) {
+            } else if met.get_or_insert_with(Instant::now).elapsed() >= STALE_START_TIMEOUT {
+                if let Some(other) = self.witness.proven().await.into_iter().find(is_conflicting) {
                     anyhow::bail!(
                         "another process runs as this node (start {:x}): this data directory is a copy; \
                          start with an empty directory and use `odgm node replace`",
@@ -157,7 +157,7 @@ impl Presence {
     /// started.
     pub(crate) async fn duplicate_found(&mut self) {
         let mut met: Option<Instant> = None;
-        let mut is_told = false;
+        let mut has_warned = false;
         loop {
             let others = self.others().await;
             let runs = |other: &Start| other.phase == Phase::Runs && other.epoch < self.epoch;
@@ -167,7 +167,7 @@ impl Presence {
                 if self.witness.proven().await.iter().any(runs) {
                     return;
                 }
-                if !std::mem::replace(&mut is_told, true) {
+                if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!("{NO_PROOF}");
                 }
             }

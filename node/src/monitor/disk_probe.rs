@@ -17,7 +17,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
     while context.stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await.is_some() {
         context.disk_probe.note(Some(context.now()));
         let stores = context.stores.clone();
-        let mut writing = tokio::task::spawn_blocking(move || stores.write_something());
+        let mut writing = tokio::task::spawn_blocking(move || stores.probe_write());
         let written = tokio::select! {
             written = &mut writing => written,
             () = tokio::time::sleep(HANG_TIMEOUT) => {

@@ -45,7 +45,7 @@ async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
         let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
         // The log's health check reports the failure.
         let Ok(Ok(measured)) = measuring.await else { continue };
-        let behind = context.behind_for_lack_of_room();
+        let behind = context.groups_out_of_space();
         let peers = context.links.peers().into_keys().map(|peer| NodeId(peer.0));
         let policy = DiskPolicy::decide(&DiskFacts {
             node: context.node,

@@ -45,7 +45,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 // A follower that has just fallen behind often recovers on its own once its node has
                 // reclaimed space.
                 if before.contains(&(group, node)) {
-                    context.stop.run_until_cancelled(bring_back(&context, &running, node, fit)).await;
+                    context.stop.run_until_cancelled(recover_follower(&context, &running, node, fit)).await;
                 }
             }
         }
@@ -58,7 +58,7 @@ fn is_served(running: &RunningReplica) -> bool {
     running.replica.state.status().borrow().role == Role::Serving
 }
 
-async fn bring_back(context: &NodeContext, running: &RunningReplica, node: NodeId, fit: Fit) {
+async fn recover_follower(context: &NodeContext, running: &RunningReplica, node: NodeId, fit: Fit) {
     match (fit, &running.replica.raft) {
         (Fit::Whole, Some(raft)) => {
             let status = raft.status().borrow().clone();

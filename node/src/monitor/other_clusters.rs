@@ -72,9 +72,11 @@ async fn first_search(context: &NodeContext, cluster: Uuid) {
     let deadline = context.now() + COPY_WAIT;
     loop {
         match search(context, cluster).await {
-            Findings { stronger: Some(other), .. } => return give_way(context, cluster, &other).await,
+            Findings { stronger: Some(other), .. } => {
+                return yield_to_cluster(context, cluster, &other).await;
+            }
             Findings { copy: Decision::Leave { other }, .. } => {
-                return give_way_to_twin(context, cluster, &other).await;
+                return yield_to_twin(context, cluster, &other).await;
             }
             Findings { copy: Decision::Alone, .. } => return,
             _ if context.now() >= deadline => return,
@@ -98,10 +100,10 @@ pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: 
             own_due = if is_alone { now + OWN_INTERVAL } else { now };
             let Findings { stronger, copy } = search(&context, cluster).await;
             if let Decision::Leave { other } = copy {
-                give_way_to_twin(&context, cluster, &other).await;
+                yield_to_twin(&context, cluster, &other).await;
             } else if let Some(other) = stronger.as_ref().filter(|_| last == stronger) {
                 // Require the same result twice, so that a single late reply cannot decide.
-                give_way(&context, cluster, other).await;
+                yield_to_cluster(&context, cluster, other).await;
             }
             last = stronger;
         }
@@ -142,7 +144,7 @@ async fn search(context: &NodeContext, cluster: Uuid) -> Findings {
     for answer in &others {
         known.note(answer.rank.cluster, &answer.name, now);
     }
-    let stronger = others.into_iter().filter(|other| own.gives_way(other.rank));
+    let stronger = others.into_iter().filter(|other| own.yields_to(other.rank));
     let stronger = stronger.map(|other| (other.rank.cluster, other.name)).min();
 
     let earlier =
@@ -192,7 +194,7 @@ async fn save_lineage(context: &Arc<NodeContext>) {
     }
 }
 
-async fn give_way(context: &NodeContext, cluster: Uuid, (other, node): &(Uuid, String)) {
+async fn yield_to_cluster(context: &NodeContext, cluster: Uuid, (other, node): &(Uuid, String)) {
     let root = &context.config.cluster.root;
     let reason = format!(
         "this node is not serving clients: it belongs to cluster {cluster}, but another cluster on its \
@@ -203,7 +205,7 @@ async fn give_way(context: &NodeContext, cluster: Uuid, (other, node): &(Uuid, S
     leave_network(context, reason).await;
 }
 
-async fn give_way_to_twin(context: &NodeContext, cluster: Uuid, node: &str) {
+async fn yield_to_twin(context: &NodeContext, cluster: Uuid, node: &str) {
     let root = &context.config.cluster.root;
     let reason = format!(
         "this node is not serving clients: cluster {cluster} runs twice under the root {root:?} on its \

@@ -48,7 +48,7 @@ pub(crate) async fn removed_and_unused(context: &NodeContext) -> String {
 /// Returns the exit reason of a node whose removal was reported by `name`. A node that was reinstalled after
 /// its removal starts as a new node next time, if it may join automatically. A node that was removed while
 /// running does not, because the operator would not want it to rejoin immediately.
-pub(crate) fn last_words(context: &NodeContext, name: &str) -> String {
+pub(crate) fn exit_reason(context: &NodeContext, name: &str) -> String {
     let (stores, config) = (&context.stores, &context.config);
     if config.cluster.auto_join && installation::is_new(&stores.dir, &config.node.installation) {
         return match installation::begin_anew_later(&stores.disk, &stores.dir) {

@@ -27,7 +27,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>, mut presence: Presence) {
                 return context.fail(Failure::Identity(reason.into()));
             }
             name = &mut removed => {
-                return context.fail(Failure::Identity(removal::last_words(&context, &name)));
+                return context.fail(Failure::Identity(removal::exit_reason(&context, &name)));
             }
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }

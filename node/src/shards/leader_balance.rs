@@ -24,7 +24,7 @@ const SETTLED: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 /// A node that loses a group again within this window is flapping, and regains leadership after a longer
 /// delay each time.
-const TROUBLE: Duration = Duration::from_secs(3600);
+const FLAP_WINDOW: Duration = Duration::from_secs(3600);
 
 /// A group that this node has led in place of the preferred node.
 #[derive(Debug, Default, Clone, Copy)]
@@ -40,7 +40,7 @@ impl Deputy {
     /// Records whether this node is the leader. Returns `true` if leadership should be returned now.
     fn is_due(&mut self, leads: bool, now: Duration) -> bool {
         self.since = leads.then(|| self.since.unwrap_or(now));
-        if now.saturating_sub(self.returned) > TROUBLE {
+        if now.saturating_sub(self.returned) > FLAP_WINDOW {
             self.returns = 0;
         }
         let wait = SETTLED * 2u32.saturating_pow(self.returns);

@@ -63,11 +63,11 @@ impl GridClient {
             return Err(ClientError::Refused(forbidden));
         }
         let start = Instant::now();
-        let mut patience = self.options.deadline;
+        let mut timeout = self.options.deadline;
         if question.changes && question.repeats == Repeats::Once {
-            patience = patience.min(self.remembered());
+            timeout = timeout.min(self.remembered());
         }
-        let deadline = start + patience;
+        let deadline = start + timeout;
         let (mut last, mut unknown, mut pause, mut repeats) = (None, false, PAUSE, 0);
         loop {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -151,7 +151,7 @@ impl GridClient {
     ) -> Result<Value> {
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
         let key = self.options.keys.partition(Plane::Command, collection, partition);
-        let mut call = self.call(key, &[("op", "txn"), ("rid", &rid), ("timeout", &self.patience())]);
+        let mut call = self.call(key, &[("op", "txn"), ("rid", &rid), ("timeout", &self.attempt_timeout())]);
         call.payload = Some(body.to_string().into());
         call.encoding = JSON.into();
         let (collection, repeats) = (Some(collection.clone()), Repeats::Once);
@@ -161,7 +161,7 @@ impl GridClient {
 
     /// Returns the timeout of an attempt as a request parameter. It lets a busy node skip a request that the
     /// client no longer waits for, instead of processing both the request and its retry.
-    fn patience(&self) -> String {
+    fn attempt_timeout(&self) -> String {
         format!("{}ms", self.options.attempt.as_millis().max(1))
     }
 
@@ -177,8 +177,8 @@ impl GridClient {
             return Err(ClientError::Invalid("invalid rid: must be 1 to 64 bytes".into()));
         }
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
-        let patience = self.patience();
-        parameters.extend([("rid", rid.as_str()), ("timeout", &patience)]);
+        let attempt_timeout = self.attempt_timeout();
+        parameters.extend([("rid", rid.as_str()), ("timeout", &attempt_timeout)]);
         let partition = self.partition(collection, &key.object).await?;
         let mut call =
             self.call(self.options.keys.object(Plane::Command, collection, partition, key), &parameters);

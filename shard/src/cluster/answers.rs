@@ -9,7 +9,7 @@ use crate::cluster::records::{self, Revised};
 use crate::state::Operation;
 
 /// Maximum number of stored replies; the oldest are evicted first.
-const MOST: usize = 128;
+const MAX_ANSWERS: usize = 128;
 
 /// The record of replies, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -67,7 +67,7 @@ pub fn remember(
     let mut given: Vec<Answered> = before.map(|answers| answers.record.given.clone()).unwrap_or_default();
     given.retain(|answered| answered.unix_ms >= since);
     given.push(answered);
-    given.drain(..given.len().saturating_sub(MOST));
+    given.drain(..given.len().saturating_sub(MAX_ANSWERS));
     checks.push(records::unchanged(records::answers_key(), before.map(|Revised { revision, .. }| *revision)));
     then.push(records::put(records::answers_key(), &Answers { given }));
     Operation::Txn { checks, then, otherwise }
@@ -103,6 +103,6 @@ mod tests {
     #[test]
     fn the_answers_that_are_kept_are_bounded() {
         let answers = (2..=200).fold(after(None, 1, 1000), |before, n| after(Some(&before), n, 1000)).record;
-        assert_eq!((answers.given.len(), &answers.given[0]), (MOST, &answered(73)));
+        assert_eq!((answers.given.len(), &answers.given[0]), (MAX_ANSWERS, &answered(73)));
     }
 }

@@ -72,7 +72,7 @@ fn seal(mut bytes: Vec<u8>) -> String {
 fn open(cursor: &str, version: u8) -> Option<Vec<u8>> {
     let mut bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;
     let (body, sum) = bytes.split_last_chunk::<4>()?;
-    let is_sound = crc32fast::hash(body) == u32::from_le_bytes(*sum) && body.first() == Some(&version);
+    let is_valid = crc32fast::hash(body) == u32::from_le_bytes(*sum) && body.first() == Some(&version);
     bytes.truncate(body.len());
-    is_sound.then(|| bytes.split_off(1))
+    is_valid.then(|| bytes.split_off(1))
 }

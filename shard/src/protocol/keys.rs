@@ -25,7 +25,7 @@ use crate::state::Selection;
 const KEY_BYTES: usize = 128;
 /// Upper bound on the part of a key after the root: names of 63, 255 and 255 bytes, numbers, and the
 /// zenoh-ext suffix.
-const BEHIND_ROOT_BYTES: usize = 1024;
+const MAX_SUFFIX_BYTES: usize = 1024;
 
 /// The purpose of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -123,7 +123,7 @@ pub struct Keys {
 
 impl Keys {
     /// Maximum root length for which every key fits zenoh's limit.
-    pub const MAX_ROOT_BYTES: usize = wire::KEY_BYTES - BEHIND_ROOT_BYTES;
+    pub const MAX_ROOT_BYTES: usize = wire::KEY_BYTES - MAX_SUFFIX_BYTES;
 
     /// Creates the key builder for a root of one or more concrete chunks.
     ///
@@ -397,7 +397,9 @@ fn parse_path(path: &[&str]) -> Result<ObjectKey, Refusal> {
         [object] => (object, None),
         [object, entry] => (object, Some(EntryName::parse(entry)?)),
         _ => {
-            return Err(Refusal::key("a key must be {collection}/{partition}/{object} or …/{object}/{entry}"));
+            return Err(Refusal::key(
+                "a key must be {collection}/{partition}/{object} or …/{object}/{entry}",
+            ));
         }
     };
     Ok(ObjectKey { object: ObjectId::parse(object)?, entry })

@@ -16,7 +16,7 @@ use crate::state::{Change, ChangeKind};
 pub const ENCODING: &str = "zenoh/serialized";
 const FORMAT: u8 = 1;
 /// Minimum encoded size of a change: its numbers, `deleted`, and four lengths.
-const LEAST_BYTES: usize = 5 * 8 + 1 + 4;
+const MIN_CHANGE_BYTES: usize = 5 * 8 + 1 + 4;
 
 /// Returns an upper bound on the encoded size of a change in a pack.
 pub fn weight(change: &Change) -> usize {
@@ -25,7 +25,7 @@ pub fn weight(change: &Change) -> usize {
         ChangeKind::Put(value) => value.size(),
         ChangeKind::Delete => 0,
     };
-    LEAST_BYTES + 4 * LENGTH_BYTES + change.key.object.as_str().len() + entry + value
+    MIN_CHANGE_BYTES + 4 * LENGTH_BYTES + change.key.object.as_str().len() + entry + value
 }
 
 /// Encodes the payload of a pack.
@@ -77,7 +77,7 @@ pub fn decode(payload: &Bytes) -> Option<Vec<Change>> {
     }
     let count = rest.take_length()?;
     // Bound the allocation by the remaining input, regardless of the declared count.
-    let mut changes = Vec::with_capacity(count.min(rest.len() / LEAST_BYTES));
+    let mut changes = Vec::with_capacity(count.min(rest.len() / MIN_CHANGE_BYTES));
     for _ in 0..count {
         changes.push(take_change(payload, &mut rest)?);
     }

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const WELL: DiskReport = DiskReport { is_low: false, is_behind: false };
+    const HEALTHY: DiskReport = DiskReport { is_low: false, is_behind: false };
     const LOW: DiskReport = DiskReport { is_low: true, is_behind: false };
     const BEHIND: DiskReport = DiskReport { is_low: false, is_behind: true };
 
@@ -224,14 +224,14 @@ mod tests {
         // Columns: node 1's disk, its connected peers, its successors, and the nodes that block the group of
         // 1, 2 and 3.
         let table = [
-            (ample, vec![(2, WELL), (3, WELL)], vec![], vec![]),
-            (ample, vec![(2, LOW), (3, WELL)], vec![], vec![]),
+            (ample, vec![(2, HEALTHY), (3, HEALTHY)], vec![], vec![]),
+            (ample, vec![(2, LOW), (3, HEALTHY)], vec![], vec![]),
             (ample, vec![(2, LOW), (3, LOW)], vec![], vec![2, 3]),
             (ample, vec![(2, LOW), (3, BEHIND)], vec![], vec![2]),
-            (ample, vec![(2, LOW), (4, WELL)], vec![], vec![2]),
+            (ample, vec![(2, LOW), (4, HEALTHY)], vec![], vec![2]),
             (ample, vec![], vec![], vec![]),
-            (short, vec![(2, WELL), (3, WELL)], vec![2, 3], vec![]),
-            (short, vec![(2, BEHIND), (3, WELL)], vec![3], vec![]),
+            (short, vec![(2, HEALTHY), (3, HEALTHY)], vec![2, 3], vec![]),
+            (short, vec![(2, BEHIND), (3, HEALTHY)], vec![3], vec![]),
             (short, vec![(2, LOW)], vec![], vec![2]),
             (short, vec![], vec![], vec![]),
         ];
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn space_is_reclaimed_for_a_large_value_and_for_a_replica_that_is_behind() {
-        let ample = || facts(disk(100, 1000), &[(2, WELL)]);
+        let ample = || facts(disk(100, 1000), &[(2, HEALTHY)]);
         for facts in [DiskFacts { refused_value: true, ..ample() }, DiskFacts { is_behind: true, ..ample() }]
         {
             let policy = DiskPolicy::decide(&facts);

@@ -97,12 +97,12 @@ pub(crate) struct WallSteps(Option<(u64, Duration)>);
 impl WallSteps {
     /// Returns whether the clock has stepped since the last recorded reading.
     pub(crate) fn has_stepped(&self, wall: u64, uptime: Duration) -> bool {
-        WallSteps(self.0).look(wall, uptime) != 0
+        WallSteps(self.0).observe(wall, uptime) != 0
     }
 
     /// Returns the clock step since the last call, in milliseconds; 0 if the clock approximately followed
     /// real time.
-    pub(crate) fn look(&mut self, wall: u64, uptime: Duration) -> i64 {
+    pub(crate) fn observe(&mut self, wall: u64, uptime: Duration) -> i64 {
         let Some((before, at)) = self.0.replace((wall, uptime)) else { return 0 };
         let expected = before.saturating_add(ntp64(uptime.saturating_sub(at)));
         let distance = i64::try_from(unix_ms(wall.abs_diff(expected))).unwrap_or(i64::MAX);
@@ -187,12 +187,12 @@ impl State {
     fn pass(&mut self, wall: u64, uptime: Duration, slower: u32) {
         let passed = uptime.saturating_sub(self.at);
         let is_ahead = self.log_time.saturating_add(ntp64(passed)) > wall;
-        let goes_on = match is_ahead {
+        let advance_by = match is_ahead {
             true if planted(Bug::StandingLogTime) => Duration::ZERO,
             true => passed - passed / slower,
             false => passed,
         };
-        self.log_time = self.log_time.saturating_add(ntp64(goes_on));
+        self.log_time = self.log_time.saturating_add(ntp64(advance_by));
         self.at = self.at.max(uptime);
     }
 
@@ -294,9 +294,9 @@ mod tests {
     #[test]
     fn a_wall_clock_steps_when_it_does_not_go_on_with_time() {
         let mut steps = WallSteps::default();
-        assert_eq!(steps.look(NOW, up(0)), 0);
-        assert_eq!(steps.look(NOW + 9 * SECOND, up(9)), 0, "also after the machine was suspended");
-        assert_eq!(steps.look(NOW + HOUR + 10 * SECOND, up(10)), 3_600_000);
-        assert_eq!(steps.look(NOW + 11 * SECOND, up(11)), -3_600_000);
+        assert_eq!(steps.observe(NOW, up(0)), 0);
+        assert_eq!(steps.observe(NOW + 9 * SECOND, up(9)), 0, "also after the machine was suspended");
+        assert_eq!(steps.observe(NOW + HOUR + 10 * SECOND, up(10)), 3_600_000);
+        assert_eq!(steps.observe(NOW + 11 * SECOND, up(11)), -3_600_000);
     }
 }

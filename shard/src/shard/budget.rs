@@ -154,7 +154,7 @@ pub(crate) struct StreamPermit {
 
 impl StreamPermit {
     /// Marks the list as slow, which allows another list to start.
-    pub(crate) fn let_another_begin(&mut self) {
+    pub(crate) fn mark_slow(&mut self) {
         self.working = None;
     }
 }
@@ -209,9 +209,9 @@ mod tests {
         let mut permits: Vec<_> =
             (0..STREAMS).map(|_| budget.stream_permit().now_or_never().unwrap()).collect();
         assert!(budget.stream_permit().now_or_never().is_none());
-        permits[0].let_another_begin();
+        permits[0].mark_slow();
         while let Some(mut permit) = budget.stream_permit().now_or_never() {
-            permit.let_another_begin();
+            permit.mark_slow();
             permits.push(permit);
         }
         assert_eq!(permits.len(), OPEN_STREAMS);

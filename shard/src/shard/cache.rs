@@ -47,8 +47,8 @@ impl<R: Runtime> RequestHandler<R> {
             if self.stop.is_cancelled() || R::Instant::now() > deadline {
                 break;
             }
-            let is_asked = cache.window.is_none_or(|window| window.contains(change.time));
-            if is_asked && cache.selection.contains(&change.key) {
+            let is_selected = cache.window.is_none_or(|window| window.contains(change.time));
+            if is_selected && cache.selection.contains(&change.key) {
                 if replies.send(Ok(self.encoder.event(change))).is_err() {
                     break; // the caller is gone
                 }
@@ -79,8 +79,8 @@ impl<R: Runtime> RequestHandler<R> {
             if is_over() || (one_key && newest.len() as u64 >= max) {
                 break;
             }
-            let is_asked = cache.window.is_none_or(|window| window.contains(change.time));
-            if is_asked && cache.selection.contains(&change.key) {
+            let is_selected = cache.window.is_none_or(|window| window.contains(change.time));
+            if is_selected && cache.selection.contains(&change.key) {
                 let count = met.entry(xxh3_128(&value_key(&change.key))).or_default();
                 if *count < max {
                     *count += 1;

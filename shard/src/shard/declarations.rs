@@ -57,7 +57,7 @@ pub(super) struct KeyDeclarations {
 impl KeyDeclarations {
     /// Runs until `stop` is cancelled or the replica stops. All keys are undeclared on return.
     pub(super) async fn run<R: Runtime>(self, stop: CancellationToken) {
-        let patience = self.election_timeout * 2;
+        let refusal_delay = self.election_timeout * 2;
         let mut status = self.state.status();
         let (mut near, mut answering, mut serving) = (Declared::new(), Declared::new(), Declared::new());
         let mut leaderless_since: Option<R::Instant> = None;
@@ -71,7 +71,7 @@ impl KeyDeclarations {
                 leaderless_since = None;
             }
             let waited = leaderless_since.map(|since| since.elapsed());
-            let is_overdue = waited >= Some(patience);
+            let is_overdue = waited >= Some(refusal_delay);
             may_refuse = may_refuse
                 || role != Role::Leaderless
                 || (is_overdue && self.budget.admits_refuser(R::uptime()));
@@ -111,7 +111,7 @@ impl KeyDeclarations {
             let retry_after = if failed || (is_overdue && !may_refuse) {
                 Some(self.election_timeout)
             } else {
-                waited.and_then(|waited| patience.checked_sub(waited)).filter(|left| !left.is_zero())
+                waited.and_then(|waited| refusal_delay.checked_sub(waited)).filter(|left| !left.is_zero())
             };
             let changed = async {
                 match retry_after {

@@ -96,7 +96,7 @@ impl<R: Runtime> RequestHandler<R> {
                     drop(reservation);
                 }));
                 if R::timeout(SLOW_LIST, &mut streamed).await.is_err() {
-                    permit.let_another_begin();
+                    permit.mark_slow();
                     streamed.await;
                 }
                 Finished::default()

@@ -72,8 +72,8 @@ impl<R: Runtime> RequestHandler<R> {
         }
         let events = changes.map(|change| {
             let change = change?;
-            let is_asked = replay.selection.contains(&change.key);
-            Ok(((change.revision, 1), is_asked.then(|| self.encoder.event(change))))
+            let is_selected = replay.selection.contains(&change.key);
+            Ok(((change.revision, 1), is_selected.then(|| self.encoder.event(change))))
         });
         std::thread::scope(|scope| {
             let events = ReadAhead::new(scope, events, read_ahead::reply_bytes);

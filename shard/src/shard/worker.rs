@@ -27,7 +27,7 @@ const BARRIERS: usize = 4;
 pub(super) struct Worker<R: Runtime> {
     handler: Arc<RequestHandler<R>>,
     queue: mpsc::Receiver<QueuedRequest>,
-    under_way: FuturesUnordered<Task>,
+    in_flight: FuturesUnordered<Task>,
     /// Linearizable reads waiting for a barrier to start.
     waiting: Vec<AdmittedRead<R>>,
     barriers: usize,
@@ -35,8 +35,8 @@ pub(super) struct Worker<R: Runtime> {
 
 impl<R: Runtime> Worker<R> {
     pub(super) fn new(handler: Arc<RequestHandler<R>>, queue: mpsc::Receiver<QueuedRequest>) -> Self {
-        let under_way = FuturesUnordered::new();
-        Worker { handler, queue, under_way, waiting: Vec::new(), barriers: 0 }
+        let in_flight = FuturesUnordered::new();
+        Worker { handler, queue, in_flight, waiting: Vec::new(), barriers: 0 }
     }
 
     /// Runs until the intake is dropped and all accepted requests are complete, or until `abort` is
@@ -48,16 +48,16 @@ impl<R: Runtime> Worker<R> {
     async fn drive(mut self) {
         let mut drained = Vec::new();
         let mut open = true;
-        while open || !self.under_way.is_empty() {
-            if self.under_way.is_empty() {
+        while open || !self.in_flight.is_empty() {
+            if self.in_flight.is_empty() {
                 open = self.queue.recv_many(&mut drained, DRAIN).await > 0;
             } else if open {
-                match R::select2(self.under_way.next(), self.queue.recv_many(&mut drained, DRAIN)).await {
+                match R::select2(self.in_flight.next(), self.queue.recv_many(&mut drained, DRAIN)).await {
                     Select2::First(finished) => self.finish(finished.unwrap_or_default()),
                     Select2::Second(taken) => open = taken > 0,
                 }
             } else {
-                let finished = self.under_way.next().await;
+                let finished = self.in_flight.next().await;
                 self.finish(finished.unwrap_or_default());
             }
             // Include requests that arrived in the meantime, so that they share the barrier.
@@ -76,22 +76,22 @@ impl<R: Runtime> Worker<R> {
                 Admitted::Nothing => {}
                 Admitted::Read(read) if read.linearizable => self.waiting.push(read),
                 Admitted::Read(read) => local.push(read),
-                Admitted::Task(task) => self.under_way.push(task),
+                Admitted::Task(task) => self.in_flight.push(task),
             }
         }
         if !local.is_empty() {
             let horizon = super::horizon::local(&*self.handler.state, &self.handler.deadlines);
-            self.under_way.extend(self.handler.clone().serve(local, horizon));
+            self.in_flight.extend(self.handler.clone().serve(local, horizon));
         }
         if !self.waiting.is_empty() && self.barriers < BARRIERS {
             self.barriers += 1;
             let reads = std::mem::take(&mut self.waiting);
-            self.under_way.push(Box::pin(self.handler.clone().after_barrier(reads)));
+            self.in_flight.push(Box::pin(self.handler.clone().after_barrier(reads)));
         }
     }
 
     fn finish(&mut self, finished: Finished) {
         self.barriers -= usize::from(finished.barrier);
-        self.under_way.extend(finished.next);
+        self.in_flight.extend(finished.next);
     }
 }

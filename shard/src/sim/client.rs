@@ -13,7 +13,7 @@ use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
 use super::history::{Action, Answer, Operation, Wanted, text_of};
-use super::replica::{SERVER_PATIENCE, partition};
+use super::replica::{SERVER_TIMEOUT, partition};
 use super::runtime::SimulatedRuntime;
 use super::world;
 use crate::cluster::Replication;
@@ -25,7 +25,7 @@ use crate::state::{Command, Condition, Operation as Change};
 /// Timeout of one attempt. It is longer than the server's timeout.
 const ATTEMPT: Duration = Duration::from_millis(1_100);
 /// How long an operation is retried.
-const PATIENCE: Duration = Duration::from_secs(6);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A client of one group.
 pub(crate) struct Client {
@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Puts a key that expires.
-    async fn put_for(&mut self, ttl: Duration, patience: Duration) -> Answer {
+    async fn put_for(&mut self, ttl: Duration, retry_timeout: Duration) -> Answer {
         self.count += 1;
         let (rid, began) = (format!("rid-{}-{}", self.number, self.count), world::now());
         let value = Value { payload: Bytes::from(rid.clone()), ..Value::default() };
@@ -132,7 +132,7 @@ impl Client {
             let call = self.command(&self.lasting(), change.clone(), &rid);
             match self.ask(call).await.1 {
                 Attempt::Decided(answer, _) => return answer,
-                _ if world::now() >= began + patience => return Answer::Refused,
+                _ if world::now() >= began + retry_timeout => return Answer::Refused,
                 _ => SimulatedRuntime::sleep(Duration::from_millis(100)).await,
             }
         }
@@ -147,8 +147,8 @@ impl Client {
     }
 
     /// Checks that a key expires on time after the cluster has healed.
-    pub(crate) async fn look_at_ttl(&mut self) {
-        let written = self.put_for(Duration::from_secs(1), PATIENCE).await;
+    pub(crate) async fn check_ttl(&mut self) {
+        let written = self.put_for(Duration::from_secs(1), RETRY_TIMEOUT).await;
         SimulatedRuntime::sleep(Duration::from_secs(5)).await;
         let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };
         let object = self.lasting().object.to_string();
@@ -156,7 +156,7 @@ impl Client {
         let read = loop {
             match self.ask(self.call(&object, &Action::Read, "", consistency)).await.1 {
                 Attempt::Decided(answer, _) => break answer,
-                _ if world::now() >= began + PATIENCE => break Answer::Unknown,
+                _ if world::now() >= began + RETRY_TIMEOUT => break Answer::Unknown,
                 _ => SimulatedRuntime::sleep(Duration::from_millis(100)).await,
             }
         };
@@ -208,7 +208,7 @@ impl Client {
                 Attempt::NotNow => {}
                 Attempt::Unsure | Attempt::Silence => unsure = true,
             }
-            if world::now() > began + PATIENCE {
+            if world::now() > began + RETRY_TIMEOUT {
                 break (if unsure { Answer::Unknown } else { Answer::Refused }, 0);
             }
             SimulatedRuntime::sleep(Duration::from_millis(world::between(5, 150))).await;
@@ -284,7 +284,7 @@ impl Client {
             Action::Read => {
                 let key = self.keys.object(Plane::Data, collection, partition, &key);
                 let mut call = Call::new(key, ATTEMPT);
-                let (consistency, timeout) = (Some(consistency), Some(SERVER_PATIENCE));
+                let (consistency, timeout) = (Some(consistency), Some(SERVER_TIMEOUT));
                 call.parameters =
                     ReadParameters { consistency, timeout, ..ReadParameters::default() }.encode();
                 return call;
@@ -308,7 +308,7 @@ impl Client {
     fn command(&self, key: &ObjectKey, change: Change, rid: &str) -> Call {
         let (collection, partition) = (&self.cluster.around.collection, partition(self.group));
         let command = Command { rid: Some(Bytes::copy_from_slice(rid.as_bytes())), operation: change };
-        let encoded = encode_command(&command, Some(SERVER_PATIENCE));
+        let encoded = encode_command(&command, Some(SERVER_TIMEOUT));
         let mut call = Call::new(self.keys.object(Plane::Command, collection, partition, key), ATTEMPT);
         call.parameters = encoded.parameters;
         call.payload = encoded.body.payload;

@@ -20,7 +20,7 @@ use crate::planted::{Bug, planted};
 use crate::replication::Role;
 
 /// Interval at which the cluster is polled.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Delay before a failed process restarts.
 const RESTART_AFTER: Duration = Duration::from_millis(300);
 
@@ -77,7 +77,7 @@ impl Cluster {
             let running = loop {
                 match self.running(Spot { node: 1, group }) {
                     Some(running) => break running,
-                    None => SimulatedRuntime::sleep(LOOK).await,
+                    None => SimulatedRuntime::sleep(POLL_INTERVAL).await,
                 }
             };
             let Some(raft) = running.raft() else { continue };
@@ -87,7 +87,7 @@ impl Cluster {
             }
         }
         let this = self.clone();
-        life::spawn(None, Box::pin(async move { this.look_after().await }));
+        life::spawn(None, Box::pin(async move { this.supervise().await }));
     }
 
     pub(crate) fn running(&self, at: Spot) -> Option<Running> {
@@ -120,11 +120,11 @@ impl Cluster {
     }
 
     /// Restarts failed nodes and records the serving replicas until the simulation ends.
-    async fn look_after(self: Arc<Self>) {
+    async fn supervise(self: Arc<Self>) {
         let mut rounds = 0_u64;
         let mut disks = DiskWatch::default();
         loop {
-            SimulatedRuntime::sleep(LOOK).await;
+            SimulatedRuntime::sleep(POLL_INTERVAL).await;
             rounds += 1;
             let mut state = self.lock();
             if state.over {

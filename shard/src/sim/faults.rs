@@ -40,7 +40,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>, until: Duration) {
 }
 
 /// Spawns a background task, which must undo its fault before the fault phase ends.
-fn beside(task: impl Future<Output = ()> + Send + 'static) {
+fn spawn_background(task: impl Future<Output = ()> + Send + 'static) {
     life::spawn(None, Box::pin(task));
 }
 
@@ -80,11 +80,11 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
         Kind::HeldAnswers => lease_faults::hold_answers(cluster, until).await,
         Kind::MixedTiming => lease_faults::mix_timing(cluster, until).await,
         Kind::Suspend => lease_faults::suspend(cluster, until).await,
-        Kind::RestoredVolume => beside(restore::restore_volume(cluster.clone(), node, until)),
+        Kind::RestoredVolume => spawn_background(restore::restore_volume(cluster.clone(), node, until)),
         Kind::Rebuild => {
             if let Some((old, new)) = cluster.begin_rebuild(node) {
                 cluster.fired(kind);
-                beside(rebuild(cluster.clone(), node, old, new));
+                spawn_background(rebuild(cluster.clone(), node, old, new));
             }
         }
     }
@@ -127,10 +127,10 @@ fn cut_off_leader(cluster: &Arc<Cluster>, until: Duration) {
         .into_iter()
         .filter(|way| !first.contains(way))
         .collect();
-    let (cluster, under_way, campaign, gone) =
+    let (cluster, settle_time, campaign, gone) =
         (cluster.clone(), ms(1_050, 1_200), ms(900, 1_500), ms(300, 1_000));
-    beside(async move {
-        wait_at_most(under_way, until).await;
+    spawn_background(async move {
+        wait_at_most(settle_time, until).await;
         first.iter().for_each(|(from, to)| cluster.block(*from, *to));
         wait_at_most(campaign, until).await;
         rest.iter().for_each(|(from, to)| cluster.block(*from, *to));
@@ -177,7 +177,7 @@ fn idle(cluster: &Arc<Cluster>, until: Duration) {
         return;
     }
     let cluster = cluster.clone();
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(ms(300, 3_000), until).await;
         if cluster.all_running().iter().any(|(_, running)| running.hibernates()) {
             cluster.fired(Kind::Idle);
@@ -194,7 +194,7 @@ fn clock_set(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     nodes.iter().for_each(|node| cluster.set_clock(*node, offset));
     cluster.fired(Kind::ClockSet);
     let (cluster, span) = (cluster.clone(), ms(50, 3_000));
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(span, until).await;
         nodes.iter().for_each(|node| cluster.set_clock(*node, 0));
     });
@@ -211,7 +211,7 @@ fn slow_disk(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     }
     cluster.fired(Kind::SlowDisk);
     let (cluster, span) = (cluster.clone(), ms(50, 2_000));
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(span, until).await;
         // `None` if the process has exited; the next process starts with a disk of normal speed.
         let _ = set(&cluster, 0);
@@ -222,7 +222,7 @@ fn snapshot(cluster: &Arc<Cluster>, node: u64) {
     let group = world::between(1, cluster.around.plan.shards);
     let Some(running) = cluster.running(Spot { node, group }) else { return };
     let cluster = cluster.clone();
-    beside(async move {
+    spawn_background(async move {
         let Some(raft) = running.raft() else { return };
         if running.in_process(raft.snapshot()).await.is_ok() {
             cluster.fired(Kind::Snapshot);
@@ -270,7 +270,7 @@ fn block(cluster: &Arc<Cluster>, kind: Kind, ways: Vec<(u64, u64)>, until: Durat
     ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
     cluster.fired(kind);
     let (cluster, span) = (cluster.clone(), ms(50, 4_000));
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(span, until).await;
         cluster.unblock(&ways);
     });
@@ -302,7 +302,7 @@ fn pause(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     let ways = ways(cluster, |from, to| from == node || to == node);
     ways.iter().for_each(|(from, to)| cluster.block(*from, *to));
     let (cluster, span) = (cluster.clone(), ms(50, 3_000));
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(span, until).await;
         cluster.unblock(&ways);
         life.thaw();
@@ -316,7 +316,7 @@ fn disk_full(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     }
     cluster.fired(Kind::DiskFull);
     let (cluster, span) = (cluster.clone(), ms(200, 3_000));
-    beside(async move {
+    spawn_background(async move {
         wait_at_most(span, until).await;
         cluster.make_room(node);
     });

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 use super::history::{Action, Answer, Operation, Wanted};
 
 /// Maximum number of search steps.
-const MOST_STEPS: u64 = 3_000_000;
+const MAX_STEPS: u64 = 3_000_000;
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,7 +94,7 @@ impl<'a> Search<'a> {
                 return Verdict::Linearizable;
             }
             self.steps += 1;
-            if self.steps > MOST_STEPS {
+            if self.steps > MAX_STEPS {
                 return Verdict::Undecided;
             }
             match self.next(&object, from) {

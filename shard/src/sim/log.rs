@@ -38,7 +38,7 @@ fn stored(entry: &LogEntry) -> (u64, Stored) {
 
 impl WatchedLog {
     /// Reports the contents of the log at startup.
-    pub(crate) fn tell_start(&self, replica: u64) -> Result<()> {
+    pub(crate) fn report_start(&self, replica: u64) -> Result<()> {
         let state = self.inner.state();
         let mut entries = BTreeMap::new();
         let (mut from, end) =

@@ -141,8 +141,8 @@ impl Oracle {
         std::mem::take(&mut self.lock().trace).into()
     }
 
-    pub(crate) fn with_facts<T>(&self, look: impl FnOnce(&Facts) -> T) -> T {
-        look(&self.lock().facts)
+    pub(crate) fn with_facts<T>(&self, inspect: impl FnOnce(&Facts) -> T) -> T {
+        inspect(&self.lock().facts)
     }
 }
 

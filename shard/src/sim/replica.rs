@@ -33,7 +33,7 @@ pub(crate) type Factory = ShardFactory<SimulatedRuntime>;
 
 /// Server-side request timeout. It is shorter than the client's, so no reply means that no replica is
 /// serving.
-pub(crate) const SERVER_PATIENCE: Duration = Duration::from_millis(900);
+pub(crate) const SERVER_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Returns the write options of a simulated replica without a log.
 pub(crate) fn write_options() -> WriteOptions {
@@ -121,7 +121,7 @@ impl Starting {
         let watched =
             WatchedLog { at, inner, wake, oracle: around.oracle.clone(), snapshots: snapshots.clone() };
         match kind {
-            Replication::Raft => watched.tell_start(replica)?,
+            Replication::Raft => watched.report_start(replica)?,
             _ => around.oracle.see(at, Seen::Opened),
         }
         let events = EventManager::new(true);
@@ -164,7 +164,7 @@ impl Starting {
             partitions: u32::try_from(around.plan.shards)
                 .map_err(|error| Error::Invalid(error.to_string()))?,
             incarnation: *b"the-incarnation!",
-            limits: watch::Sender::new(Limits { timeout: SERVER_PATIENCE, ..Limits::default() }).subscribe(),
+            limits: watch::Sender::new(Limits { timeout: SERVER_TIMEOUT, ..Limits::default() }).subscribe(),
             budget,
             election_timeout: around.plan.raft.election_max,
             state: opened.state.clone(),

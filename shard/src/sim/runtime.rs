@@ -21,7 +21,7 @@ use super::world;
 use crate::runtime::{Runtime, ntp64};
 
 /// Start time of every simulation: 2026-01-01, in seconds since the Unix epoch.
-const BEGINNING: u64 = 1_767_225_600;
+const START_UNIX_SECS: u64 = 1_767_225_600;
 const MILLION: u64 = 1_000_000;
 /// Offset of the clocks, so that a timeout can be subtracted from an early instant.
 const DAY: Duration = Duration::from_secs(86_400);
@@ -48,7 +48,7 @@ fn scaled(duration: Duration, by: u64, of: u64) -> Duration {
 }
 
 /// Converts a span on the clock of the current process to true time, rounding up.
-fn truly(span: Duration) -> Duration {
+fn true_duration(span: Duration) -> Duration {
     match rate() {
         MILLION => span,
         rate => scaled(span, MILLION, rate) + Duration::from_nanos(1),
@@ -142,7 +142,7 @@ impl AsyncRuntime for SimulatedRuntime {
     }
 
     fn sleep(duration: Duration) -> SimSleep {
-        SimRuntime::sleep(truly(duration))
+        SimRuntime::sleep(true_duration(duration))
     }
 
     fn sleep_until(deadline: LifeInstant) -> SimSleep {
@@ -150,7 +150,7 @@ impl AsyncRuntime for SimulatedRuntime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> SimTimeout<F> {
-        SimRuntime::timeout(truly(duration), future)
+        SimRuntime::timeout(true_duration(duration), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
@@ -196,7 +196,7 @@ impl AsyncRuntime for SimulatedRuntime {
 impl Runtime for SimulatedRuntime {
     fn wall_clock() -> u64 {
         let offset = Life::current().map_or(0, |life| life.wall_offset());
-        let since = scaled(world::now(), rate(), MILLION) + Duration::from_secs(BEGINNING);
+        let since = scaled(world::now(), rate(), MILLION) + Duration::from_secs(START_UNIX_SECS);
         let distance = Duration::from_nanos(offset.unsigned_abs());
         ntp64(if offset < 0 { since.saturating_sub(distance) } else { since + distance })
     }

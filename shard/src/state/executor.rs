@@ -50,7 +50,7 @@ impl Executor<'_, '_> {
             outcome = Outcome::Refused(Refusal::Quota(exceeded));
         }
         if matches!(outcome, Outcome::Refused(_)) {
-            self.overlay.take_back();
+            self.overlay.roll_back();
             self.changes.truncate(changes);
             *self.counters = before;
         } else {

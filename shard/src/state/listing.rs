@@ -189,12 +189,12 @@ impl<'a> Listing<'a> {
     fn step(&mut self) -> Option<Result<(ObjectKey, Record)>> {
         loop {
             if let Some((key, record)) = self.own.take()
-                && let Some(found) = self.look_at_value(key, &record).transpose()
+                && let Some(found) = self.inspect_value(key, &record).transpose()
             {
                 return Some(found);
             }
             let found = match self.rows.next() {
-                Some(Ok((key, row))) => self.look(&key, &row),
+                Some(Ok((key, row))) => self.inspect_row(&key, &row),
                 Some(Err(error)) => Err(error.into()),
                 None => {
                     self.rows = Box::new(std::iter::empty());
@@ -207,7 +207,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    fn look(&mut self, key: &Bytes, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
+    fn inspect_row(&mut self, key: &Bytes, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
         match layout::parse_row(key)? {
             Row::Head(object) => {
                 let before = self.valueless.take();
@@ -219,11 +219,11 @@ impl<'a> Listing<'a> {
                 self.enter(object, row.head)?;
                 Ok(before)
             }
-            Row::Key(key) => self.look_at_value(key, row),
+            Row::Key(key) => self.inspect_value(key, row),
         }
     }
 
-    fn look_at_value(&mut self, key: ObjectKey, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
+    fn inspect_value(&mut self, key: ObjectKey, row: &Bytes) -> Result<Option<(ObjectKey, Record)>> {
         let Some(head) = self.head_of(&key.object)? else { return Ok(None) };
         let passed = self.after.as_ref().is_some_and(|after| key <= *after);
         let is_selected = !passed && self.selection.contains(&key);

@@ -199,7 +199,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Rolls back the changes made since `begin`.
-    pub(crate) fn take_back(&mut self) {
+    pub(crate) fn roll_back(&mut self) {
         let Some(undos) = self.undo.take() else { return };
         self.derived.operations.truncate(undos.derived);
         for undo in undos.rows.into_iter().rev() {

@@ -184,7 +184,7 @@ impl ObjectTable {
     fn apply_until(
         &mut self,
         inputs: &mut VecDeque<(Position, Input)>,
-        most_changes: usize,
+        max_changes: usize,
         durability: Durability,
     ) -> Result<Applied> {
         let view = self.storage.view();
@@ -203,7 +203,7 @@ impl ObjectTable {
             &mut requests,
             &mut history,
             inputs,
-            most_changes,
+            max_changes,
         )?;
         let (mut batch, recent) = overlay.into_batch()?;
         requests.end_call();
@@ -229,11 +229,11 @@ fn run(
     requests: &mut Requests,
     history: &mut History,
     inputs: &mut VecDeque<(Position, Input)>,
-    most_changes: usize,
+    max_changes: usize,
 ) -> Result<(Option<Bytes>, Applied)> {
     let mut membership = None;
     let mut applied = Applied::default();
-    while applied.changes.len() < most_changes
+    while applied.changes.len() < max_changes
         && let Some((position, input)) = inputs.pop_front()
     {
         if counters.applied.is_some_and(|last| position.index <= last.index) {

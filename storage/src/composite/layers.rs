@@ -82,7 +82,7 @@ impl Layers {
     }
 
     /// Like [`Layers::read`], but repairs a single corrupt byte and rewrites the file. Used at startup.
-    fn read_or_mend(disk: &dyn Disk, dir: &Path) -> Result<Option<Layers>> {
+    fn read_or_repair(disk: &dyn Disk, dir: &Path) -> Result<Option<Layers>> {
         let path = dir.join(Self::FILE);
         let Some(mut bytes) = Self::content(disk, &path)? else { return Ok(None) };
         match Self::decode(&path, &bytes) {
@@ -140,7 +140,7 @@ impl Layers {
     /// [`Error::Options`], with advice, if other backends wrote the directory; otherwise see [`Layers::read`]
     /// and [`Layers::write`].
     pub(super) fn agree(self, disk: &dyn Disk, dir: &Path) -> Result<()> {
-        let written = Layers::read_or_mend(disk, dir)?;
+        let written = Layers::read_or_repair(disk, dir)?;
         // A directory that predates this file was written by the original backends.
         let found = match written {
             Some(found) => found,

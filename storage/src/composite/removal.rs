@@ -18,7 +18,7 @@ pub(super) fn marked(dir: &Path) -> PathBuf {
 }
 
 /// Finishes removals that a previous run started.
-pub(super) fn go_on(disk: &dyn Disk, dir: &Path, log: &dyn AppendOnlyLogStorage) -> Result<()> {
+pub(super) fn resume_pending(disk: &dyn Disk, dir: &Path, log: &dyn AppendOnlyLogStorage) -> Result<()> {
     for name in disk.list(&dir.join(SHARDS))? {
         let path = dir.join(SHARDS).join(&name);
         if path.extension().is_some_and(|extension| extension == MARK)

@@ -43,7 +43,7 @@ mod view;
 
 pub(crate) use dirs::sync_dir;
 pub use engine::FjallEngine;
-pub(crate) use examine::{Examined, examine, spoiled_pointers};
+pub(crate) use examine::{Examined, corrupt_pointers, examine};
 pub use store::FjallData;
 
 use std::path::Path;

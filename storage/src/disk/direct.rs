@@ -37,7 +37,7 @@ impl DirectFile {
         }
     }
 
-    fn takes(&self, bytes: &[u8], offset: u64) -> bool {
+    fn accepts_direct(&self, bytes: &[u8], offset: u64) -> bool {
         bytes.len().is_multiple_of(BLOCK)
             && offset.is_multiple_of(BLOCK as u64)
             && bytes.as_ptr().align_offset(ALIGNED) == 0
@@ -47,7 +47,7 @@ impl DirectFile {
 
 impl DiskFile for DirectFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        if self.takes(bytes, offset) {
+        if self.accepts_direct(bytes, offset) {
             match self.direct.write_all_at(bytes, offset) {
                 // The disk has larger blocks, or the file system does not support direct writes.
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => {

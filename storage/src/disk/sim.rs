@@ -150,7 +150,7 @@ impl Disk for SimDisk {
                 if !path.parent().is_some_and(|dir| state.dirs.contains(dir)) {
                     return Err(Error::NotFound { what: path.display().to_string() });
                 }
-                let half = state.strike("open", path)?;
+                let half = state.inject_fault("open", path)?;
                 let inode = state.next_inode;
                 state.next_inode += 1;
                 state.inodes.insert(inode, Inode::default());
@@ -170,7 +170,7 @@ impl Disk for SimDisk {
         let Some(inode) = state.names.get(from).copied() else {
             return Err(Error::NotFound { what: from.display().to_string() });
         };
-        let half = state.strike("rename", from)?;
+        let half = state.inject_fault("rename", from)?;
         let change = NameChange::Rename(from.to_owned(), to.to_owned(), inode);
         change.clone().apply(&mut state.names);
         state.name_changes.push(change);
@@ -182,7 +182,7 @@ impl Disk for SimDisk {
         if !state.names.contains_key(path) {
             return Ok(());
         }
-        let half = state.strike("remove", path)?;
+        let half = state.inject_fault("remove", path)?;
         let change = NameChange::Unlink(path.to_owned());
         change.clone().apply(&mut state.names);
         state.name_changes.push(change);
@@ -210,7 +210,7 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, dir: &Path) -> Result<()> {
         let mut state = self.state();
-        if state.strike("fsync directory", dir)? {
+        if state.inject_fault("fsync directory", dir)? {
             return Err(eio("fsync directory", dir));
         }
         let (now, later): (Vec<_>, Vec<_>) =

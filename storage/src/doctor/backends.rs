@@ -30,7 +30,7 @@ impl Backends {
             // The directory predates the list.
             Ok(None) => Ok(Backends { layers: Some(Layers::default()), listed: false }),
             Err(error) => {
-                let layers = shown(dir)?;
+                let layers = infer_layers(dir)?;
                 let remedy = match (&error, layers) {
                     (Error::Corrupt { .. }, Some(_)) => Remedy::WriteLayers,
                     _ => Remedy::ReplaceNode,
@@ -43,7 +43,7 @@ impl Backends {
 }
 
 /// Infers the backends from the files in a directory. Returns `None` if they are inconclusive.
-fn shown(dir: &Path) -> Result<Option<Layers>> {
+fn infer_layers(dir: &Path) -> Result<Option<Layers>> {
     let log_dir = dir.join(LOG);
     let has = |backend| files(backend, &log_dir).map(|files| !files.is_empty());
     let log = match (has(LogBackend::AppendLog)?, has(LogBackend::Fjall)?) {

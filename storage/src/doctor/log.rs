@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::backends::{Backends, files};
 use super::{Finding, Part, Remedy, Report, Severity};
 use crate::composite::{LogBackend, LogLayer};
-use crate::data::fjall::{journal, mirror, spoiled_pointers};
+use crate::data::fjall::{corrupt_pointers, journal, mirror};
 use crate::disk::RealDisk;
 use crate::log::append_log::{self, Examined};
 use crate::log::{AppendLog, AppendOnlyLogStorage, FjallLog, GroupId, fjall_log};
@@ -72,14 +72,14 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     }
     let damage = |error: &Error| Finding::damage(Part::Log, dir, error, Remedy::ReplaceNode);
     let database = dir.join(fjall_log::DATABASE);
-    let spoiled = spoiled_pointers(&database)?;
+    let spoiled = corrupt_pointers(&database)?;
     report.findings.extend(spoiled.iter().map(|error| Finding::blemish(Part::Log, dir, error)));
-    let looked = journal::inspect(&database).and_then(|_| match spoiled.is_empty() {
+    let inspected = journal::inspect(&database).and_then(|_| match spoiled.is_empty() {
         true => journal::check_versions(&database),
         // The copy is opened with repaired pointers.
         false => Ok(()),
     });
-    if let Err(error) = looked {
+    if let Err(error) = inspected {
         report.findings.push(damage(&error));
         return Ok(());
     }
@@ -92,12 +92,14 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     mirror::remove(copy)?;
     mirror::copy(dir, copy)?;
     match FjallLog::open(Arc::new(RealDisk), copy, LogLayer::default().fjall) {
-        Err(error) => report.findings.push(damage(&mirror::of_source(error, copy, dir))),
+        Err(error) => report.findings.push(damage(&mirror::with_source_paths(error, copy, dir))),
         Ok(log) => {
             let damaged = log.damaged();
             report.checked.groups = (log.groups().len() - damaged.len()) as u64;
-            let told = damaged.into_iter().map(|(group, error)| (group, mirror::of_source(error, copy, dir)));
-            note_damaged(dir, told.collect(), report);
+            let translated = damaged
+                .into_iter()
+                .map(|(group, error)| (group, mirror::with_source_paths(error, copy, dir)));
+            note_damaged(dir, translated.collect(), report);
         }
     }
     mirror::remove(copy)

@@ -86,29 +86,29 @@ pub(super) fn check_all(
             continue;
         }
         report.checked.replicas += 1;
-        let mut look = Look { replica: &replica, layers, report };
+        let mut replica_check = ReplicaCheck { replica: &replica, layers, report };
         if layers.data == DataBackend::Fjall {
-            look.data(&engine, &scratch.join("data"))?;
-            look.checkpoints()?;
+            replica_check.data(&engine, &scratch.join("data"))?;
+            replica_check.checkpoints()?;
         }
         if layers.snapshot == SnapshotBackend::CompressedFile {
-            look.snapshots()?;
+            replica_check.snapshots()?;
         }
         if backends.listed {
-            look.unnamed();
+            replica_check.unnamed();
         }
     }
     Ok(())
 }
 
 /// The check of one replica.
-struct Look<'a> {
+struct ReplicaCheck<'a> {
     replica: &'a Replica,
     layers: Layers,
     report: &'a mut Report,
 }
 
-impl Look<'_> {
+impl ReplicaCheck<'_> {
     fn push(&mut self, finding: Finding) {
         self.report.findings.push(finding.of(self.replica.group, Some(self.replica.replica)));
     }

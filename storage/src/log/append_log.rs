@@ -161,7 +161,7 @@ impl AppendLog {
         let segments = Segments::new(disk, dir.to_owned(), &options, used, spares)?;
         let (segment, offset) = match last {
             // Nothing was written after the close.
-            Some(last) if closed => (segments.go_on_in(&last)?, end.offset),
+            Some(last) if closed => (segments.reactivate(&last)?, end.offset),
             _ => {
                 match segments.prepare() {
                     // If the reserve is exhausted, start with a segment that fits the free space.

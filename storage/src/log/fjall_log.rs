@@ -95,7 +95,7 @@ impl FjallLog {
         if fresh && found.batch > 0 {
             return behind(0);
         }
-        journal::mend_pointers(&path)?;
+        journal::repair_pointers(&path)?;
         let database = Database::open(&path)?;
         let batch = database.batch()?;
         if batch < found.batch {

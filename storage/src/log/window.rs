@@ -13,7 +13,7 @@ use crate::{Error, Result};
 
 /// The location of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::log) enum Whereabouts<P> {
+pub(in crate::log) enum EntryLocation<P> {
     /// Queued by the append with this stamp; its bytes are in the cache.
     Queued(u32),
     /// Written at this location.
@@ -26,7 +26,7 @@ pub(in crate::log) struct EntryRef<P> {
     pub term: u64,
     pub kind: EntryKind,
     pub payload_bytes: u32,
-    pub at: Whereabouts<P>,
+    pub at: EntryLocation<P>,
 }
 
 /// The entries of a group; `P` is the location of a written entry.
@@ -131,7 +131,7 @@ impl<P: Copy + PartialEq> Window<P> {
         if self.entries.is_empty() {
             self.first = head.position.index;
         }
-        let at = Whereabouts::Queued(self.stamp);
+        let at = EntryLocation::Queued(self.stamp);
         self.entries.extend(entries.iter().map(|entry| EntryRef {
             term: entry.position.term,
             kind: entry.kind,
@@ -193,7 +193,7 @@ impl<P: Copy + PartialEq> Window<P> {
     /// Evicts written entries up to `upto` from the cache and returns the bytes freed.
     pub(in crate::log) fn evict(&mut self, upto: u64) -> u64 {
         let is_written =
-            |index: &u64| matches!(self.get(*index), Some(EntryRef { at: Whereabouts::At(_), .. }));
+            |index: &u64| matches!(self.get(*index), Some(EntryRef { at: EntryLocation::At(_), .. }));
         let written = (self.cached_from()..upto.saturating_add(1)).take_while(is_written).count();
         self.cache.drop_first(written)
     }
@@ -201,18 +201,18 @@ impl<P: Copy + PartialEq> Window<P> {
     /// Records the location of a written entry, unless it was truncated after being queued.
     pub(in crate::log) fn written(&mut self, index: u64, stamp: u32, at: P) {
         if let Some(entry) = self.get_mut(index)
-            && entry.at == Whereabouts::Queued(stamp)
+            && entry.at == EntryLocation::Queued(stamp)
         {
-            entry.at = Whereabouts::At(at);
+            entry.at = EntryLocation::At(at);
         }
     }
 
     /// Records the new location of a moved entry, unless it was dropped in the meantime.
     pub(in crate::log) fn moved(&mut self, index: u64, from: P, to: P) {
         if let Some(entry) = self.get_mut(index)
-            && entry.at == Whereabouts::At(from)
+            && entry.at == EntryLocation::At(from)
         {
-            entry.at = Whereabouts::At(to);
+            entry.at = EntryLocation::At(to);
         }
     }
 }

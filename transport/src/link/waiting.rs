@@ -15,7 +15,7 @@ use crate::{Error, Result};
 
 /// Number of progress checks per timeout. The peer gets the full timeout from the last check at which the
 /// request was still in transit, not just the time left over after sending.
-const LOOKS: u32 = 4;
+const PROGRESS_CHECKS: u32 = 4;
 
 /// A pending request; cancelled when dropped.
 #[derive(Debug)]
@@ -50,8 +50,8 @@ impl Waiting {
     /// makes progress.
     pub(super) async fn wait(mut self, timer: &dyn Timer, timeout: Duration) -> Result<Bytes> {
         let (mut last, mut idle) = (None, 0);
-        while idle < LOOKS {
-            match select(&mut self.answer, timer.sleep(timeout / LOOKS)).await {
+        while idle < PROGRESS_CHECKS {
+            match select(&mut self.answer, timer.sleep(timeout / PROGRESS_CHECKS)).await {
                 Either::Left((answer, _)) => return answer.unwrap_or(Err(Error::Unreachable(self.to.0))),
                 Either::Right(((), _)) => {
                     let progress = self.inner.progress(self.to, self.flow, self.correlation);

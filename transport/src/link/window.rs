@@ -27,7 +27,7 @@ pub(super) const FRAMES: usize = 4;
 
 /// Maximum bytes queued along the path, however fast the link was. If the link suddenly drops to the minimum
 /// rate, they delay heartbeats by 0.3 s, and no election starts within 0.4 s.
-const MOST_WAITING: f64 = 393_216.0;
+const MAX_QUEUED_BYTES: f64 = 393_216.0;
 
 /// Minimum time that a measured rate is remembered; the maximum is twice this. On a busy machine,
 /// acknowledgements are often late even though the link is as fast as before.
@@ -159,7 +159,7 @@ impl Window {
         // acknowledgement delay; otherwise a busy machine would send almost nothing over a fast link.
         let rate = rate.max(LEAST_RATE as f64);
         let waiting = rate * (WAIT.as_secs_f64() + self.late);
-        self.size = ((rate * shortest + waiting.min(MOST_WAITING)) as usize).max(LEAST_BYTES);
+        self.size = ((rate * shortest + waiting.min(MAX_QUEUED_BYTES)) as usize).max(LEAST_BYTES);
     }
 
     /// Estimates the link rate as the highest rate among recent acknowledgements.

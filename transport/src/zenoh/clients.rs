@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use zenoh_protocol::core::WhatAmI;
 
-use super::links::{self, AllOrNone};
+use super::links::{self, TransportGuard};
 use crate::{Error, Result};
 
 /// Interval between checks of the client connections.
-const LOOK: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The connection limits of a session.
 #[derive(Debug, Clone, Copy)]
@@ -32,12 +32,12 @@ pub(super) struct ClientWatch {
 impl ClientWatch {
     /// # Errors
     /// Fails if the thread cannot be spawned.
-    pub(super) fn start(links: Arc<AllOrNone>, room: ConnectionLimits, name: &str) -> Result<Self> {
+    pub(super) fn start(links: Arc<TransportGuard>, limits: ConnectionLimits, name: &str) -> Result<Self> {
         let (ends, ended) = channel::<Infallible>();
-        let mut looks = Looks { links, room, runtime: Handle::current(), full: false };
+        let mut monitor = ClientMonitor { links, limits, runtime: Handle::current(), full: false };
         let watch = move || {
-            while ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
-                looks.look();
+            while ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                monitor.check();
             }
         };
         std::thread::Builder::new()
@@ -48,16 +48,16 @@ impl ClientWatch {
     }
 }
 
-struct Looks {
-    links: Arc<AllOrNone>,
-    room: ConnectionLimits,
+struct ClientMonitor {
+    links: Arc<TransportGuard>,
+    limits: ConnectionLimits,
     runtime: Handle,
     /// Whether reaching the limit has been logged.
     full: bool,
 }
 
-impl Looks {
-    fn look(&mut self) {
+impl ClientMonitor {
+    fn check(&mut self) {
         let (mut client, mut taken, mut nodes) = (None, 0, 0);
         for (id, transport) in self.links.transports() {
             let Ok(peer) = transport.get_peer() else { continue };
@@ -67,7 +67,7 @@ impl Looks {
                 _ => nodes += 1,
             }
         }
-        let ConnectionLimits { sessions, nodes: wanted } = self.room;
+        let ConnectionLimits { sessions, nodes: wanted } = self.limits;
         if taken < sessions {
             self.full &= taken >= sessions * 9 / 10;
             return;

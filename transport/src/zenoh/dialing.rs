@@ -22,19 +22,19 @@ use tokio::time::MissedTickBehavior;
 use zenoh::internal::runtime::Runtime;
 use zenoh_link::{Link, Locator};
 
-use super::links::{AllOrNone, Opened, sibling};
+use super::links::{Opened, TransportGuard, sibling};
 use crate::endpoint;
 
 const ENDPOINTS: &str = "connect/endpoints";
 /// Interval between checks of whether the peers are connected.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks without a peer after which its endpoints are probed, and between further
 /// probes. Checks are counted instead of time, because this session may itself have been stalled.
-const PATIENCE: u32 = 3;
+const CHECKS_PER_PROBE: u32 = 3;
 /// Number of missed checks after which a peer that was never on the list is forgotten.
-const MOST_LOOKS: u32 = 3600;
+const MAX_MISSED_CHECKS: u32 = 3600;
 /// Timeout for probing an endpoint. A stalled peer does not respond, and is left to dial when it resumes.
-const ANSWER: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A peer that zenoh will not dial again.
 struct Unlisted {
@@ -51,11 +51,15 @@ struct Unlisted {
 }
 
 /// Tracks the transports of a session until it closes.
-pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opened>, links: Arc<AllOrNone>) {
+pub(super) async fn follow(
+    runtime: Runtime,
+    mut opened: UnboundedReceiver<Opened>,
+    links: Arc<TransportGuard>,
+) {
     let own = u128::from_le_bytes(runtime.zid().to_le_bytes());
     let mut unlisted = HashMap::<u128, Unlisted>::new();
-    let mut look = tokio::time::interval(LOOK_INTERVAL);
-    look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut check = tokio::time::interval(CHECK_INTERVAL);
+    check.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             opened = opened.recv() => {
@@ -75,16 +79,20 @@ pub(super) async fn follow(runtime: Runtime, mut opened: UnboundedReceiver<Opene
                     links.end_with(peer).await;
                 }
             }
-            _ = look.tick(), if !unlisted.is_empty() => {
-                let due = look_for(&links, own, &mut unlisted);
-                unlisted.extend(ask_for(&runtime, &links, due).await);
+            _ = check.tick(), if !unlisted.is_empty() => {
+                let due = take_due_peers(&links, own, &mut unlisted);
+                unlisted.extend(probe_peers(&runtime, &links, due).await);
             }
         }
     }
 }
 
 /// Removes and returns the peers that have been absent long enough to be probed.
-fn look_for(links: &AllOrNone, own: u128, unlisted: &mut HashMap<u128, Unlisted>) -> Vec<(u128, Unlisted)> {
+fn take_due_peers(
+    links: &TransportGuard,
+    own: u128,
+    unlisted: &mut HashMap<u128, Unlisted>,
+) -> Vec<(u128, Unlisted)> {
     for (peer, found) in unlisted.iter_mut() {
         found.is_node |= links.leader_has(*peer) == Some(true);
         if links.is_connected(*peer) {
@@ -94,24 +102,24 @@ fn look_for(links: &AllOrNone, own: u128, unlisted: &mut HashMap<u128, Unlisted>
         }
     }
     unlisted.retain(|_, found| {
-        found.was_listed || found.missed == 0 || found.is_node && found.missed < MOST_LOOKS
+        found.was_listed || found.missed == 0 || found.is_node && found.missed < MAX_MISSED_CHECKS
     });
     let is_due = |peer: &u128, found: &mut Unlisted| {
         // Both sides may be about to dial, so one of them waits longer.
-        let patience = if own < *peer { 2 * PATIENCE } else { PATIENCE };
-        found.missed > 0 && found.missed.is_multiple_of(patience)
+        let checks_per_probe = if own < *peer { 2 * CHECKS_PER_PROBE } else { CHECKS_PER_PROBE };
+        found.missed > 0 && found.missed.is_multiple_of(checks_per_probe)
     };
     unlisted.extract_if(is_due).collect()
 }
 
 /// Dials the peers that are responsive but do not dial, and returns the others.
-async fn ask_for(
+async fn probe_peers(
     runtime: &Runtime,
-    links: &AllOrNone,
+    links: &TransportGuard,
     absent: Vec<(u128, Unlisted)>,
 ) -> Vec<(u128, Unlisted)> {
     let asked = absent.into_iter().map(async |(peer, found)| {
-        let answered = who_listens(runtime, &found.endpoints).await;
+        let answered = probe_endpoints(runtime, &found.endpoints).await;
         (answered, peer, found)
     });
     let mut left = Vec::new();
@@ -131,7 +139,7 @@ async fn ask_for(
 }
 
 /// Returns the id of the session that responds at one of the endpoints.
-async fn who_listens(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
+async fn probe_endpoints(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
     let mut config = zenoh::Config::from((**runtime.config().lock()).clone());
     // With this session's id, the probe would join this session's transports.
     let id = format!("{:x}", uuid::Uuid::new_v4().as_u128() | 1 << 127);
@@ -147,7 +155,7 @@ async fn who_listens(runtime: &Runtime, endpoints: &[String]) -> Option<u128> {
     ] {
         config.insert_json5(key, &value.to_string()).expect("the values are valid for these keys");
     }
-    let session = tokio::time::timeout(ANSWER, zenoh::open(config)).await.ok()?.ok()?;
+    let session = tokio::time::timeout(PROBE_TIMEOUT, zenoh::open(config)).await.ok()?.ok()?;
     let info = session.info();
     let found = info.peers_zid().await.chain(info.routers_zid().await).next();
     // The session ends even if closing fails.

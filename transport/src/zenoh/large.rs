@@ -38,13 +38,13 @@ pub(super) struct Turn<'a> {
     _sending: MutexGuard<'a, ()>,
     /// Disconnects when the last link has taken the sample.
     taken: Receiver<Infallible>,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Turn<'_> {
     /// Waits, after the sample is sent, until all links have taken it or the timeout expires.
     pub(super) fn end(self) {
-        let _ = self.taken.recv_timeout(self.patience);
+        let _ = self.taken.recv_timeout(self.timeout);
     }
 }
 
@@ -84,7 +84,7 @@ impl LargeSamples {
             let _ = taken.recv_timeout(PAUSE);
         }
         sample.payload = Some(Bytes::from_owner(Payload { bytes: payload, _sending: sending }));
-        Some(Turn { _sending: turn, taken, patience: time_for(size, USUAL_BITS_PER_SECOND) })
+        Some(Turn { _sending: turn, taken, timeout: time_for(size, USUAL_BITS_PER_SECOND) })
     }
 }
 

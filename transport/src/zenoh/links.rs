@@ -55,7 +55,7 @@ pub(super) struct Opened {
 
 /// Watches the links of every transport of a runtime.
 #[derive(Default)]
-pub(super) struct AllOrNone {
+pub(super) struct TransportGuard {
     last: Arc<Last>,
     succession: Arc<Succession>,
     /// Accepted names in peer certificates. If empty, any name is accepted.
@@ -66,10 +66,10 @@ pub(super) struct AllOrNone {
     /// the kind of remote session that it connects to.
     followers: Arc<Followers>,
     /// The guard of the leading session, with whose transports these close.
-    leader: OnceLock<(Follower, Weak<AllOrNone>)>,
+    leader: OnceLock<(Follower, Weak<TransportGuard>)>,
 }
 
-type Followers = Mutex<Vec<(Follower, Arc<AllOrNone>)>>;
+type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
 
 /// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
 /// bit, which identifies the session.
@@ -118,9 +118,9 @@ fn number(peer: &ZenohIdProto) -> u128 {
     u128::from_le_bytes(peer.to_le_bytes())
 }
 
-impl AllOrNone {
+impl TransportGuard {
     pub(super) fn new(opened: Option<UnboundedSender<Opened>>, certified: Vec<String>) -> Self {
-        AllOrNone { opened, certified: certified.into(), ..AllOrNone::default() }
+        TransportGuard { opened, certified: certified.into(), ..TransportGuard::default() }
     }
 
     /// See [`Succession::attach`].
@@ -141,7 +141,7 @@ impl AllOrNone {
 
     /// Makes `followers`, which connect to the `peers` sessions of other processes, drop any peer that this
     /// session loses. Replaces the previous followers for `peers`.
-    pub(super) fn lead(self: &Arc<Self>, followers: Arc<AllOrNone>, peers: Follower) {
+    pub(super) fn lead(self: &Arc<Self>, followers: Arc<TransportGuard>, peers: Follower) {
         followers.leader.get_or_init(|| (peers, Arc::downgrade(self)));
         let mut led = self.followers.lock().unpoisoned();
         led.retain(|(known, _)| *known != peers);
@@ -181,7 +181,7 @@ impl AllOrNone {
     }
 }
 
-impl TransportEventHandler for AllOrNone {
+impl TransportEventHandler for TransportGuard {
     fn new_unicast(
         &self,
         peer: TransportPeer,

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
 
-use super::error::{said, session_error};
-use super::links::AllOrNone;
+use super::error::{session_error, strip_source_locations};
+use super::links::TransportGuard;
 use crate::options::{Mode, SessionOptions};
 use crate::redact::without_private_keys;
 use crate::relay::{LOCAL_PROTOCOL, LocalSocket, Route, SocketDirectory, Tunnels, single_stream};
@@ -28,7 +28,7 @@ pub(super) struct Started {
 
 /// Like `zenoh::open`, with `links` as an event handler. A client tries its endpoints in order until its
 /// timeout expires or an endpoint refuses it.
-pub(super) async fn start(options: &SessionOptions, links: Arc<AllOrNone>) -> Result<Started> {
+pub(super) async fn start(options: &SessionOptions, links: Arc<TransportGuard>) -> Result<Started> {
     let tunnels = Tunnels::new(options)?;
     let (relayed, own): (Vec<_>, Vec<_>) =
         options.listen.iter().partition(|endpoint| Route::listened(options, endpoint).is_some());
@@ -105,7 +105,7 @@ fn unreachable(options: &SessionOptions, tunnels: &Tunnels, error: &zenoh::Error
     };
     let endpoints: Vec<String> = options.others().map(describe).collect();
     match endpoints.is_empty() {
-        true => Error::Session(said(error)),
+        true => Error::Session(strip_source_locations(error)),
         false => Error::Session(format!("Unable to connect to any of [{}].", endpoints.join(", "))),
     }
 }

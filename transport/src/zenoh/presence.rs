@@ -23,9 +23,9 @@ use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result};
 
 /// Interval at which a watch polls.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a poll. An incomplete result is discarded.
-const ANSWER: Duration = Duration::from_millis(800);
+const POLL_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Declares a watch that reports events as they arrive, plus any discrepancy that two consecutive polls
 /// confirm.
@@ -35,8 +35,8 @@ pub(super) fn watch(
     handler: LivenessHandler,
 ) -> Result<Box<dyn Declaration>> {
     let runtime = tokio::runtime::Handle::try_current().map_err(|error| Error::Session(error.to_string()))?;
-    let told = Arc::new(Told { handler, tokens: Mutex::default() });
-    let telling = told.clone();
+    let reporter = Arc::new(Reporter { handler, tokens: Mutex::default() });
+    let telling = reporter.clone();
     let subscriber = session
         .liveliness()
         .declare_subscriber(key.clone())
@@ -46,7 +46,7 @@ pub(super) fn watch(
         })
         .wait()
         .map_err(session_error)?;
-    let looking = runtime.spawn(look(session.clone(), key.clone(), told));
+    let looking = runtime.spawn(poll(session.clone(), key.clone(), reporter));
     Ok(Box::new(Watching { _subscriber: subscriber, _looking: AbortOnDropHandle::new(looking) }))
 }
 
@@ -63,13 +63,13 @@ impl fmt::Debug for Watching {
 
 impl Declaration for Watching {}
 
-async fn look(session: zenoh::Session, key: KeyExpr<'static>, told: Arc<Told>) {
-    let mut due = tokio::time::interval(LOOK);
+async fn poll(session: zenoh::Session, key: KeyExpr<'static>, reporter: Arc<Reporter>) {
+    let mut due = tokio::time::interval(POLL_INTERVAL);
     due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         due.tick().await;
         if let Some(found) = ask(&session, &key).await {
-            told.compare(&found);
+            reporter.compare(&found);
         }
     }
 }
@@ -77,7 +77,7 @@ async fn look(session: zenoh::Session, key: KeyExpr<'static>, told: Arc<Told>) {
 /// Returns the current tokens, or `None` if the result is incomplete.
 async fn ask(session: &zenoh::Session, key: &KeyExpr<'static>) -> Option<HashSet<OwnedKeyExpr>> {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-    let answered = session.liveliness().get(key.clone()).timeout(ANSWER).callback(move |reply| {
+    let answered = session.liveliness().get(key.clone()).timeout(POLL_TIMEOUT).callback(move |reply| {
         let token = reply.into_result().map(|sample| sample.key_expr().clone().into());
         // Fails only if the receiving future was dropped.
         let _ = sender.send(token.ok());
@@ -91,12 +91,12 @@ async fn ask(session: &zenoh::Session, key: &KeyExpr<'static>) -> Option<HashSet
 }
 
 /// The handler and the tokens reported to it.
-struct Told {
+struct Reporter {
     handler: LivenessHandler,
     tokens: Mutex<Tokens>,
 }
 
-impl Told {
+impl Reporter {
     fn event(&self, token: OwnedKeyExpr, alive: bool) {
         let mut tokens = self.tokens.lock().unpoisoned();
         // Call the handler under the lock, so that it sees changes in order.

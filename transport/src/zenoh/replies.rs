@@ -21,7 +21,7 @@ use crate::{Error, Result, wire};
 /// Minimum number of threads.
 const THREADS: usize = 4;
 /// Maximum number of threads while slow callers block them.
-const MOST_THREADS: usize = 512;
+const MAX_THREADS: usize = 512;
 /// Maximum total size of the payloads that are queued or being sent.
 const QUEUE_BYTES: usize = 96 << 20;
 /// A reply up to this size is accepted even if large ones fill the byte limit.
@@ -134,7 +134,7 @@ impl ReplyPool {
             if let Some(job) = queue.jobs.pop_front() {
                 queue.taken += 1;
                 queue.active += 1;
-                if queue.active == queue.threads && queue.threads < MOST_THREADS {
+                if queue.active == queue.threads && queue.threads < MAX_THREADS {
                     self.add_thread(&mut queue);
                 }
                 let others_wait = !queue.watched && !queue.jobs.is_empty();

@@ -7,7 +7,7 @@ use odgm_shard::client::{GridClient, Put};
 use crate::{collection, key};
 
 /// Maximum number of puts in flight.
-const TOGETHER: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
 /// Puts values under these keys of a collection. Returns when all are acknowledged.
 ///
@@ -23,5 +23,5 @@ pub async fn fill<V: Into<Bytes>>(
         let put = client.put(collection, &key(&object), Put::value(value), None).await;
         put.unwrap_or_else(|error| panic!("{object}: {error}"));
     });
-    futures_util::stream::iter(puts).buffer_unordered(TOGETHER).collect::<()>().await;
+    futures_util::stream::iter(puts).buffer_unordered(MAX_IN_FLIGHT).collect::<()>().await;
 }

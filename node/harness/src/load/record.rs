@@ -16,7 +16,7 @@ use super::versions::Versions;
 /// How long the times of acknowledgements are kept.
 const RECENT: Duration = Duration::from_secs(300);
 /// Maximum number of violations kept as text; the rest are only counted.
-const TOLD: usize = 50;
+const MAX_KEPT_VIOLATIONS: usize = 50;
 
 /// Returns the hash of a change from its object and value. The value is `None` for a delete.
 pub(crate) fn change(object: &str, value: Option<&str>) -> u64 {
@@ -114,7 +114,7 @@ impl Record {
         eprintln!("VIOLATED {what}");
         let mut facts = self.facts();
         facts.violated += 1;
-        if facts.violations.len() < TOLD {
+        if facts.violations.len() < MAX_KEPT_VIOLATIONS {
             facts.violations.push(what);
         }
     }

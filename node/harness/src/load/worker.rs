@@ -20,7 +20,7 @@ use crate::key;
 
 /// Timeout of an operation, including retries. A retry gets the first outcome only within 60 s, and the last
 /// retry needs time to complete.
-const PATIENCE: Duration = Duration::from_secs(40);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// State shared by the clients of a load.
 #[derive(Debug)]
@@ -123,7 +123,7 @@ impl Worker {
                     }
                 }
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > OPERATION_TIMEOUT {
                 break (if unsure { Answer::Unknown } else { Answer::Refused }, None);
             }
             if action == Action::Read {

@@ -26,7 +26,7 @@ const BATCH: u64 = 100;
 /// Number of transactions in flight.
 const WRITERS: u64 = 8;
 /// Minimum fraction of each baseline rate that must be reached.
-const LEFT: f64 = 0.5;
+const MIN_RATIO: f64 = 0.5;
 /// Timeout of a stream.
 const DEADLINE: Duration = Duration::from_secs(600);
 
@@ -68,12 +68,12 @@ impl Pair {
         Ok(())
     }
 
-    fn tell(&self, how: &str, report: &mut Report) -> Row {
+    fn add_rows(&self, how: &str, report: &mut Report) -> Row {
         let flow = |name: String, flow: &Flow| Row::new(name, flow.rate(), "events/s");
         report.push(flow(format!("bare reply stream, {how}"), &self.stream));
         report.push(flow(format!("catch-up, {how}"), &self.catch_up).limit(self.stream.rate()));
         let ratio = self.catch_up.rate() / self.stream.rate();
-        Row::new(format!("catch-up/stream, {how}"), ratio, "ratio").at_least(LEFT)
+        Row::new(format!("catch-up/stream, {how}"), ratio, "ratio").at_least(MIN_RATIO)
     }
 }
 
@@ -125,15 +125,15 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
         rounds.puts_beside_catch_up.add(&beside);
     }
     target.close().await;
-    rounds.tell(report);
+    rounds.add_rows(report);
     Ok(())
 }
 
 impl Rounds {
-    fn tell(&self, report: &mut Report) {
-        let direct = self.direct.tell("direct", report);
-        let relayed = self.relayed.tell("through another node", report);
-        let beside_puts = self.beside_puts.tell("direct, beside puts", report);
+    fn add_rows(&self, report: &mut Report) {
+        let direct = self.direct.add_rows("direct", report);
+        let relayed = self.relayed.add_rows("through another node", report);
+        let beside_puts = self.beside_puts.add_rows("direct, beside puts", report);
         for (name, puts) in [
             ("puts alone", &self.puts_alone),
             ("puts beside a bare reply stream", &self.puts_beside_stream),
@@ -147,7 +147,7 @@ impl Rounds {
         let mixed = self.beside_puts.catch_up.rate() / self.direct.stream.rate();
         report.push(Row::new("catch-up beside puts/stream alone", mixed, "ratio"));
         let puts = self.puts_beside_catch_up.rate() / self.puts_alone.rate();
-        report.push(Row::new("puts beside a catch-up/alone", puts, "ratio").at_least(LEFT));
+        report.push(Row::new("puts beside a catch-up/alone", puts, "ratio").at_least(MIN_RATIO));
     }
 }
 
@@ -231,8 +231,8 @@ async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Failure
         .callback(move |reply| {
             // Dropped with the callback when the query finishes.
             let _ = &ended;
-            let is_whole = reply.result().is_ok_and(|sample| !sample.payload().to_bytes().is_empty());
-            counted.fetch_add(u64::from(is_whole), Ordering::Relaxed);
+            let is_intact = reply.result().is_ok_and(|sample| !sample.payload().to_bytes().is_empty());
+            counted.fetch_add(u64::from(is_intact), Ordering::Relaxed);
         })
         .await
         .map_err(|error| Failure::Refused(error.to_string()))?;

@@ -88,18 +88,18 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
 }
 
 /// The number of subscribers that received all changes, and the first fault among the others.
-struct Whole {
+struct Verdict {
     count: usize,
     fault: Option<String>,
 }
 
 /// Compares what each subscriber received with the acknowledged writes.
-fn judge(written: &Written, places: &[Received]) -> Whole {
+fn judge(written: &Written, places: &[Received]) -> Verdict {
     let mut digest = Digest::default();
     for (expected, (revision, number)) in (1..).zip(&written.changes) {
         if *revision != expected {
             let fault = format!("revision {revision} was acknowledged, expected {expected}");
-            return Whole { count: 0, fault: Some(fault) };
+            return Verdict { count: 0, fault: Some(fault) };
         }
         digest.add(*revision, &number.to_le_bytes());
     }
@@ -118,7 +118,7 @@ fn judge(written: &Written, places: &[Received]) -> Whole {
         Some(format!("subscriber {n} of {}: {fault}", places.len()))
     };
     let faults: Vec<String> = places.iter().enumerate().filter_map(fault_of).collect();
-    Whole { count: places.len() - faults.len(), fault: faults.into_iter().next() }
+    Verdict { count: places.len() - faults.len(), fault: faults.into_iter().next() }
 }
 
 impl Audience {

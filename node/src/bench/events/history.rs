@@ -12,7 +12,7 @@ use crate::output::Failure;
 pub(super) const WITH: &str = "with";
 pub(super) const WITHOUT: &str = "without";
 /// Minimum fraction of the put rate that must remain.
-const LEFT: f64 = 0.95;
+const MIN_RATIO: f64 = 0.95;
 
 /// One of the two collections.
 struct Side {
@@ -47,9 +47,9 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     }
     let [with, without] = &sides;
     let ratio = with.measured.rate() / without.measured.rate();
-    report.push(Row::new("puts with/without history", ratio, "ratio").at_least(LEFT));
+    report.push(Row::new("puts with/without history", ratio, "ratio").at_least(MIN_RATIO));
     let ratio = with.processor_us() / without.processor_us();
-    report.push(Row::new("processor time with/without history", ratio, "ratio").at_most(1.0 / LEFT));
+    report.push(Row::new("processor time with/without history", ratio, "ratio").at_most(1.0 / MIN_RATIO));
     for side in sides {
         side.target.close().await;
     }

@@ -20,13 +20,13 @@ pub(super) fn times(count: u64, mut call: impl FnMut(u64) -> anyhow::Result<()>)
 }
 
 fn measured_while(
-    go_on: impl Fn(u64) -> bool,
+    should_continue: impl Fn(u64) -> bool,
     call: &mut dyn FnMut(u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<Measured> {
     let mut measured = Measured::default();
     let start = Instant::now();
     let mut turn = 0;
-    while go_on(turn) {
+    while should_continue(turn) {
         let begun = Instant::now();
         call(turn)?;
         measured.record(begun.elapsed());

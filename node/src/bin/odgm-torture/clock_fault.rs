@@ -75,19 +75,19 @@ impl Nemesis {
     async fn ask<T>(
         &mut self,
         collection: &str,
-        patience: Duration,
+        retry_timeout: Duration,
         question: impl AsyncFn(&GridClient, &CollectionName) -> odgm_shard::client::Result<T>,
     ) -> Result<T, String> {
         let collection = CollectionName::parse(collection).map_err(|error| error.to_string())?;
         let start = Instant::now();
         loop {
-            let told = match self.grid.client().await {
+            let outcome = match self.grid.client().await {
                 Some(client) => question(client, &collection).await.map_err(|error| error.to_string()),
                 None => Err("no node accepts connections".to_owned()),
             };
-            match told {
-                Err(_) if start.elapsed() < patience => self.grid.reopen().await,
-                told => return told,
+            match outcome {
+                Err(_) if start.elapsed() < retry_timeout => self.grid.reopen().await,
+                outcome => return outcome,
             }
         }
     }

@@ -230,11 +230,11 @@ impl Grid {
     /// Returns the serving node of each partition as reported by the cluster, or an empty list if it does not
     /// reply.
     pub(crate) async fn leaders(&mut self) -> Vec<Option<usize>> {
-        let told = match self.connection.client().await {
+        let outcome = match self.connection.client().await {
             Some(client) => client.meta(&self.collection).await.ok(),
             None => None,
         };
-        let Some(meta) = told else {
+        let Some(meta) = outcome else {
             self.connection.reopen().await;
             return Vec::new();
         };
@@ -254,7 +254,7 @@ impl Grid {
 
     /// Makes the nodes replicate a large put that is ultimately rejected, so that it appears in no history.
     pub(crate) async fn burden(&mut self, bytes: usize) {
-        let told = match self.connection.client().await {
+        let outcome = match self.connection.client().await {
             Some(client) => {
                 let condition = PutCondition::Revision(u64::MAX);
                 let put = Put { condition, ..Put::value(vec![b'x'; bytes]) };
@@ -262,7 +262,7 @@ impl Grid {
             }
             None => return,
         };
-        if !matches!(told, Err(ClientError::Refused(_))) {
+        if !matches!(outcome, Err(ClientError::Refused(_))) {
             self.connection.reopen().await;
         }
     }
@@ -329,14 +329,14 @@ impl Grid {
     }
 
     async fn administer(&mut self, path: &str, op: &str, body: Option<String>) -> Result<(), String> {
-        let told = match self.connection.client().await {
+        let outcome = match self.connection.client().await {
             Some(client) => client.admin(path, Some(op), &[], body.map(Into::into)).await,
             None => return Err("no node accepts connections".to_owned()),
         };
-        if told.is_err() {
+        if outcome.is_err() {
             self.connection.reopen().await;
         }
-        told.map(drop).map_err(|error| error.to_string())
+        outcome.map(drop).map_err(|error| error.to_string())
     }
 
     /// The directory of this run.

@@ -15,7 +15,7 @@ pub(crate) const CLIENTS: usize = 2_000;
 /// Number of clients that connect or disconnect concurrently.
 const TOGETHER: usize = 32;
 /// Connection timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The sessions of the idle clients.
 pub(crate) struct IdleClients(Vec<Arc<ZenohSession>>);
@@ -32,7 +32,7 @@ impl IdleClients {
         let open = |client: usize| {
             let connect = vec![endpoints[client % endpoints.len()].clone()];
             let options = SessionOptions {
-                connect_timeout: Some(PATIENCE),
+                connect_timeout: Some(CONNECT_TIMEOUT),
                 ..SessionOptions::client(connect).login(login)
             };
             async move { ZenohSession::open(&options, "idle").await.ok() }

@@ -25,7 +25,7 @@ const QUIET: Duration = Duration::from_millis(20);
 /// Interval at which this process checks itself for stalls.
 const BEAT: Duration = Duration::from_millis(100);
 /// A longer pause counts as a stall.
-const STILL: Duration = Duration::from_secs(1);
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// Performs a run and prints the report. Returns `true` if there were no violations.
 ///
@@ -161,7 +161,7 @@ impl Beat {
         loop {
             let at = Instant::now();
             tokio::time::sleep(BEAT).await;
-            if at.elapsed() > STILL {
+            if at.elapsed() > STALL_THRESHOLD {
                 let millis = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let mut still = self.stood_still.lock().unpoisoned();
                 *still = (still.0 + 1, still.1.max(millis));

@@ -34,7 +34,9 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
         }
         let awaited = awaited(command, values.len());
         match option(command, &text) {
-            Some(option) if asks(option) && awaited.is_some_and(|value| value.get_id() == "value") => {
+            Some(option)
+                if is_help_or_version(option) && awaited.is_some_and(|value| value.get_id() == "value") =>
+            {
                 let name = command.get_name();
                 let message = format!(
                     "{text} is ambiguous: use `odgm {name} KEY -- {text}` to store it as the value, or \
@@ -67,7 +69,7 @@ fn is_dashed(text: &str) -> bool {
     text.len() > 1 && text.starts_with('-')
 }
 
-fn asks(option: &Arg) -> bool {
+fn is_help_or_version(option: &Arg) -> bool {
     matches!(
         option.get_action(),
         ArgAction::Help | ArgAction::HelpShort | ArgAction::HelpLong | ArgAction::Version

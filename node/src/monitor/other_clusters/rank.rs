@@ -32,7 +32,7 @@ impl Rank {
     }
 
     /// Whether this cluster must yield to the other. Both sides reach the same result.
-    pub(super) fn gives_way(self, other: Rank) -> bool {
+    pub(super) fn yields_to(self, other: Rank) -> bool {
         !self.precedes(other).unwrap_or(self.cluster <= other.cluster)
     }
 }
@@ -50,8 +50,8 @@ mod tests {
             (rank(1, 500, 1), rank(1, 0, 2)),
         ];
         for (first, second) in pairs {
-            assert!(!first.gives_way(second), "{first:?} {second:?}");
-            assert!(second.gives_way(first), "{first:?} {second:?}");
+            assert!(!first.yields_to(second), "{first:?} {second:?}");
+            assert!(second.yields_to(first), "{first:?} {second:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use odgm_storage::data::Durability;
 
 use super::item::Marks;
-use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, short, unfit};
+use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, protocol_error, short};
 use super::table::{Merged, MstTable};
 use super::tree::{Fingerprint, Range};
 use crate::object::ReplicaId;
@@ -75,7 +75,7 @@ fn answer_request(
 ///
 /// # Errors
 /// Same as [`answer`].
-pub(super) fn answer_stranger(
+pub(super) fn answer_non_member(
     table: &mut MstTable,
     request: &[u8],
     now: u64,
@@ -85,7 +85,7 @@ pub(super) fn answer_stranger(
             let Merged { changes, .. } = table.inherit(entries, now, Durability::Now)?;
             Ok((encode(&Response::Given { held: 0 }), changes))
         }
-        _ => Err(unfit("the sender is not a replica of this shard")),
+        _ => Err(protocol_error("the sender is not a replica of this shard")),
     }
 }
 

@@ -69,7 +69,7 @@ impl MstContext {
     pub(super) fn now<R: Runtime>(&self, table: &mut MstTable) -> Result<u64> {
         let (wall, uptime) = R::clocks();
         let mut steps = self.steps.lock().unpoisoned();
-        let stepped = steps.look(wall, uptime);
+        let stepped = steps.observe(wall, uptime);
         self.moves_deadlines.fetch_or(stepped != 0, Ordering::SeqCst);
         drop(steps);
         if stepped != 0 {
@@ -80,7 +80,7 @@ impl MstContext {
     }
 
     /// Tells the table whether there is enough free disk space for the values in a peer's message.
-    pub(super) fn look_at_room(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
+    pub(super) fn check_free_space(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
         let has_room = self.router.room().take(message.len() as u64);
         table.set_has_room(has_room);
         if !has_room {

@@ -14,7 +14,7 @@ use odgm_storage::data::Durability;
 
 use super::answer::SMALL;
 use super::item::{Entry, Mark};
-use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, short, unfit};
+use super::message::{BATCH_BYTES, Leaf, Request, Response, Verdict, decode, encode, protocol_error, short};
 use super::table::MstTable;
 use super::traffic::Traffic;
 use super::tree::{Fingerprint, Range};
@@ -180,8 +180,10 @@ impl Exchange {
     pub fn answered(&mut self, table: &mut MstTable, response: &[u8], now: u64) -> Result<Vec<Change>> {
         self.traffic.bytes_received += response.len() as u64;
         let response = decode(response)?;
-        let asked =
-            self.asked.take().ok_or_else(|| unfit("received a response without a pending request"))?;
+        let asked = self
+            .asked
+            .take()
+            .ok_or_else(|| protocol_error("received a response without a pending request"))?;
         match (asked, response) {
             (Request::Hello { .. }, Response::Same { has_tombstones, clock, retired }) => {
                 self.clocks.1 = clock;
@@ -215,7 +217,7 @@ impl Exchange {
                 Ok(Vec::new())
             }
             (Request::Done { .. }, Response::Done) => Ok(Vec::new()),
-            _ => Err(unfit("the response does not match the request")),
+            _ => Err(protocol_error("the response does not match the request")),
         }
     }
 
@@ -249,13 +251,13 @@ impl Exchange {
                 let Range { mut from, to } = range;
                 let whole = parts.last().is_some_and(|(last, _)| *last == to);
                 if parts.len() < 2 || !whole {
-                    return Err(unfit("the parts do not cover the range"));
+                    return Err(protocol_error("the parts do not cover the range"));
                 }
                 for (end, theirs) in parts {
                     let inside =
                         end.as_ref().is_none_or(|end| *end > from && to.as_ref().is_none_or(|to| end <= to));
                     if !inside {
-                        return Err(unfit("the parts do not cover the range"));
+                        return Err(protocol_error("the parts do not cover the range"));
                     }
                     let part = Range { from: from.clone(), to: end.clone() };
                     self.part(table, part, theirs)?;
@@ -269,14 +271,14 @@ impl Exchange {
     /// Schedules the work that remains after a request for entries.
     fn plan(&mut self, leaves: Vec<Leaf>, wanted: Vec<Vec<u32>>, rest: Option<(u32, Bytes)>) -> Result<()> {
         if wanted.len() > leaves.len() {
-            return Err(unfit("the response lists more ranges than were requested"));
+            return Err(protocol_error("the response lists more ranges than were requested"));
         }
         let cut = rest.as_ref().map_or(usize::MAX, |(leaf, _)| *leaf as usize);
         let mut wanted = wanted.into_iter();
         for (at, leaf) in leaves.into_iter().enumerate() {
-            let wishes = wanted.next().filter(|wishes| !wishes.is_empty());
-            if let Some(wishes) = wishes.filter(|_| at <= cut) {
-                let wanted = wishes.into_iter().filter_map(|at| leaf.marks.get(at as usize).copied());
+            let wanted_indexes = wanted.next().filter(|wanted_indexes| !wanted_indexes.is_empty());
+            if let Some(wanted_indexes) = wanted_indexes.filter(|_| at <= cut) {
+                let wanted = wanted_indexes.into_iter().filter_map(|at| leaf.marks.get(at as usize).copied());
                 let next = PendingEntries { range: leaf.range.clone(), wanted: Some(wanted.collect()) };
                 self.pending.push_back(next);
             }
@@ -286,7 +288,7 @@ impl Exchange {
                 && let Some((_, from)) = &rest
             {
                 if *from < leaf.range.from || (at == 0 && *from == leaf.range.from) {
-                    return Err(unfit("the remaining range does not shrink"));
+                    return Err(protocol_error("the remaining range does not shrink"));
                 }
                 let range = Range { from: from.clone(), to: leaf.range.to };
                 self.leaves.push_back(Leaf { range, marks: Vec::new(), compare: false });

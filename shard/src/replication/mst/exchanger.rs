@@ -35,7 +35,7 @@ const MAX_INTERVALS_SENDING: u32 = 10;
 
 /// Number of intervals to pause after an exchange in which a replica was out of disk space, because every
 /// exchange resends all missing values.
-const INTERVALS_WITHOUT_ROOM: u32 = 10;
+const OUT_OF_SPACE_PAUSE_INTERVALS: u32 = 10;
 
 /// Tracks entries that were sent but not yet confirmed by an exchange; they are not acknowledged
 /// individually.
@@ -148,15 +148,15 @@ pub(super) async fn run<R: Runtime>(
                 (other.replica, request.await.map(|_| Ended { has_tombstones, is_partial: false }))
             }
         });
-        let talks = join(join_all(exchanges), join_all(requests));
-        let Some((ended, answered)) = stop.run_until_cancelled(talks).await else { break };
+        let round = join(join_all(exchanges), join_all(requests));
+        let Some((ended, answered)) = stop.run_until_cancelled(round).await else { break };
         for (other, outcome) in ended.into_iter().chain(answered) {
             match outcome {
                 Ok(Ended { has_tombstones, is_partial }) => {
                     let peer = known.entry(other).or_default();
                     peer.has_tombstones = has_tombstones;
                     if is_partial {
-                        peer.pause = INTERVALS_WITHOUT_ROOM;
+                        peer.pause = OUT_OF_SPACE_PAUSE_INTERVALS;
                         context.pending_exchanges.lock().unpoisoned().insert(other);
                     }
                 }
@@ -261,7 +261,7 @@ async fn exchange_with<R: Runtime>(
         let (table, mut stepping) = (context.clone(), exchange);
         let (stepped, answered) = R::blocking(move || {
             let mut locked = table.table.lock().unpoisoned();
-            table.look_at_room(&mut locked, other.replica, &response);
+            table.check_free_space(&mut locked, other.replica, &response);
             let answered = stepping.answered(&mut locked, &response, R::wall_clock());
             let answered = answered.map(|changes| (table.sink)(changes));
             table.update_digest(&locked);

@@ -94,10 +94,10 @@ pub(super) async fn listen<R: Runtime>(
             let now = answering.now::<R>(&mut table)?;
             let placed = answering.others().iter().any(|record| record.replica == sender);
             let (answer, changes) = if placed {
-                answering.look_at_room(&mut table, sender, &body);
+                answering.check_free_space(&mut table, sender, &body);
                 answer::answer(&mut table, sender, &body, now)?
             } else {
-                answer::answer_stranger(&mut table, &body, now)?
+                answer::answer_non_member(&mut table, &body, now)?
             };
             (answering.sink)(changes);
             answering.update_digest(&table);

@@ -79,10 +79,10 @@ pub(super) fn encode<T: Serialize>(message: &T) -> Bytes {
 }
 
 pub(super) fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    codec::decode_versioned(VERSION, bytes).ok_or_else(|| unfit("malformed message"))
+    codec::decode_versioned(VERSION, bytes).ok_or_else(|| protocol_error("malformed message"))
 }
 
-pub(super) fn unfit(what: &str) -> Error {
+pub(super) fn protocol_error(what: &str) -> Error {
     Error::Invalid(format!("exchange: {what}"))
 }
 

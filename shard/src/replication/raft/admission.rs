@@ -36,7 +36,7 @@ impl<R: Runtime> Admission<R> {
         if self.refused == Some(stream) {
             return false;
         }
-        let admitted = !self.router.is_disk_full() && !self.leaves_out(append);
+        let admitted = !self.router.is_disk_full() && !self.rejects(append);
         self.refused = (!admitted).then_some(stream);
         match (admitted, append.entries.is_empty()) {
             (_, true) => {}
@@ -46,7 +46,7 @@ impl<R: Runtime> Admission<R> {
         admitted
     }
 
-    fn leaves_out(&self, append: &AppendEntriesRequest<Types<R>>) -> bool {
+    fn rejects(&self, append: &AppendEntriesRequest<Types<R>>) -> bool {
         // The cluster's records are small, and a node needs them in order to be replaced.
         if self.group == GroupId::SYSTEM || self.router.room().take(append.entries.iter().map(bytes).sum()) {
             return false;

@@ -61,8 +61,11 @@ impl<R: Runtime> RaftShard<R> {
         }
         self.raft.runtime_config().elect(false);
         let (raft, recovery, votes_from) = (self.raft.clone(), self.recovery.clone(), self.votes_from);
-        let waking =
-            waking::wake_until_caught_up(self.hibernation.clone(), recovery.clone(), self.options.patience());
+        let waking = waking::wake_until_caught_up(
+            self.hibernation.clone(),
+            recovery.clone(),
+            self.options.leaderless_timeout(),
+        );
         let rejoining = async move {
             let electing = async {
                 if let Some(start) = votes_from {

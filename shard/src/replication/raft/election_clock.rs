@@ -18,14 +18,14 @@ pub(crate) struct ElectionClock<R: Runtime> {
     turns: Arc<ElectionTurns<R>>,
     group: GroupId,
     /// Maximum number of this node's replicas that may seek a leader concurrently.
-    most_seekers: usize,
+    max_seekers: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
     /// Neither a heartbeat nor an election is due.
-    needless: bool,
+    idle: bool,
     /// The replica is seeking a leader.
     seeks: bool,
     /// The replica is waiting for its turn to campaign.
@@ -35,7 +35,7 @@ struct State {
 
 impl State {
     fn runs(&self) -> bool {
-        !self.needless && !self.waits && !self.hibernates
+        !self.idle && !self.waits && !self.hibernates
     }
 }
 
@@ -44,9 +44,9 @@ impl<R: Runtime> ElectionClock<R> {
         raft: Raft<R>,
         turns: Arc<ElectionTurns<R>>,
         group: GroupId,
-        most_seekers: usize,
+        max_seekers: usize,
     ) -> Arc<Self> {
-        Arc::new(ElectionClock { raft, turns, group, most_seekers, state: Mutex::default() })
+        Arc::new(ElectionClock { raft, turns, group, max_seekers, state: Mutex::default() })
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -68,8 +68,8 @@ impl<R: Runtime> ElectionClock<R> {
 
     /// Sets whether neither a heartbeat nor an election is due, in which case openraft need not tick 50 times
     /// per second.
-    pub(crate) fn set_needless(&self, needless: bool) {
-        self.switch(|state| state.needless = needless);
+    pub(crate) fn set_idle(&self, idle: bool) {
+        self.switch(|state| state.idle = idle);
     }
 
     pub(crate) fn set_hibernating(&self, hibernates: bool) {
@@ -89,7 +89,7 @@ impl<R: Runtime> ElectionClock<R> {
         if seeks {
             let clock = self.clone();
             let set_waiting = Box::new(move |waits| clock.set_waiting(waits));
-            self.turns.enter(self.group, set_waiting, self.most_seekers);
+            self.turns.enter(self.group, set_waiting, self.max_seekers);
         } else {
             self.turns.leave(self.group);
             self.set_waiting(false);

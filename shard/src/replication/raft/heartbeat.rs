@@ -52,9 +52,9 @@ impl<R: Runtime> Heartbeats<R> {
         stream: u64,
         request: AppendEntriesRequest<Types<R>>,
     ) -> Result<Bytes, String> {
-        let (matched, vote, came) = (request.prev_log_id, request.vote, R::Instant::now());
+        let (matched, vote, received_at) = (request.prev_log_id, request.vote, R::Instant::now());
         let answer = std::pin::pin!(self.raft.append_entries(request));
-        let response = match select(answer, std::pin::pin!(self.has_renewed(vote, came))).await {
+        let response = match select(answer, std::pin::pin!(self.has_renewed(vote, received_at))).await {
             Either::Left((response, _)) => Some(response),
             // A rejection does not wait for the disk.
             Either::Right((true, answer)) => answer.now_or_never(),
@@ -83,13 +83,13 @@ impl<R: Runtime> Heartbeats<R> {
 
     /// Waits for [`DISK_TIMEOUT`], then returns whether the replica has renewed this leader's lease since the
     /// heartbeat arrived and has its vote on disk.
-    async fn has_renewed(&self, vote: Vote, came: R::Instant) -> bool {
+    async fn has_renewed(&self, vote: Vote, received_at: R::Instant) -> bool {
         R::sleep(DISK_TIMEOUT).await;
         if *self.durable.lock().unpoisoned() != Some(vote) {
             return false;
         }
         let renewed = move |state: &openraft::RaftState<Types<R>>| {
-            *state.vote_ref() == vote && state.vote_last_modified().is_some_and(|at| at >= came)
+            *state.vote_ref() == vote && state.vote_last_modified().is_some_and(|at| at >= received_at)
         };
         self.raft.with_raft_state(renewed).await.unwrap_or(false)
     }

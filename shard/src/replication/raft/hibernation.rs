@@ -355,9 +355,9 @@ impl<R: Runtime> Hibernation<R> {
         (state.role, state.vote, state.nodes) = (role, Some(vote), nodes);
         self.clock.set_hibernating(true);
         // At least as long as an awake leader may be silent.
-        let patience = self.options.election_min + self.options.election_max + delay;
+        let silence_timeout = self.options.election_min + self.options.election_max + delay;
         let this = self.clone();
-        let sleeper = Sleeper { group: self.group, patience, wake: Arc::new(move || this.wake()) };
+        let sleeper = Sleeper { group: self.group, silence_timeout, wake: Arc::new(move || this.wake()) };
         self.router.pulses().watch(&sleeper, &state.nodes, self.options.heartbeat);
         drop(state);
         self.changed.notify_one();

@@ -33,7 +33,7 @@ use crate::runtime::Runtime;
 /// Capacity of the append queue of a stream.
 const STREAM_QUEUE: usize = 64;
 /// Maximum number of requests other than appends that are handled concurrently.
-const AT_ONCE: usize = 64;
+const MAX_CONCURRENT_REQUESTS: usize = 64;
 /// Maximum size of a snapshot range in a reply.
 const MAX_PULL: u32 = 4 << 20;
 
@@ -166,7 +166,7 @@ pub(crate) async fn serve_requests<R: Runtime>(
     let handler = &handler;
     let mut answering_requests = FuturesUnordered::new();
     loop {
-        if answering_requests.len() >= AT_ONCE {
+        if answering_requests.len() >= MAX_CONCURRENT_REQUESTS {
             answering_requests.next().await;
             continue;
         }

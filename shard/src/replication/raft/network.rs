@@ -212,7 +212,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             if beats { message::ASKS_FOR_PROMISE } else { self.streams.fetch_add(1, Ordering::Relaxed) };
         let peer = &*self;
         let transmit = move |request: AppendEntriesRequest<Types<R>>| {
-            if beats && peer.quorum_loss.get().is_some_and(QuorumLoss::keeps_quiet) {
+            if beats && peer.quorum_loss.get().is_some_and(QuorumLoss::suppresses_heartbeats) {
                 let unreachable = odgm_transport::Error::Unreachable(peer.to.0);
                 let error = peer.error(RPCTypes::AppendEntries, &unreachable);
                 return Sent { bytes: 0, answer: Box::pin(std::future::ready(Err(error))) };
@@ -327,7 +327,7 @@ impl<R: Runtime> Peer<R> {
         let message = message::encode_install(self.header(Kind::Install), &install);
 
         let mut progress: Option<(u64, u32)> = None;
-        let most_idle_polls = u32::try_from(idle.as_millis() / INSTALL_POLL.as_millis()).unwrap_or(u32::MAX);
+        let max_idle_polls = u32::try_from(idle.as_millis() / INSTALL_POLL.as_millis()).unwrap_or(u32::MAX);
         loop {
             let answer = self.request(Class::Bulk, message.clone(), INSTALL_TIMEOUT).await;
             let answer = answer
@@ -346,7 +346,7 @@ impl<R: Runtime> Peer<R> {
                         Some((last, polls)) if last == offset => polls + 1,
                         _ => 0,
                     };
-                    if polls > most_idle_polls {
+                    if polls > max_idle_polls {
                         return Err(StreamingError::Timeout(Timeout {
                             action: RPCTypes::InstallSnapshot,
                             id: self.replica,

@@ -110,7 +110,7 @@ impl RaftShardOptions {
 
     /// Returns the time without a message from the leader after which a replica considers itself leaderless.
     /// By then the others could have elected a new leader and notified it.
-    pub(super) fn patience(&self) -> Duration {
+    pub(super) fn leaderless_timeout(&self) -> Duration {
         self.election_max * 2
     }
 

@@ -39,7 +39,7 @@ const ATTEMPTS: u32 = 5;
 /// Delay between attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 /// Minimum delay after a snapshot did not fit on the disk, because the leader offers it again immediately.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(2);
+const DISK_FULL_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The reason why a snapshot was not installed.
 enum Failure {
@@ -159,7 +159,7 @@ impl<R: Runtime> Job<R> {
             Ok(vote) => InstallState::Done(vote),
             Err(Failure::NoRoom) => {
                 self.router.room().falls_behind(self.header.group);
-                R::sleep(NO_ROOM_PAUSE.max(begun.elapsed())).await;
+                R::sleep(DISK_FULL_BACKOFF.max(begun.elapsed())).await;
                 InstallState::Failed("node has insufficient disk space for the snapshot".to_owned())
             }
             Err(Failure::Other(reason)) => {

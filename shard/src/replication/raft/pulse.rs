@@ -47,7 +47,7 @@ struct Peer<R: Runtime> {
 pub(crate) struct Sleeper {
     pub(crate) group: GroupId,
     /// How long another node of the group may be silent before the replica is woken.
-    pub(crate) patience: Duration,
+    pub(crate) silence_timeout: Duration,
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
 }
 
@@ -137,7 +137,7 @@ impl<R: Runtime> Pulses<R> {
             due.nodes.push(*node);
             let silence = peer.heard.elapsed();
             if silence >= interval * MISSED {
-                let late = peer.sleepers.values().filter(|sleeper| sleeper.patience <= silence);
+                let late = peer.sleepers.values().filter(|sleeper| sleeper.silence_timeout <= silence);
                 due.woken.extend(late.cloned());
             }
         }

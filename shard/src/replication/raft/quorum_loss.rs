@@ -20,7 +20,7 @@ use crate::runtime::Runtime;
 pub(crate) struct QuorumLoss<R: Runtime> {
     hibernation: Weak<Hibernation<R>>,
     /// Time from the last quorum acknowledgement to the first silent period.
-    patience: Duration,
+    quorum_timeout: Duration,
     /// Length of each silent period and each probing period.
     turn: Duration,
     /// The vote and start of a leadership that no quorum has acknowledged yet.
@@ -31,14 +31,14 @@ impl<R: Runtime> QuorumLoss<R> {
     pub(crate) fn new(hibernation: Weak<Hibernation<R>>, options: &RaftShardOptions) -> Self {
         QuorumLoss {
             hibernation,
-            patience: options.election_max,
+            quorum_timeout: options.election_max,
             turn: options.election_max * 2 + options.heartbeat,
             unanswered: Mutex::default(),
         }
     }
 
     /// Returns whether the leader currently suppresses heartbeats.
-    pub(crate) fn keeps_quiet(&self) -> bool {
+    pub(crate) fn suppresses_heartbeats(&self) -> bool {
         let Some(hibernation) = self.hibernation.upgrade() else { return false };
         let (vote, answered) = {
             let metrics = hibernation.raft().metrics();
@@ -47,14 +47,14 @@ impl<R: Runtime> QuorumLoss<R> {
         };
         let silence = match answered {
             Some(at) => at.elapsed(),
-            None => self.leads_for(vote),
+            None => self.unacknowledged_for(vote),
         };
-        let lost = silence.min(hibernation.awake_for()).checked_sub(self.patience);
+        let lost = silence.min(hibernation.awake_for()).checked_sub(self.quorum_timeout);
         lost.is_some_and(|lost| (lost.as_nanos() / self.turn.as_nanos()).is_multiple_of(2))
     }
 
     /// Returns how long the leader with this vote has gone unacknowledged.
-    fn leads_for(&self, vote: Vote) -> Duration {
+    fn unacknowledged_for(&self, vote: Vote) -> Duration {
         let mut unanswered = self.unanswered.lock().unpoisoned();
         let since = unanswered.filter(|(of, _)| *of == vote).map(|(_, since)| since);
         let since = since.unwrap_or_else(R::Instant::now);

@@ -30,7 +30,7 @@ use crate::state::{Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 
 /// Typical number of in-flight entries in a busy group.
-const ENTRIES_UNDER_WAY: u64 = 256;
+const ENTRIES_IN_FLIGHT: u64 = 256;
 
 /// The replication progress of a replica, as known to its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl Progress {
     /// Returns whether the lag is within the number of entries that a busy group has in flight. The replica
     /// can then be promoted to a voter, and the group can rely on it.
     pub fn has_caught_up(&self) -> bool {
-        self.matched.is_some() && self.lag <= ENTRIES_UNDER_WAY
+        self.matched.is_some() && self.lag <= ENTRIES_IN_FLIGHT
     }
 }
 

@@ -275,7 +275,7 @@ impl<R: Runtime> Work<R> {
         spawn(Box::pin(reads::confirm(raft.clone(), acknowledgements, options.clone(), barriers)));
         spawn(Box::pin(hibernation.clone().run()));
         spawn(Box::pin(compaction::run(raft, state.clone(), options.keep_entries, started)));
-        spawn(Box::pin(waking::wake_until_caught_up(hibernation, recovery, options.patience())));
+        spawn(Box::pin(waking::wake_until_caught_up(hibernation, recovery, options.leaderless_timeout())));
         tasks
     }
 }

@@ -117,18 +117,18 @@ impl ReplicaState {
 pub(crate) struct Growth {
     entries: AtomicU64,
     bytes: AtomicU64,
-    most_entries: u64,
-    most_bytes: u64,
+    max_entries: u64,
+    max_bytes: u64,
     due: Notify,
 }
 
 impl Growth {
-    pub(crate) fn new(most_entries: u64, most_bytes: u64) -> Self {
+    pub(crate) fn new(max_entries: u64, max_bytes: u64) -> Self {
         Growth {
             entries: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
-            most_entries,
-            most_bytes,
+            max_entries,
+            max_bytes,
             due: Notify::new(),
         }
     }
@@ -136,7 +136,7 @@ impl Growth {
     fn add(&self, entries: u64, bytes: u64) {
         let entries = self.entries.fetch_add(entries, Ordering::Relaxed) + entries;
         let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        if entries >= self.most_entries || bytes >= self.most_bytes {
+        if entries >= self.max_entries || bytes >= self.max_bytes {
             self.due.notify_one();
         }
     }

@@ -60,7 +60,7 @@ pub(crate) async fn publish<R: Runtime>(
     (status, quarantine): (watch::Sender<ShardStatus>, Arc<Quarantine>),
 ) {
     let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
-    let patience = options.patience();
+    let leaderless_timeout = options.leaderless_timeout();
     loop {
         drop(roles.borrow_and_update());
         let (mut next, acknowledged, alone, votes) = {
@@ -86,19 +86,19 @@ pub(crate) async fn publish<R: Runtime>(
             Role::Serving | Role::Leaderless | Role::Stopped => None,
         };
         let check_after = silence.map(|silence| {
-            let left = patience.saturating_sub(silence);
+            let left = leaderless_timeout.saturating_sub(silence);
             if left.is_zero() {
                 (next.role, next.serving) = (Role::Leaderless, None);
             }
             // Keep checking, so that the status recovers soon after the leader is heard again.
-            left.max(patience / 4)
+            left.max(leaderless_timeout / 4)
         });
         // Minimum time for which this replica will not campaign.
         let follows = next.role == Role::Following && !hibernation.is_asleep();
         let trusts = follows.then(|| options.election_min.saturating_sub(contact.silence()));
         let delayed = votes_from.map(|start| start.saturating_duration_since(R::Instant::now()));
         let calm = trusts.max(delayed).filter(|left| votes && !left.is_zero());
-        clock.set_needless(alone || calm.is_some());
+        clock.set_idle(alone || calm.is_some());
         clock.set_seeking(
             next.role == Role::Leaderless && votes && calm.is_none() && !hibernation.is_asleep(),
         );

@@ -19,7 +19,7 @@ use crate::runtime::Runtime;
 /// The lease expires during hibernation, and openraft rejects writes without one. A client would have to
 /// retry, and a plain put would be lost.
 pub(super) async fn wait_for_lease<R: Runtime>(hibernation: &Hibernation<R>, options: &RaftShardOptions) {
-    let Some(timeout) = options.patience().checked_sub(hibernation.awake_for()) else { return };
+    let Some(timeout) = options.leaderless_timeout().checked_sub(hibernation.awake_for()) else { return };
     let lacks_lease = |metrics: &RaftMetrics<Types<R>>| {
         let silence = metrics.last_quorum_acked.map(|at| at.elapsed());
         metrics.state.is_leader()

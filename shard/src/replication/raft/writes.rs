@@ -62,19 +62,19 @@ enum Decision {
 }
 
 impl Pace {
-    fn decide(&self, waiting: usize, under_way: usize) -> Decision {
-        match (waiting, under_way) {
+    fn decide(&self, waiting: usize, in_flight: usize) -> Decision {
+        match (waiting, in_flight) {
             (0, _) => Decision::Wait,
             (_, 0) if waiting * 2 >= self.usual => Decision::Propose,
             (_, 0) => Decision::Linger,
-            _ if waiting >= under_way => Decision::Propose,
+            _ if waiting >= in_flight => Decision::Propose,
             _ => Decision::Wait,
         }
     }
 
     /// Records a proposed batch, given the number of commands now in flight.
-    fn proposed(&mut self, under_way: usize) {
-        self.usual = under_way.max(self.usual * 3 / 4);
+    fn proposed(&mut self, in_flight: usize) {
+        self.usual = in_flight.max(self.usual * 3 / 4);
     }
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn propose<R: Runtime>(
     let raft = hibernation.raft();
     let mut waiting = VecDeque::new();
     let mut batches: FuturesUnordered<BoxFuture<'static, Done<R>>> = FuturesUnordered::new();
-    let mut under_way = 0;
+    let mut in_flight = 0;
     let mut pace = Pace::default();
     let mut window = RidWindow::<R::Instant>::new(options.rid_window);
     let mut linger: Option<Pin<Box<R::Sleep>>> = None;
@@ -107,7 +107,7 @@ pub(crate) async fn propose<R: Runtime>(
     let mut open = true;
     while open || !waiting.is_empty() || !batches.is_empty() {
         waiting.extend(std::iter::from_fn(|| queue.try_recv().ok()));
-        let decision = match pace.decide(waiting.len(), under_way) {
+        let decision = match pace.decide(waiting.len(), in_flight) {
             _ if batches.len() >= options.batches_inflight => Decision::Wait,
             _ if !open && !waiting.is_empty() => Decision::Propose,
             decision => decision,
@@ -130,8 +130,8 @@ pub(crate) async fn propose<R: Runtime>(
                     let (responder, result) = OneshotResponder::new_pair();
                     match raft.client_write_ff(payload, Some(responder)).await {
                         Ok(()) => {
-                            under_way += waiters.len();
-                            pace.proposed(under_way);
+                            in_flight += waiters.len();
+                            pace.proposed(in_flight);
                             batches.push(Box::pin(async move { (waiters, result.await.ok()) }));
                         }
                         Err(fatal) => fail(waiters, &Error::Unavailable(fatal.to_string())),
@@ -151,7 +151,7 @@ pub(crate) async fn propose<R: Runtime>(
             Event::Command(Some(pending)) => waiting.push_back(pending),
             Event::Command(None) => open = false,
             Event::Done(done) => {
-                under_way -= done.as_ref().map_or(0, |(waiters, _)| waiters.len());
+                in_flight -= done.as_ref().map_or(0, |(waiters, _)| waiters.len());
                 answer(done);
             }
             Event::Lingered => pace.usual = 0,
@@ -161,7 +161,7 @@ pub(crate) async fn propose<R: Runtime>(
                 if !leads && !led {
                     // Dropping a batch reports to its callers that the shard is stopping.
                     batches.clear();
-                    under_way = 0;
+                    in_flight = 0;
                 }
                 led = leads;
             }

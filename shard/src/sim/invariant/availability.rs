@@ -6,7 +6,7 @@ use super::Invariant;
 use crate::sim::facts::{Facts, Seen, Spot};
 
 /// Maximum time that a client may go without a reply.
-const PATIENCE: Duration = Duration::from_secs(3);
+const MAX_UNANSWERED: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(super) struct Availability;
@@ -22,7 +22,7 @@ impl Invariant for Availability {
 
     fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
         match seen {
-            Seen::Unanswered { object, waited, reachable: true } if *waited >= PATIENCE => {
+            Seen::Unanswered { object, waited, reachable: true } if *waited >= MAX_UNANSWERED => {
                 Err(format!("no reply for {object} within {waited:?} although a replica served it"))
             }
             _ => Ok(()),

@@ -9,7 +9,7 @@ use crate::sim::facts::{Facts, Seen, Spot};
 pub(super) struct Revisions {
     last: BTreeMap<Spot, u64>,
     /// Groups in which a process may have exited before it reported a durable change.
-    untold: BTreeSet<u64>,
+    unreported: BTreeSet<u64>,
 }
 
 impl Invariant for Revisions {
@@ -28,7 +28,7 @@ impl Invariant for Revisions {
             }
             Seen::Opened => {
                 self.last.remove(&at);
-                self.untold.insert(at.group);
+                self.unreported.insert(at.group);
             }
             // Installing a snapshot skips revisions; the applied state gives the new revision.
             Seen::Applied { revision, .. } => {
@@ -64,7 +64,7 @@ impl Invariant for Revisions {
     }
 
     fn end(&mut self, facts: &Facts) -> Result<(), String> {
-        for (group, ledger) in facts.ledger.iter().filter(|(group, _)| !self.untold.contains(group)) {
+        for (group, ledger) in facts.ledger.iter().filter(|(group, _)| !self.unreported.contains(group)) {
             for (expected, revision) in (1..).zip(ledger.keys()) {
                 if *revision != expected {
                     return Err(format!("group {group} has no change of revision {expected}"));

@@ -207,7 +207,7 @@ impl Database {
     }
 
     /// Returns whether there is enough disk space to flush all memtables.
-    pub(super) fn has_room_to_flush(&self) -> bool {
+    pub(super) fn has_space_to_flush(&self) -> bool {
         let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
         self.room.fits_flush(self.path(), memtables)
     }
@@ -259,7 +259,7 @@ impl Database {
     /// # Errors
     /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush(&self) -> Result<()> {
-        if !self.has_room_to_flush() {
+        if !self.has_space_to_flush() {
             return Err(Error::Full { path: self.path().to_owned() });
         }
         for (_, path) in journal::journals(self.path())? {

@@ -130,13 +130,13 @@ impl FjallEngine {
         if bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1 {
             return self.large_database(path);
         }
-        journal::mend_pointers(path)?;
+        journal::repair_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::ServeSmall(&self.shared_workers, bytes))
     }
 
     /// Opens a database with its own workers.
     pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
-        journal::mend_pointers(path)?;
+        journal::repair_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::Serve(self.workers))
     }
 

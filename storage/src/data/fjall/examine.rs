@@ -49,19 +49,20 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
     mirror::remove(copy)?;
     mirror::copy(&path, copy)?;
     found.spoiled = pointer::spoiled(dir);
-    found.spoiled.extend(spoiled_pointers(&path)?);
-    journal::mend_pointers(copy)?;
+    found.spoiled.extend(corrupt_pointers(&path)?);
+    journal::repair_pointers(copy)?;
     if let Err(error) = read(engine, copy, &mut found) {
         found.damaged.push(error);
     }
-    found.damaged = found.damaged.drain(..).map(|error| mirror::of_source(error, copy, &path)).collect();
+    found.damaged =
+        found.damaged.drain(..).map(|error| mirror::with_source_paths(error, copy, &path)).collect();
     mirror::remove(copy)?;
     Ok(found)
 }
 
 /// Returns an error for each pointer file of a database that has a single corrupt byte.
-pub(crate) fn spoiled_pointers(database: &Path) -> Result<Vec<Error>> {
-    let spoiled = journal::spoiled_pointers(database)?.into_iter();
+pub(crate) fn corrupt_pointers(database: &Path) -> Result<Vec<Error>> {
+    let spoiled = journal::corrupt_pointers(database)?.into_iter();
     let what = "byte in a fjall pointer";
     Ok(spoiled.map(|(path, _)| Error::Corrupt { path, offset: 0, what: what.to_owned() }).collect())
 }

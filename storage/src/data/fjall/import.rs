@@ -105,13 +105,13 @@ fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> R
     let path = database.path();
     let fail = |error| engine_error("ingest", path, error);
     let replaced = store.writable()?.db().size_bytes();
-    let (mut written, mut looked) = (0, 0);
+    let (mut written, mut checked_at_bytes) = (0, 0);
     for keyspace in Keyspace::ALL {
         let mut ingestion = database.keyspace(keyspace).start_ingestion().map_err(fail)?;
         while let Some((key, value)) = stream.row(keyspace)? {
             written += (key.len() + value.len()) as u64;
-            if written >= looked + STEP {
-                looked = written;
+            if written >= checked_at_bytes + STEP {
+                checked_at_bytes = written;
                 if !store.engine.room.fits_import(path, written, replaced) {
                     return Err(Error::Full { path: path.to_owned() });
                 }

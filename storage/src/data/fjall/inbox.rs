@@ -16,7 +16,7 @@ pub(super) struct Inbox {
 pub(super) struct Calls {
     pub(super) stop: bool,
     /// Request to measure all memtables now.
-    pub(super) look: bool,
+    pub(super) poll: bool,
     /// Directories to be removed.
     pub(super) removals: Vec<PathBuf>,
 }
@@ -35,8 +35,8 @@ impl Inbox {
         self.wake();
     }
 
-    pub(super) fn look(&self) {
-        self.lock().look = true;
+    pub(super) fn poll(&self) {
+        self.lock().poll = true;
         self.wake();
     }
 
@@ -48,10 +48,10 @@ impl Inbox {
 
     /// Waits up to `pause` for a request, then takes all pending requests.
     pub(super) fn take(&self, pause: Duration) -> Calls {
-        let idle = |calls: &mut Calls| !calls.stop && !calls.look && calls.removals.is_empty();
+        let idle = |calls: &mut Calls| !calls.stop && !calls.poll && calls.removals.is_empty();
         let (mut calls, _) = self.wake.wait_timeout_while(self.lock(), pause, idle).unpoisoned();
-        let Calls { stop, look, removals } = &mut *calls;
+        let Calls { stop, poll, removals } = &mut *calls;
         // A stop request is never cleared.
-        Calls { stop: *stop, look: std::mem::take(look), removals: std::mem::take(removals) }
+        Calls { stop: *stop, poll: std::mem::take(poll), removals: std::mem::take(removals) }
     }
 }

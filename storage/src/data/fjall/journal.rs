@@ -66,7 +66,7 @@ pub(crate) fn inspect(dir: &Path) -> Result<Vec<JournalEnd>> {
     for (number, path) in journals(dir)? {
         let _turn = one_in_memory();
         let bytes = read_data(&path)?;
-        let end = sound_prefix(&bytes);
+        let end = valid_prefix(&bytes);
         check_rest(&bytes, end).map_err(|what| Error::Corrupt { path, offset: end as u64, what })?;
         found.push(JournalEnd { number, bytes: end as u64 });
     }
@@ -82,7 +82,7 @@ pub(crate) fn write_again(dir: &Path) -> Result<()> {
     for (_, path) in journals(dir)? {
         let _turn = one_in_memory();
         // Bytes after the valid batches are irrelevant, and may be a hole that uses no space.
-        let written = read_data(&path).map(|bytes| sound_prefix(&bytes) as u64).and_then(|end| match end {
+        let written = read_data(&path).map(|bytes| valid_prefix(&bytes) as u64).and_then(|end| match end {
             0 => Ok(()),
             end => disk::write_again(&RealDisk, &path, 0..end),
         });
@@ -114,7 +114,7 @@ pub(super) fn stored_bytes(dir: &Path) -> Result<u64> {
 pub(super) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
     let Some((number, path)) = journals(dir)?.pop() else { return Ok(None) };
     let _turn = one_in_memory();
-    let bytes = sound_prefix(&read_data(&path)?) as u64;
+    let bytes = valid_prefix(&read_data(&path)?) as u64;
     Ok(Some(JournalEnd { number, bytes }))
 }
 
@@ -157,8 +157,8 @@ pub(crate) fn check_versions(dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Any disk error.
-pub(crate) fn mend_pointers(dir: &Path) -> Result<()> {
-    for (path, content) in spoiled_pointers(dir)? {
+pub(crate) fn repair_pointers(dir: &Path) -> Result<()> {
+    for (path, content) in corrupt_pointers(dir)? {
         tracing::warn!(path = %path.display(), "repairing one corrupt byte");
         let partial = path.with_extension("partial");
         let written = File::create(&partial).and_then(|mut file| {
@@ -173,8 +173,8 @@ pub(crate) fn mend_pointers(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the files that [`mend_pointers`] rewrites, with their correct contents.
-pub(crate) fn spoiled_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+/// Returns the files that [`repair_pointers`] rewrites, with their correct contents.
+pub(crate) fn corrupt_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let differ_in_one = |found: &[u8], wanted: &[u8]| {
         found.len() == wanted.len() && found.iter().zip(wanted).filter(|(a, b)| a != b).count() == 1
     };
@@ -280,7 +280,7 @@ pub(crate) fn read_data(path: &Path) -> Result<Vec<u8>> {
 }
 
 /// Returns the end of the valid batches at the start of `bytes`.
-fn sound_prefix(bytes: &[u8]) -> usize {
+fn valid_prefix(bytes: &[u8]) -> usize {
     let mut at = 0;
     while let Some(end) = batch_end(bytes, at) {
         at = end;

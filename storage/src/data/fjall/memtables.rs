@@ -55,7 +55,7 @@ pub(super) struct WriteBuffers {
     unseen: AtomicU64,
     /// Maximum output size of the largest table merge, as last measured.
     merge: AtomicU64,
-    looked: Condvar,
+    polled: Condvar,
 }
 
 impl WriteBuffers {
@@ -70,7 +70,7 @@ impl WriteBuffers {
             pending: AtomicU64::new(0),
             unseen: AtomicU64::new(0),
             merge: AtomicU64::new(0),
-            looked: Condvar::new(),
+            polled: Condvar::new(),
         })
     }
 
@@ -98,7 +98,7 @@ impl WriteBuffers {
         let pending = self.pending.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if self.unseen.fetch_add(bytes, Ordering::Relaxed) + bytes >= STEP_BYTES {
             self.unseen.store(0, Ordering::Relaxed);
-            self.inbox.look();
+            self.inbox.poll();
         }
         if pending > self.stall_bytes() {
             self.stall();
@@ -135,9 +135,9 @@ impl WriteBuffers {
             if left.is_zero() {
                 return;
             }
-            inbox.look = true;
+            inbox.poll = true;
             self.inbox.wake();
-            inbox = self.looked.wait_timeout(inbox, left).unpoisoned().0;
+            inbox = self.polled.wait_timeout(inbox, left).unpoisoned().0;
         }
     }
 
@@ -158,16 +158,16 @@ impl WriteBuffers {
                 }
             }
             if stop {
-                self.looked.notify_all();
+                self.polled.notify_all();
                 return;
             }
-            self.look(&mut tracker);
-            self.looked.notify_all();
+            self.poll(&mut tracker);
+            self.polled.notify_all();
         }
     }
 
     /// Measures all memtables and rotates those that must be flushed.
-    fn look(&self, tracker: &mut MemtableTracker) {
+    fn poll(&self, tracker: &mut MemtableTracker) {
         let mut known = self.generations();
         known.retain(|generation| generation.strong_count() > 0);
         let generations: Vec<_> = known.iter().filter_map(Weak::upgrade).collect();
@@ -175,17 +175,17 @@ impl WriteBuffers {
         let least_kept = KEPT_BYTES.min(self.most / 16 / (generations.len() as u64 + 1));
         let (mut held, mut pending, mut merge, mut sealed) = (0, 0, 0, 0);
         let mut candidates = Vec::new();
-        let (now, lacks_room) = (Instant::now(), self.room.was_wanted());
+        let (now, lacks_space) = (Instant::now(), self.room.was_wanted());
         for generation in &generations {
             let db = generation.db();
-            if lacks_room && !db.is_small() {
+            if lacks_space && !db.is_small() {
                 // Releasing the memtables also removes tables replaced by a merge, which would otherwise stay
                 // until the next flush.
                 generation.release_memtables();
             }
             merge = merge.max(db.merge_bytes());
             let journals = db.journals() >= MANY_JOURNALS;
-            let fits = LazyCell::new(|| db.has_room_to_flush());
+            let fits = LazyCell::new(|| db.has_space_to_flush());
             let mut kept = 0;
             for keyspace in Keyspace::ALL {
                 let sizes = db.memtable_sizes(keyspace);
@@ -223,7 +223,7 @@ impl WriteBuffers {
             if pending <= budget || sizes.active < small {
                 break;
             }
-            if !generation.db().has_room_to_flush() {
+            if !generation.db().has_space_to_flush() {
                 continue;
             }
             self.rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);

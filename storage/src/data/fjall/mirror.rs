@@ -34,7 +34,7 @@ fn is_version(name: &std::ffi::OsStr) -> bool {
 }
 
 /// Rewrites the paths in an error from the copy to the source directory.
-pub(crate) fn of_source(error: Error, scratch: &Path, source: &Path) -> Error {
+pub(crate) fn with_source_paths(error: Error, scratch: &Path, source: &Path) -> Error {
     let back =
         |path: &Path| path.strip_prefix(scratch).map_or_else(|_| path.to_owned(), |below| source.join(below));
     let text = |text: String| text.replace(&*scratch.to_string_lossy(), &source.to_string_lossy());

@@ -136,11 +136,11 @@ impl SharedSpace {
     /// # Errors
     /// [`Error::Closed`] if the node stops first.
     pub(super) fn await_batch(&self, path: &Path, bytes: u64) -> Result<()> {
-        if self.await_room(path, bytes, Margin::Batch) { Ok(()) } else { Err(Error::Closed) }
+        if self.wait_for_space(path, bytes, Margin::Batch) { Ok(()) } else { Err(Error::Closed) }
     }
 
     /// Waits for free space. Returns `false` if the node stops first.
-    fn await_room(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
+    fn wait_for_space(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
         let needed = margin.space().plus(Space::bytes(bytes));
         if self.fits(path, needed) {
             return true;
@@ -224,7 +224,7 @@ impl CompactionFilter for Merge {
         }
         self.unseen += (item.key().len() + item.value()?.len()) as u64;
         if self.unseen >= MERGE_STEP {
-            if !self.room.await_room(&self.path, self.unseen, Margin::Merge) {
+            if !self.room.wait_for_space(&self.path, self.unseen, Margin::Merge) {
                 return Err(LsmError::Io(std::io::ErrorKind::StorageFull.into()));
             }
             self.unseen = 0;

@@ -35,7 +35,7 @@ impl SimFile {
         if state.boot != self.boot {
             return Err(eio(operation, &self.path));
         }
-        let half = match state.strike(operation, &self.path) {
+        let half = match state.inject_fault(operation, &self.path) {
             Err(error) => {
                 if operation == "fdatasync"
                     && let Some(inode) = state.inodes.get_mut(&self.inode)

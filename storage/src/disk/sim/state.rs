@@ -60,7 +60,7 @@ pub(super) struct State {
 
 impl State {
     /// Counts a call and injects the fault if it is due. `Ok(true)` means: take partial effect, then fail.
-    pub(super) fn strike(&mut self, operation: &'static str, path: &Path) -> Result<bool> {
+    pub(super) fn inject_fault(&mut self, operation: &'static str, path: &Path) -> Result<bool> {
         if self.dark {
             return Err(eio(operation, path));
         }

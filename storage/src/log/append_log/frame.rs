@@ -259,7 +259,7 @@ impl FrameHeader {
     }
 
     /// Returns the offset of the first non-zero byte in the padding after the records, if any.
-    pub(super) fn spoiled_padding(&self, segment: &[u8]) -> Option<u64> {
+    pub(super) fn corrupt_padding(&self, segment: &[u8]) -> Option<u64> {
         let from = self.body_offset() + self.body_bytes as usize;
         let padding = segment.get(from..self.end() as usize)?;
         padding.iter().position(|byte| *byte != 0).map(|at| (from + at) as u64)

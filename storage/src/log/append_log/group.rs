@@ -3,7 +3,7 @@
 use super::frame::LogOffset;
 use super::record::RECORD_HEADER;
 use crate::log::group;
-use crate::log::window::Whereabouts;
+use crate::log::window::EntryLocation;
 
 /// An entry in the index of this log.
 pub(super) type EntryRef = crate::log::window::EntryRef<EntryPlace>;
@@ -33,7 +33,7 @@ impl GroupState {
 
     /// Returns whether the segment holds anything that readers or recovery need.
     pub(super) fn needs(&self, sequence: u64) -> bool {
-        self.state_in(sequence) || self.window.entries.iter().any(|entry| stands_in(entry, sequence))
+        self.state_in(sequence) || self.window.entries.iter().any(|entry| is_stored_in(entry, sequence))
     }
 
     /// Returns whether the segment holds the vote, the purged position or the committed position.
@@ -44,8 +44,8 @@ impl GroupState {
     }
 }
 
-fn stands_in(entry: &EntryRef, sequence: u64) -> bool {
-    matches!(entry.at, Whereabouts::At(at) if at.sequence == sequence)
+fn is_stored_in(entry: &EntryRef, sequence: u64) -> bool {
+    matches!(entry.at, EntryLocation::At(at) if at.sequence == sequence)
 }
 
 impl EntryPlace {

@@ -28,7 +28,7 @@ impl GroupLog {
 
     fn item(&self, change: Change, durable: Option<Durable>) -> Result<Queued> {
         let item = Queued::new(Some(Arc::clone(&self.group)), change, durable);
-        let room = self.shared.options.segment_bytes - writer::MARK_ROOM - frame::BLOCK as u64;
+        let room = self.shared.options.segment_bytes - writer::MARK_RESERVE_BYTES - frame::BLOCK as u64;
         let limit = room - frame::FrameHeader::frame_bytes(item.slots, 0).min(room as usize) as u64;
         if item.bytes as u64 > limit {
             return Err(Error::TooLarge { what: "an append or vote", found: item.bytes as u64, limit });
@@ -53,7 +53,7 @@ impl RaftLogStorage for GroupLog {
     fn append(&self, entries: Vec<LogEntry>, durable: Durable) -> Result<()> {
         let mut state = self.group.lock();
         state.window.check_follows(&entries)?;
-        self.shared.check_room()?;
+        self.shared.check_space()?;
         let bytes: u64 = entries.iter().map(cost).sum();
         let item = self
             .item(Change::Append { entries: Arc::new(entries), stamp: state.window.stamp }, Some(durable))?;

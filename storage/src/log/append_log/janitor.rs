@@ -12,9 +12,9 @@ use super::queue::{Change, Queued};
 use super::reader;
 use super::record::record_bytes;
 use super::shared::LogShared;
-use super::writer::MARK_ROOM;
+use super::writer::MARK_RESERVE_BYTES;
 use crate::log::commit::IDLE;
-use crate::log::window::Whereabouts;
+use crate::log::window::EntryLocation;
 use crate::log::{LogEntry, LogPosition};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -120,7 +120,7 @@ fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
 fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
     let used = shared.segments.used_count() as u64;
     let live: u64 = groups.iter().map(|group| group.lock().live_bytes() + GROUP_BYTES).sum();
-    let half = (shared.options.segment_bytes - 2 * MARK_ROOM) / 2;
+    let half = (shared.options.segment_bytes - 2 * MARK_RESERVE_BYTES) / 2;
     let filled = live.div_ceil(half);
     used > filled + filled / 2 + 2
 }
@@ -142,7 +142,7 @@ fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<
             }
             for (index, entry) in (state.window.first..).zip(&state.window.entries) {
                 match entry.at {
-                    Whereabouts::At(at) if at.sequence == sequence => found.push((index, *entry, at)),
+                    EntryLocation::At(at) if at.sequence == sequence => found.push((index, *entry, at)),
                     _ => continue,
                 }
                 budget = budget.saturating_sub(record_bytes(entry.payload_bytes as usize) as u64);
@@ -159,7 +159,7 @@ fn move_out(shared: &LogShared, groups: &[Arc<Group>], sequence: u64) -> Result<
         }
         let mut state = group.lock();
         entries.retain(|(entry, at): &(LogEntry, EntryPlace)| {
-            state.window.get(entry.position.index).is_some_and(|now| now.at == Whereabouts::At(*at))
+            state.window.get(entry.position.index).is_some_and(|now| now.at == EntryLocation::At(*at))
         });
         if !entries.is_empty() {
             let item = Queued::new(Some(Arc::clone(group)), Change::Move { entries }, None);

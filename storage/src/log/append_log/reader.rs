@@ -9,7 +9,7 @@ use super::group::{EntryPlace, EntryRef, Group};
 use super::record::{Record, RecordKind, record_bytes, verified};
 use super::segments::Segment;
 use super::shared::LogShared;
-use crate::log::window::Whereabouts;
+use crate::log::window::EntryLocation;
 use crate::log::{GroupId, LogEntry, LogPosition};
 use crate::{Error, Result};
 
@@ -114,8 +114,8 @@ pub(super) fn read_records(
 
 fn place(entry: &EntryRef) -> Option<EntryPlace> {
     match entry.at {
-        Whereabouts::At(at) => Some(at),
-        Whereabouts::Queued(_) => None,
+        EntryLocation::At(at) => Some(at),
+        EntryLocation::Queued(_) => None,
     }
 }
 

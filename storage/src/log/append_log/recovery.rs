@@ -15,7 +15,7 @@ use super::group::{EntryPlace, EntryRef, GroupState};
 use super::record::{Record, RecordKind, UnknownKind, entry_kind};
 use super::segments::{Found, Segment, open_segment};
 use crate::disk::Disk;
-use crate::log::window::{Whereabouts, Window};
+use crate::log::window::{EntryLocation, Window};
 use crate::log::{GroupId, LogPosition};
 use crate::{Error, Result};
 
@@ -198,7 +198,7 @@ impl Scan<'_> {
     }
 
     fn check_padding(&mut self, segment: &Segment, frame: &FrameHeader, bytes: &[u8]) {
-        let Some(offset) = frame.spoiled_padding(bytes) else { return };
+        let Some(offset) = frame.corrupt_padding(bytes) else { return };
         self.note_blemish(&segment.path, offset, "frame padding, groups: none");
     }
 
@@ -273,7 +273,7 @@ impl Replay {
                     && !purged
                 {
                     let payload_bytes = record.payload.len() as u32;
-                    let at = Whereabouts::At(place);
+                    let at = EntryLocation::At(place);
                     self.entries.insert(index, EntryRef { term, kind, payload_bytes, at });
                 }
             }

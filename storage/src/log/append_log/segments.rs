@@ -209,7 +209,7 @@ impl Segments {
     }
 
     /// Reactivates the last segment of a cleanly closed log.
-    pub(super) fn go_on_in(&self, found: &Segment) -> Result<Arc<Segment>> {
+    pub(super) fn reactivate(&self, found: &Segment) -> Result<Arc<Segment>> {
         let file = self.disk.open(&found.path, self.mode)?;
         let segment = Arc::new(Segment { path: found.path.clone(), file, ..*found });
         let mut used = self.used.write().unpoisoned();

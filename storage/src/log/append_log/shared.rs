@@ -112,7 +112,7 @@ impl LogShared {
     }
 
     /// Rejects an append if the disk is full and more than a segment of data is already pending.
-    pub(super) fn check_room(&self) -> Result<()> {
+    pub(super) fn check_space(&self) -> Result<()> {
         let much = self.waiting_bytes.load(Ordering::Relaxed) > self.options.segment_bytes;
         if much && self.space() == LogSpace::Exhausted {
             return Err(Error::Full { path: self.segments.dir().to_owned() });

@@ -21,7 +21,7 @@ use crate::log::options::SyncPolicy;
 
 /// Space at the end of a segment that is reserved for frames without records, so that a full segment can
 /// still receive a durability marker.
-pub(super) const MARK_ROOM: u64 = 4096;
+pub(super) const MARK_RESERVE_BYTES: u64 = 4096;
 /// No more items are added to a frame beyond this size.
 const FRAME_TARGET: usize = 8 << 20;
 
@@ -136,7 +136,7 @@ impl Writer {
         for (n, item) in self.backlog.iter().enumerate() {
             slots += item.slots;
             body += item.bytes;
-            let limit = if body == 0 { self.segment.bytes } else { self.segment.bytes - MARK_ROOM };
+            let limit = if body == 0 { self.segment.bytes } else { self.segment.bytes - MARK_RESERVE_BYTES };
             let full = self.offset + FrameHeader::frame_bytes(slots, body) as u64 > limit || slots > SLOTS;
             let alone = policy == SyncPolicy::Always && waited_for && item.durable.is_some();
             if full || alone || (n > 0 && body > FRAME_TARGET) {

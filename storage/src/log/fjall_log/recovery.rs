@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::database::Database;
 use super::group::{Group, GroupState};
 use super::rows::{ENTRY_HEADER, GroupRow, decode_entry, group_of, index_of};
-use crate::log::window::{EntryRef, Whereabouts, Window};
+use crate::log::window::{EntryLocation, EntryRef, Window};
 use crate::log::{GroupId, LogPosition};
 use crate::{Error, Result};
 
@@ -64,7 +64,7 @@ fn read_group(database: &Database, id: GroupId, row: &GroupRow) -> Result<GroupS
         let decoded = decode_entry(&value).filter(|_| index_of(&key) == Some(expected));
         let Some((term, kind)) = decoded else { return Err(missing(expected)) };
         let payload_bytes = (value.len() - ENTRY_HEADER) as u32;
-        entries.push_back(EntryRef { term, kind, payload_bytes, at: Whereabouts::At(()) });
+        entries.push_back(EntryRef { term, kind, payload_bytes, at: EntryLocation::At(()) });
         expected += 1;
     }
     if expected != row.end {

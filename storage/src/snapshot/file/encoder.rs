@@ -20,7 +20,7 @@ use crate::snapshot::{Compression, FRAME_BYTES, SnapshotStoreOptions};
 use crate::{Error, Result};
 
 /// More lanes would take too much CPU from serving requests.
-const MOST_LANES: usize = 4;
+const MAX_LANES: usize = 4;
 
 /// The result of writing all frames.
 pub(super) struct Written {
@@ -100,7 +100,7 @@ impl Encoder {
 fn lanes(compression: Compression) -> usize {
     match compression {
         Compression::None => 1,
-        _ => std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MOST_LANES)),
+        _ => std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_LANES)),
     }
 }
 

@@ -29,7 +29,7 @@ impl FileReceiver {
     /// Resumes the interrupted transfer at `path`.
     pub(super) fn resume(shared: Arc<Shared>, id: Uuid, path: PathBuf, stored_bytes: u64) -> Result<Self> {
         let file = shared.disk.open(&path, OpenMode::Create)?;
-        let offset = match sound_bytes(&*file, &path, id)? {
+        let offset = match valid_prefix_len(&*file, &path, id)? {
             offset if offset > stored_bytes => 0,
             offset => offset,
         };
@@ -50,7 +50,7 @@ impl FileReceiver {
 }
 
 /// Returns the end of the last valid frame of an interrupted transfer.
-fn sound_bytes(file: &dyn DiskFile, path: &Path, id: Uuid) -> Result<u64> {
+fn valid_prefix_len(file: &dyn DiskFile, path: &Path, id: Uuid) -> Result<u64> {
     let parser = Parser { file, path };
     let damaged = |error| match error {
         // Unsynced bytes may be garbage after a crash; they are transferred again.
@@ -81,7 +81,7 @@ impl SnapshotReceiver for FileReceiver {
             return Err(Error::TooLarge { what: "a transfer", found: end, limit: self.stored_bytes });
         }
         if !bytes.is_empty() {
-            self.shared.check_room(&self.path, bytes.len())?;
+            self.shared.check_space(&self.path, bytes.len())?;
             self.file.write_at(bytes, self.offset)?;
             self.offset = end;
         }

@@ -101,7 +101,7 @@ impl Shared {
 
     /// # Errors
     /// [`Error::Full`] if writing `bytes` more would use disk space that the node needs.
-    pub(super) fn check_room(&self, path: &Path, bytes: usize) -> Result<()> {
+    pub(super) fn check_space(&self, path: &Path, bytes: usize) -> Result<()> {
         match self.disk.free_bytes(&self.dir) {
             Ok(free) if free < bytes as u64 + Margin::Snapshot.space().bytes => {
                 Err(Error::Full { path: path.to_owned() })
@@ -153,19 +153,19 @@ impl Shared {
 
     /// Removes the snapshots that the policy does not retain and that are not held.
     pub(super) fn retain(&self, policy: RetainPolicy, now_unix_ms: u64) -> Result<Vec<Uuid>> {
-        let let_go: Vec<(Uuid, Entry)> = {
+        let to_remove: Vec<(Uuid, Entry)> = {
             let mut index = self.index();
             let mut surplus = policy.surplus(&index.list(), now_unix_ms);
             // A later attempt to hold one of these finds it removed.
             surplus.retain(|id| index.complete.get(id).is_some_and(|e| Arc::strong_count(&e.held) == 1));
             surplus.into_iter().filter_map(|id| index.complete.remove_entry(&id)).collect()
         };
-        if let_go.is_empty() && !self.unsynced.load(Ordering::Acquire) {
+        if to_remove.is_empty() && !self.unsynced.load(Ordering::Acquire) {
             return Ok(Vec::new());
         }
         let mut removed = Vec::new();
         let mut failed = Ok(());
-        for (id, entry) in let_go {
+        for (id, entry) in to_remove {
             if failed.is_ok() {
                 failed = self.remove(id);
             }

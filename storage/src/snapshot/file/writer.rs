@@ -42,7 +42,7 @@ impl FileWriter {
 
     /// Submits the frame. Errors from the threads surface here or at the end.
     fn send(&mut self) -> Result<()> {
-        self.shared.check_room(&self.partial, self.frame.len())?;
+        self.shared.check_space(&self.partial, self.frame.len())?;
         let frame = std::mem::replace(&mut self.frame, Vec::with_capacity(FRAME_BYTES));
         let encoder = self.encoder.as_mut().ok_or(Error::Closed)?;
         if encoder.send(frame)? { Ok(()) } else { self.end().map(drop) }
