@@ -98,6 +98,7 @@ fn filled(line: &str) -> String {
         text.push_str(match template.trim() {
             "$object" => "default/object",
             _ if text.ends_with(':') => "7447",
+            _ if text.ends_with("--delay=") => "5",
             _ => "grid-odgm:7447",
         });
         text.push_str(rest);
@@ -109,18 +110,18 @@ fn filled(line: &str) -> String {
 fn what_the_chart_runs_and_shows_is_understood() {
     let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm");
     for (file, expected) in [
-        ("README.md", 4),
-        ("templates/NOTES.txt", 1),
+        ("README.md", 5),
+        ("templates/NOTES.txt", 2),
         ("templates/config-check.yaml", 1),
-        ("templates/remove-nodes.yaml", 2),
-        ("templates/statefulset.yaml", 1),
+        ("templates/statefulset.yaml", 2),
         ("templates/tests/put-get.yaml", 2),
     ] {
         let text = std::fs::read_to_string(chart.join(file)).unwrap();
         let mut found = 0;
         for line in text.lines().map(filled) {
             let line = line.split(" # ").next().unwrap_or_default().trim();
-            let listed = line.strip_prefix("args: [").and_then(|line| line.strip_suffix(']'));
+            let listed = line.strip_prefix("args: [").or_else(|| line.strip_prefix("command: [odgm,"));
+            let listed = listed.and_then(|line| line.strip_suffix(']'));
             let typed = line.strip_prefix("odgm ").or_else(|| Some(line.split_once("-- odgm ")?.1));
             let Some(command) = listed.or(typed) else { continue };
             let command = command.replace(',', " ");
