@@ -1,8 +1,8 @@
-# The image of the Helm chart: docker build -t odgm:0.1.0 .
+# The image of the Helm chart: docker build -t odgm:0.2.0 .
 FROM rust:1.91-bookworm AS build
 WORKDIR /odgm
 COPY . .
-RUN cargo build --profile dist --locked -p odgm-node && mkdir /data
+RUN cargo build --profile dist --locked -p odgm && mkdir /data
 
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /odgm/target/dist/odgm /usr/local/bin/odgm

@@ -4,7 +4,7 @@
 pods.py [plain] [access]: which releases to try; both by default. Each gets a namespace of its own, which is deleted.
 
 ODGM_TEST_CONTEXT          a context of kubectl; without it nothing is done
-ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.1.0 by default
+ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.2.0 by default
 ODGM_TEST_PREVIOUS_CHART   the directory of the previous chart, and
 ODGM_TEST_PREVIOUS_IMAGE   its image: with both, an upgrade from them is tried too
 ODGM_TEST_STEPS            which of helm, manifests and previous to run; all by default
@@ -30,7 +30,7 @@ from typing import Any
 
 CHART = str(pathlib.Path(__file__).resolve().parent.parent / "helm")
 CONTEXT = os.environ.get("ODGM_TEST_CONTEXT", "")
-IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.1.0")
+IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.2.0")
 PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")
 PREVIOUS_IMAGE = os.environ.get("ODGM_TEST_PREVIOUS_IMAGE", "")
 STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests previous").split()

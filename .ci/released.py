@@ -1,6 +1,6 @@
 """What version 0.1.0 of the first release offered is still there: keys, parameters, commands, flags, routes, metrics, configuration.
 
-released.py PROGRAM, run with a Python that has eclipse-zenoh. node/tests/released/interface holds the questions and
+released.py PROGRAM, run with a Python that has eclipse-zenoh. node/odgm/tests/released/interface holds the questions and
 what that version answered. More than it answered is no difference; less, or something else, is. Where it was wrong,
 the record has what is right: its lists and counts lacked the objects that have entries and no value. A default that
 was raised stands there as it is now: limits.replicas_per_node was 256.
@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-RECORD = ROOT / "node/tests/released/interface"
+RECORD = ROOT / "node/odgm/tests/released/interface"
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
 KINDS = {str: "text", int: "number", float: "number", bool: "bool", type(None): "null"}
 

@@ -5,7 +5,7 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 if [[ -z ${ODGM:-} ]]; then
-    cargo build --release --locked -p odgm-node --manifest-path "$here/../../Cargo.toml"
+    cargo build --release --locked -p odgm --manifest-path "$here/../../Cargo.toml"
     ODGM=${CARGO_TARGET_DIR:-$here/../../target}/release/odgm
 fi
 ODGM=$(realpath "$ODGM")

@@ -115,14 +115,14 @@ pub struct ShardMeta {
     pub replicas: Vec<String>,
 }
 
-/// A client that uses one session. Cheap to share; calls run concurrently.
-#[derive(Debug)]
+/// A client over one session. Calls run concurrently. A clone is cheap, and shares the session and the cached metadata.
+#[derive(Debug, Clone)]
 pub struct GridClient {
     session: Arc<dyn Session>,
-    options: ClientOptions,
-    known: Mutex<HashMap<CollectionName, Arc<CollectionMeta>>>,
+    options: Arc<ClientOptions>,
+    known: Arc<Mutex<HashMap<CollectionName, Arc<CollectionMeta>>>>,
     /// How long the nodes remember a request id, as last reported.
-    rid_window_ms: AtomicU64,
+    rid_window_ms: Arc<AtomicU64>,
     permissions: Arc<Permissions>,
 }
 
@@ -130,8 +130,8 @@ impl GridClient {
     /// Creates a client that uses `session`.
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
         let permissions = Permissions::new(session.clone(), options.keys.clone());
-        let rid_window_ms = AtomicU64::new(RID_WINDOW_MS);
-        GridClient { session, options, known: Mutex::default(), rid_window_ms, permissions }
+        let rid_window_ms = Arc::new(AtomicU64::new(RID_WINDOW_MS));
+        GridClient { session, options: Arc::new(options), known: Arc::default(), rid_window_ms, permissions }
     }
 
     /// Returns the roles of this client's login, according to the connected node. Returns `None` if the node

@@ -8,19 +8,27 @@
 //! query → [`protocol`] decodes → [`shard`] admits → [`state::Command`] → [`replication::ShardState::write`]
 //! (batched, logged, replicated, committed) → [`state::ObjectTable`] applies → outcome → reply, and the events.
 
+#![cfg_attr(not(feature = "node"), allow(dead_code, unused_imports, reason = "used by replication"))]
+
 pub mod client;
 pub mod cluster;
 pub mod codec;
 pub mod error;
+pub mod ntp;
 pub mod object;
+#[cfg(feature = "node")]
 pub mod planted;
 pub mod protocol;
 pub mod quantity;
+#[cfg(feature = "node")]
 pub mod replication;
+#[cfg(feature = "node")]
 pub mod runtime;
+#[cfg(feature = "node")]
 pub mod shard;
 #[cfg(feature = "sim")]
 pub mod sim;
+#[cfg(feature = "node")]
 pub mod start;
 pub mod state;
 pub mod text;

@@ -12,6 +12,8 @@ use tokio::runtime::RuntimeFlavor;
 
 pub use self::core::{CoreRuntime, JoinError, JoinHandle};
 
+pub use crate::ntp::unix_ms;
+
 /// Maximum gap between two clock readings that are treated as simultaneous.
 const MAX_READING_GAP: Duration = Duration::from_millis(50);
 
@@ -119,9 +121,4 @@ impl Runtime for TokioRuntime {
 pub fn ntp64(since_epoch: Duration) -> u64 {
     let fraction = (u64::from(since_epoch.subsec_nanos()) << 32) / 1_000_000_000;
     (since_epoch.as_secs() << 32) | fraction
-}
-
-/// Converts an NTP64 time to milliseconds since the Unix epoch.
-pub fn unix_ms(ntp64: u64) -> u64 {
-    (ntp64 >> 32) * 1000 + (((ntp64 & 0xffff_ffff) * 1000) >> 32)
 }

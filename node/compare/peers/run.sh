@@ -6,7 +6,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$here/../../..
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target} ODGM=${ODGM:-$root/target/release/odgm}
-[[ -x $ODGM ]] || cargo build --release --locked -p odgm-node --manifest-path "$root/Cargo.toml"
+[[ -x $ODGM ]] || cargo build --release --locked -p odgm --manifest-path "$root/Cargo.toml"
 ODGM=$(realpath "$ODGM")
 cargo build --release --locked --manifest-path "$here/Cargo.toml"
 load=$CARGO_TARGET_DIR/release/odgm-peers

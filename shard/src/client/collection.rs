@@ -3,6 +3,8 @@
 
 use std::fmt;
 use std::future::IntoFuture;
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,34 +26,38 @@ use crate::protocol::parameters::duration_text;
 const PAGE: usize = 1000;
 
 impl GridClient {
-    /// Connects to a node, for example `localhost:7447`. Close the [session](GridClient::session) before the
-    /// program exits.
+    /// Connects to a node, for example `localhost:7447`. With several endpoints, separated by commas, the client
+    /// uses the first that responds and moves to another when it loses the connection. Close the
+    /// [session](GridClient::session) before the program exits.
     ///
     /// # Errors
-    /// Fails if the endpoint does not respond within 5 s.
-    pub async fn connect(endpoint: &str) -> Result<Self> {
-        GridClient::connect_as(endpoint, &Login::default()).await
+    /// Fails if no endpoint responds within 5 s.
+    pub async fn connect(endpoints: &str) -> Result<Self> {
+        GridClient::connect_as(endpoints, &Login::default()).await
     }
 
     /// Connects with credentials, for nodes that use access control or TLS.
     ///
     /// # Errors
-    /// Fails if the endpoint does not respond within 5 s, or immediately if a certificate or the login is
+    /// Fails if no endpoint responds within 5 s, or immediately if a certificate or the login is
     /// rejected.
-    pub async fn connect_as(endpoint: &str, login: &Login) -> Result<Self> {
-        let endpoint = odgm_transport::endpoint::complete(endpoint)
-            .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))?;
-        let session =
-            ZenohSession::open(&SessionOptions::client(vec![endpoint]).login(login), "client").await?;
+    pub async fn connect_as(endpoints: &str, login: &Login) -> Result<Self> {
+        let complete = |endpoint: &str| {
+            odgm_transport::endpoint::complete(endpoint.trim())
+                .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))
+        };
+        let endpoints = endpoints.split(',').map(complete).collect::<Result<_>>()?;
+        let session = ZenohSession::open(&SessionOptions::client(endpoints).login(login), "client").await?;
         Ok(GridClient::new(session, ClientOptions::default()))
     }
 
-    /// Returns a handle to the named collection. Sends no request.
+    /// Returns a handle to the named collection. Sends no request. The handle can be moved into a task.
     ///
     /// # Errors
     /// Fails if the name is invalid.
-    pub fn collection(&self, name: &str) -> Result<Collection<'_>> {
-        Ok(Collection { client: self, name: CollectionName::parse(name).map_err(invalid)? })
+    pub fn collection(&self, name: &str) -> Result<Collection<'static>> {
+        let name = CollectionName::parse(name).map_err(invalid)?;
+        Ok(Collection { client: Arc::new(self.clone()), name, lifetime: PhantomData })
     }
 }
 
@@ -72,8 +78,10 @@ impl GridClient {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Collection<'a> {
-    client: &'a GridClient,
+    client: Arc<GridClient>,
     name: CollectionName,
+    /// Nothing is borrowed; the parameter remains for programs that name it.
+    lifetime: PhantomData<&'a ()>,
 }
 
 impl<'a> Collection<'a> {
@@ -277,7 +285,7 @@ impl<'a, W: Command + 'a> IntoFuture for Change<'a, W> {
 
     fn into_future(self) -> Self::IntoFuture {
         async move {
-            let Collection { client, name: collection } = &self.collection;
+            let Collection { client, name: collection, .. } = &self.collection;
             self.what.ask(Target { client, collection, key: &self.key?, rid: self.rid.as_deref() }).await
         }
         .boxed()

@@ -1,6 +1,7 @@
 //! Paginated listing. Each page is a consistent view of one partition, and its END marker confirms that it is
 //! complete.
 
+use std::marker::PhantomData;
 use std::time::Instant;
 
 use odgm_transport::session::Call;
@@ -68,7 +69,9 @@ pub struct Page {
 /// A list in progress.
 #[derive(Debug)]
 pub struct Lister<'a> {
-    client: &'a GridClient,
+    client: GridClient,
+    /// Nothing is borrowed; the parameter remains for programs that name it.
+    lifetime: PhantomData<&'a ()>,
     selected: Selected,
     partition: u32,
     last_partition: Option<u32>,
@@ -77,10 +80,17 @@ pub struct Lister<'a> {
 
 impl GridClient {
     /// Lists the selected keys. No request is sent until the first page is fetched.
-    pub fn list(&self, selected: Selected) -> Lister<'_> {
+    pub fn list(&self, selected: Selected) -> Lister<'static> {
         let partition = selected.partition.map_or(0, |partition| partition.0);
         let last_partition = selected.partition.map(|partition| partition.0);
-        Lister { client: self, selected, partition, last_partition, cursor: None }
+        Lister {
+            client: self.clone(),
+            lifetime: PhantomData,
+            selected,
+            partition,
+            last_partition,
+            cursor: None,
+        }
     }
 
     /// Returns the number of selected keys.
@@ -138,7 +148,7 @@ impl Lister<'_> {
 
     /// Retries the request until a complete page arrives.
     async fn page(&self, parameters: &[(&str, &str)]) -> Result<(Vec<Listed>, End)> {
-        let client = self.client;
+        let client = &self.client;
         let Selected { collection, pattern, consistency, find, .. } = &self.selected;
         let mut given = parameters.to_vec();
         given.extend(consistency.parameter());

@@ -12,8 +12,8 @@ use super::layout::{self, Counters, Head, RowFormat, Stored};
 use super::overlay::Overlay;
 use super::{expiry, usage};
 use crate::Result;
+use crate::ntp::unix_ms;
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::runtime::unix_ms;
 use crate::state::{
     Change, ChangeKind, Check, CheckKind, Condition, Done, Due, Operation, Outcome, Refusal, Share, Step,
     StepDone, TxnDone, Upkeep,

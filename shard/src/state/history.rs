@@ -22,8 +22,8 @@ use super::layout::{self, Counters};
 use super::requests::ntp64_ms;
 use super::sequence::{Sequence, SequenceWriter};
 use crate::Result;
+use crate::ntp::unix_ms;
 use crate::object::{ObjectKey, Value};
-use crate::runtime::unix_ms;
 use crate::state::{Change, ChangeKind, Retain};
 
 /// Rows that a command removes, in addition to two for each row that it adds.

@@ -19,7 +19,7 @@ use super::recent::RecentHeads;
 use super::requests::Requests;
 use super::usage;
 use super::view::{ObjectView, ViewSource, read_counters, read_settings};
-use crate::runtime::unix_ms;
+use crate::ntp::unix_ms;
 use crate::state::{Batch, Change, Operation, Outcome, Upkeep};
 use crate::{Error, Result};
 

@@ -4,11 +4,12 @@ mod uses;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use self::uses::{home, uses};
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
 /// The source files of a folder, with their paths from the root of the repository.
@@ -108,12 +109,18 @@ fn no_files_use_each_other_in_a_circle() {
 }
 
 #[test]
-fn the_installed_program_is_built_like_that_of_a_clone() {
-    let release_profile = |manifest: &str| -> Vec<String> {
-        let text = std::fs::read_to_string(root().join(manifest)).unwrap();
-        let tables = text.split("\n[").filter(|table| table.starts_with("profile.release"));
-        tables.flat_map(str::lines).filter(|line| line.contains(" = ")).map(str::to_owned).collect()
+fn a_client_compiles_neither_consensus_nor_a_storage_engine() {
+    let crates = |features: &[&str]| -> BTreeSet<String> {
+        let arguments =
+            ["tree", "--offline", "--package", "odgm", "--edges", "normal,build", "--prefix", "none"];
+        let tree =
+            Command::new(env!("CARGO")).current_dir(root()).args(arguments).args(features).output().unwrap();
+        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+        let lines = String::from_utf8(tree.stdout).unwrap();
+        lines.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
     };
-    assert!(!release_profile("Cargo.toml").is_empty());
-    assert_eq!(release_profile("Cargo.toml"), release_profile("node/odgm/Cargo.toml"));
+    let (node, client) = (crates(&[]), crates(&["--no-default-features"]));
+    for library in ["openraft", "fjall", "zstd"] {
+        assert!(node.contains(library) && !client.contains(library), "{library}");
+    }
 }

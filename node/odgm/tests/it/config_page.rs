@@ -117,7 +117,7 @@ fn rows(types: &BTreeMap<String, Vec<Part>>, path: &str, kind: &str, defaults: &
 
 #[test]
 fn the_page_of_the_configuration_says_what_the_code_says() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut types = BTreeMap::new();
     for source in SOURCES {
         types_of(&std::fs::read_to_string(root.join(source)).unwrap(), &mut types);

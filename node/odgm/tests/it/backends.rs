@@ -13,7 +13,7 @@ fn node_id(node: &Node) -> String {
 
 #[test]
 fn each_example_configuration_starts_a_node_that_serves() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/config");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/config");
     let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path()).collect();
     files.sort();
     assert_eq!(files.len(), 2, "{files:?}");
