@@ -15,7 +15,6 @@ use odgm_shard::runtime::{CoreRuntime, Runtime as _};
 use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
-use odgm_transport::timer::{Timer, TokioTimer};
 use odgm_transport::zenoh::ZenohSession;
 use uuid::Uuid;
 
@@ -63,6 +62,7 @@ impl Node {
     /// Fails if the data directory is in use, damaged or a copy of a running node's directory, or if a port
     /// is in use.
     pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+        let cores = Cores::start().context("failed to start the core threads")?;
         let secrets = config.read_secrets()?;
         let count = secrets.all().count();
         if count > 1 {
@@ -115,11 +115,7 @@ impl Node {
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
         options.secrets = secrets;
-        let timer: Arc<dyn Timer> = match Cores::running() {
-            Some(cores) => Arc::new(cores),
-            None => Arc::new(TokioTimer::current()?),
-        };
-        let links = Links::open(cluster.clone(), timer, options)?;
+        let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
         let context = Arc::new(NodeContext::new(
             config,
             stores,

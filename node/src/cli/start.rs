@@ -3,7 +3,6 @@
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
-use odgm_transport::cores::Cores;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -27,7 +26,6 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    Cores::start().map_err(|error| Failure::Refused(format!("failed to start threads: {error}")))?;
     let mut terminate = signals()?;
     let metrics = Metrics::install();
     let stop = CancellationToken::new();
