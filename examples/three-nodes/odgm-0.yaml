@@ -1,4 +1,4 @@
-# Node 0 of three on one machine.
+# Node 0 of a three-node cluster on one machine.
 node:
   name: odgm-0
   data_dir: ./odgm-data-0

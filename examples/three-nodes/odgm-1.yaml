@@ -1,4 +1,4 @@
-# Node 1 of three on one machine.
+# Node 1 of a three-node cluster on one machine.
 node:
   name: odgm-1
   data_dir: ./odgm-data-1

@@ -1,4 +1,4 @@
-# Node 2 of three on one machine.
+# Node 2 of a three-node cluster on one machine.
 node:
   name: odgm-2
   data_dir: ./odgm-data-2
