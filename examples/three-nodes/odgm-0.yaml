@@ -9,7 +9,6 @@ cluster:
   bootstrap: odgm-0
 zenoh:
   listen: [tcp/127.0.0.1:7447]
-  connect: [tcp/127.0.0.1:7457, tcp/127.0.0.1:7467]
 http:
   listen: 127.0.0.1:8090
 collections:

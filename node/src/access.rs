@@ -10,12 +10,12 @@ mod dictionary;
 mod keys;
 mod roles;
 mod rules;
-mod session;
 mod verdict;
 
 use anyhow::Context;
 use odgm_shard::protocol::Keys;
 use odgm_transport::Session;
+use odgm_transport::endpoint;
 use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::node_identity::NodeIdentity;
 use odgm_transport::options::SessionOptions;
@@ -27,7 +27,6 @@ use uuid::Uuid;
 
 use self::aliases::Classes;
 use self::dictionary::{Dictionary, Login};
-pub(crate) use self::session::GuardedSession;
 pub(crate) use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
 use crate::config::{AccessOptions, NodeConfig};
@@ -126,7 +125,7 @@ impl Access {
         let dictionary = Dictionary::new(&logins).context("failed to create the user list")?;
         let nodes: Vec<&str> = self.identities.iter().map(NodeIdentity::user).collect();
         options.connect.clear();
-        options.is_dialed = !config.zenoh.connect.is_empty();
+        options.is_dialed |= !config.zenoh.connect.is_empty();
         options.set("scouting/gossip/autoconnect", connect_to_nobody());
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
         options.set(
@@ -134,6 +133,20 @@ impl Access {
             rules::access_control(&config.cluster.root, &self.options, &nodes, &classes),
         );
         Ok(Guard { _dictionary: dictionary, aliases: classes.aliases(&self.options) })
+    }
+
+    /// Returns the options of the session that logs in at the other nodes to serve their clients, or `None`
+    /// for a standalone node. That session must not listen, because it enforces no rules.
+    pub(crate) fn dialer(&self, config: &NodeConfig) -> Option<SessionOptions> {
+        let mut options = config.client_session();
+        let own =
+            self.identities.first().filter(|_| options.is_dialed || !config.zenoh.connect.is_empty())?;
+        options.identities.clone_from(&self.identities);
+        let listen = std::mem::take(&mut options.listen);
+        options.connect.retain(|to| !endpoint::is_own(&listen, to));
+        options.set("scouting/gossip/autoconnect", connect_to_nobody());
+        options.set("transport/auth/usrpwd", json!({"user": own.user(), "password": own.password()}));
+        Some(options)
     }
 
     /// Serves the roles to the clients of a session until the declaration is dropped.

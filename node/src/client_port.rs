@@ -2,29 +2,33 @@
 //! they change: clients lose their connections, and log in again. The gateway keeps the ports open meanwhile.
 
 mod credentials;
+pub(crate) mod discovery;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::relay::{Gateway, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::zenoh::ZenohSession;
+use odgm_transport::{Session, endpoint};
 use serde_json::json;
 
 use self::credentials::Credentials;
 use crate::access::{Access, Guard};
+use crate::client_endpoint::ClientEndpoint;
 use crate::config::{NodeConfig, ReloadedAccess};
 use crate::context::access_status::{AccessReport, AccessStatus};
 use crate::open_files;
-use crate::replaceable_session::ReplaceableSession;
 
 /// How often the configuration and the files are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay between attempts to open the next session.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of additional endpoints. An endpoint is dialed until this node restarts.
+const MAX_DIALED: usize = 2_000;
 
 /// Reloads the `access` section.
 pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
@@ -32,7 +36,10 @@ pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
 #[derive(Debug)]
 pub(crate) struct ClientPort {
     opener: Opener,
-    session: Arc<ReplaceableSession>,
+    endpoint: Arc<ClientEndpoint>,
+    dialer: Option<Arc<ZenohSession>>,
+    /// The endpoints of other nodes that are dialed in addition to `zenoh.connect`. Locked after `installed`.
+    dialed: tokio::sync::Mutex<BTreeSet<String>>,
     installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
 }
 
@@ -69,13 +76,35 @@ impl ClientPort {
         let options = opener.options(&credentials);
         opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
         let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
-        opener.attach(&opened);
-        let session = ReplaceableSession::new(opened.session.clone());
-        Ok(ClientPort { opener, session, installed: tokio::sync::Mutex::new((credentials, Some(opened))) })
+        let dialer = opener.open_dialer(&credentials).await?;
+        let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
+        endpoint.set_locators(opener.attach(&opened));
+        let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
+        Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed })
     }
 
-    pub(crate) fn session(&self) -> Arc<ReplaceableSession> {
-        self.session.clone()
+    pub(crate) fn endpoint(&self) -> Arc<ClientEndpoint> {
+        self.endpoint.clone()
+    }
+
+    /// Connects to the client port of another node, and reconnects whenever the connection is lost.
+    async fn dial(&self, to: String) {
+        if endpoint::is_own(&self.opener.config.zenoh.listen, &to) || self.endpoint.closed().is_some() {
+            return;
+        }
+        let installed = self.installed.lock().await;
+        let session = match &*installed {
+            (Credentials { access: Some(_), .. }, _) => self.dialer.as_ref(),
+            (_, opened) => opened.as_ref().map(|opened| &opened.session),
+        };
+        let mut dialed = self.dialed.lock().await;
+        if let Some(session) = session
+            && dialed.len() < MAX_DIALED
+            && dialed.insert(to.clone())
+        {
+            tracing::info!(endpoint = to, "connecting to the client port of another node");
+            session.dial(to).await;
+        }
     }
 
     /// Closes the ports of the gateway, after the session has closed. Blocks for less than a second.
@@ -139,7 +168,7 @@ impl ClientPort {
     /// connected.
     async fn replace_session(&self, opened: &mut Option<Opened>, next: &Credentials, status: &AccessStatus) {
         self.opener.gateway.iter().for_each(Gateway::detach);
-        let session = self.session.clone();
+        let session = self.endpoint.clone();
         if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
             // The node is shutting down, or has left the client network.
             return;
@@ -161,13 +190,14 @@ impl ClientPort {
 
     async fn resume(&self, credentials: &Credentials) -> anyhow::Result<Opened> {
         let mut options = self.opener.options(credentials);
+        options.connect.extend(self.dialed.lock().await.iter().cloned());
         // The connections of the old session may hold one of zenoh's own ports for some seconds.
         let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
         options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));
         let opened = self.opener.open(options, credentials).await?;
-        let (session, next) = (self.session.clone(), opened.session.clone());
+        let (session, next) = (self.endpoint.clone(), opened.session.clone());
         tokio::task::spawn_blocking(move || session.resume(next)).await??;
-        self.opener.attach(&opened);
+        self.endpoint.set_locators(self.opener.attach(&opened));
         Ok(opened)
     }
 }
@@ -194,13 +224,29 @@ impl Opener {
         Ok(Opened { session, guard, _roles: roles })
     }
 
-    /// Starts accepting clients.
-    fn attach(&self, opened: &Opened) {
+    async fn open_dialer(&self, credentials: &Credentials) -> anyhow::Result<Option<Arc<ZenohSession>>> {
+        let options = credentials.access.as_ref().and_then(|access| access.dialer(&self.config));
+        let Some(mut options) = options else { return Ok(None) };
+        options.set("id", self.nodes.dialer_id().into());
+        let dialer = ZenohSession::open(&options, "others")
+            .await
+            .context("failed to open the session to other nodes")?;
+        anyhow::ensure!(
+            dialer.locators().is_empty(),
+            "the session to other nodes must not listen: it enforces no rules"
+        );
+        self.nodes.lead(&dialer);
+        Ok(Some(dialer))
+    }
+
+    /// Starts to accept clients, and returns the bound endpoints.
+    fn attach(&self, opened: &Opened) -> Vec<String> {
         let mut endpoints = opened.session.locators();
         if let Some(gateway) = &self.gateway {
             opened.session.attach(gateway, opened.guard.as_ref().map(Guard::aliases).unwrap_or_default());
             endpoints.extend_from_slice(gateway.locators());
         }
         tracing::info!(endpoints = endpoints.join(" "), "listening for clients");
+        endpoints
     }
 }

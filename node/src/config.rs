@@ -171,7 +171,8 @@ pub struct ZenohOptions {
     pub mode: ZenohMode,
     /// The endpoints on which this node listens for clients. Default `tcp/127.0.0.1:7447`.
     pub listen: Vec<String>,
-    /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`.
+    /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`. If empty, the default,
+    /// the node learns the other nodes' endpoints over the cluster port.
     pub connect: Vec<String>,
     /// Native zenoh settings, which override the others.
     #[serde(serialize_with = "secret::without_secrets")]

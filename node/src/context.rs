@@ -31,7 +31,7 @@ use self::client_reach::ClientReach;
 use self::disks::{DiskProbe, LowDisks};
 use self::other_clusters::OtherClusters;
 use self::shards::Shards;
-use crate::client_session::ClientSession;
+use crate::client_endpoint::ClientEndpoint;
 use crate::config::NodeConfig;
 use crate::consistency::state::Consistency;
 use crate::membership::enrolment::Enrolment;
@@ -64,7 +64,7 @@ pub(crate) struct NodeContext {
     /// The session that clients connect to.
     pub(crate) client: Arc<dyn Session>,
     /// The same session, with the operations that disconnect it from its network.
-    pub(crate) clients: Arc<ClientSession>,
+    pub(crate) clients: Arc<ClientEndpoint>,
     pub(crate) access: AccessStatus,
     pub(crate) other_clusters: OtherClusters,
     /// Links to the other nodes.
@@ -97,7 +97,7 @@ impl NodeContext {
         config: NodeConfig,
         stores: Arc<Stores>,
         identity: Identity,
-        clients: Arc<ClientSession>,
+        clients: Arc<ClientEndpoint>,
         links: Arc<Links>,
         earlier_election_max: Duration,
     ) -> anyhow::Result<Self> {

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
+use crate::client_port::discovery;
 use crate::consistency;
 use crate::context::NodeContext;
 use crate::membership::bootstrap;
@@ -99,6 +100,7 @@ pub(crate) async fn ask_system_shard(context: &Arc<NodeContext>, request: NodeRe
 async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request: NodeRequest) -> NodeReply {
     match request {
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
+        NodeRequest::ClientEndpoint { own } => discovery::reply(context, cluster, own).await,
         NodeRequest::Bootstrap { cluster, members } => {
             if let Err(reason) = bootstrap::check_no_old_data(&context.stores, &context.enrolment) {
                 return NodeReply::Refused(reason);

@@ -107,6 +107,11 @@ pub(crate) enum NodeRequest {
     },
     /// Requests the receiver's running replicas, and the voters of the groups that it serves.
     Replicas,
+    /// Requests the endpoint at which the receiver serves clients.
+    ClientEndpoint {
+        /// The sender's own, if it is known.
+        own: Option<String>,
+    },
     /// Requests the current cluster records. Sent to the node that serves the system shard by a removed node,
     /// which no longer receives changes.
     Records,
@@ -158,6 +163,8 @@ pub(crate) enum NodeReply {
     },
     /// The cluster's records.
     Records(Box<ClusterMap>),
+    /// The endpoint at which a node serves clients.
+    ClientEndpoint(String),
 }
 
 /// The end of a replica's log.

@@ -18,11 +18,10 @@ use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::zenoh::ZenohSession;
 use uuid::Uuid;
 
-use crate::access::{Access, GuardedSession};
+use crate::access::Access;
 use crate::admin::{self, auto_join, configured_collections, meta};
 pub use crate::checks::Check;
-use crate::client_port::{ClientPort, LoadAccess};
-use crate::client_session::ClientSession;
+use crate::client_port::{ClientPort, LoadAccess, discovery};
 use crate::config::{NodeConfig, ReloadedAccess};
 use crate::consistency::{background, rebuild};
 pub use crate::context::Failure;
@@ -102,38 +101,20 @@ impl Node {
         presence.admit(listen).await?;
 
         tracing::info!("opening the client session");
-        let port = Arc::new(ClientPort::open(&config, access.clone(), nodes.clone()).await?);
-        let guarded = match &access {
-            Some(access) => Some(GuardedSession::open(access, &config, &nodes, port.session()).await?),
-            None => None,
-        };
-        let client: Arc<dyn Session> = match &guarded {
-            Some(guarded) => guarded.clone(),
-            None => port.session(),
-        };
+        let port = Arc::new(ClientPort::open(&config, access, nodes).await?);
 
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
         options.secrets = secrets;
         let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
-        let context = Arc::new(NodeContext::new(
-            config,
-            stores,
-            identity,
-            ClientSession::new(client),
-            links,
-            promise.earlier(),
-        )?);
+        let context =
+            Arc::new(NodeContext::new(config, stores, identity, port.endpoint(), links, promise.earlier())?);
         let tasks = Tasks::default();
         tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
         spawn_monitors(&context, &tasks, presence);
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
-        if let Some(guarded) = guarded {
-            context.other_clusters.set_dialer(guarded.dialer());
-            let (stop, names) = (context.stop.clone(), context.links.watch());
-            let dialing = guarded.dial_new_nodes(context.config.clone(), names);
-            tasks.spawn(async move { stop.run_until_cancelled(dialing).await });
-        }
+        let dialing = discovery::dial_peers(context.clone(), port.clone());
+        tasks.spawn(context.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), tasks.clone()));
         Ok(Node { context, cluster, port, tasks })
     }

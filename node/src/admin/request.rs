@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
-use crate::client_session::refuse;
+use crate::client_endpoint::refuse;
 use crate::config::Document;
 
 /// A parsed request.

@@ -37,7 +37,8 @@ impl NodeConfig {
             listen: self.zenoh.listen.clone(),
             connect: self.others(&self.zenoh.connect),
             // The node with the lowest ordinal opens no connections; the other nodes connect to it.
-            is_dialed: self.zenoh.connect.iter().any(|endpoint| endpoint.contains(ORDINAL)),
+            is_dialed: self.zenoh.connect.iter().any(|endpoint| endpoint.contains(ORDINAL))
+                || self.discovers_client_endpoints() && self.expects_peers(),
             config: self.zenoh.config.clone(),
             ..SessionOptions::default()
         }
@@ -78,12 +79,35 @@ impl NodeConfig {
             true => lower.clone().map(|n| endpoint.replace(ORDINAL, &n.to_string())).collect(),
             false => vec![endpoint.clone()],
         });
-        let own = |endpoint: &String| {
-            let host = endpoint.split_once('/').map_or(endpoint.as_str(), |(_, address)| address);
-            let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
-            host == self.node.name || host.split('.').next() == Some(self.node.name.as_str())
-        };
-        endpoints.filter(|endpoint| !own(endpoint)).collect()
+        endpoints.filter(|endpoint| !self.names_this_node(endpoint)).collect()
+    }
+
+    fn names_this_node(&self, endpoint: &str) -> bool {
+        let host = endpoint.split_once('/').map_or(endpoint, |(_, address)| address);
+        let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
+        host == self.node.name || host.split('.').next() == Some(self.node.name.as_str())
+    }
+
+    /// Returns the entry of `cluster.peers` that refers to this node by its name or ordinal.
+    pub(crate) fn own_peer_entry(&self) -> Option<String> {
+        self.cluster.peers.iter().find_map(|peer| match peer.contains(ORDINAL) {
+            true => Some(peer.replace(ORDINAL, &self.ordinal()?.to_string())),
+            false => self.names_this_node(peer).then(|| peer.clone()),
+        })
+    }
+
+    /// Whether this node learns the client endpoints of the other nodes from them. Disabling zenoh's gossip
+    /// means that only configured connections are wanted.
+    pub(crate) fn discovers_client_endpoints(&self) -> bool {
+        let gossip =
+            self.zenoh.config.get("scouting").and_then(|scouting| scouting.pointer("/gossip/enabled"));
+        self.zenoh.connect.is_empty() && gossip.is_none_or(|enabled| *enabled != false)
+    }
+
+    /// Whether the configuration provides for other nodes.
+    pub(crate) fn expects_peers(&self) -> bool {
+        let cluster = &self.cluster;
+        !cluster.peers.is_empty() || cluster.expected_nodes > 1 || !cluster.secret_file.is_empty()
     }
 
     /// Returns the options of all storage layers.

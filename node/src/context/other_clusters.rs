@@ -4,11 +4,10 @@ pub(crate) mod lineage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::Session;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
@@ -29,21 +28,9 @@ pub(crate) struct OtherClusters {
     /// The epochs of the processes of a copy that must yield to this node.
     pub(crate) displaced: Mutex<BTreeSet<u64>>,
     pub(crate) changed: Notify,
-    dialer: OnceLock<Option<Arc<dyn Session>>>,
 }
 
 impl OtherClusters {
-    /// With access control, a node uses a second session to serve the clients of the nodes that it dials.
-    /// Those nodes need not dial back, so that session is also watched for them.
-    pub(crate) fn set_dialer(&self, dialer: Option<Arc<dyn Session>>) {
-        self.dialer.get_or_init(|| dialer);
-    }
-
-    /// Returns the second session, if any.
-    pub(crate) fn dialer(&self) -> Option<Arc<dyn Session>> {
-        self.dialer.get().cloned().flatten()
-    }
-
     /// Returns the other clusters seen since startup.
     pub(crate) fn met(&self, now: Duration) -> Vec<OtherCluster> {
         let met = self.met.lock().unpoisoned();

@@ -19,6 +19,7 @@ mod copies;
 mod counter;
 mod cut;
 mod deleted_collection;
+mod discovery;
 mod divergent;
 mod doctor;
 mod duplicate_node;

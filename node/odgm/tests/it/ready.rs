@@ -26,7 +26,7 @@ fn a_node_with_another_secret_is_not_ready_and_the_others_stay_so() {
     let right = secret("a");
     cluster[2].set(&secret("b"));
     cluster[2].launch();
-    refuses(&cluster, 2, "hold another cluster secret");
+    refuses(&cluster, 2, "use a different cluster secret");
     until("the log says it too", || cluster[2].log().contains("not ready"));
     assert!(cluster[0].is_ready() && cluster[1].is_ready());
     cluster[2].kill();
@@ -38,11 +38,12 @@ fn a_node_with_another_secret_is_not_ready_and_the_others_stay_so() {
 fn a_node_whose_clients_cannot_reach_the_others_is_not_ready() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     assert_eq!(cluster[2].terminate(), Some(0));
-    // The others look for it at its old port, and it looks for nobody.
-    cluster[2].set("zenoh.connect=[]");
+    // The others dial its old port, and it dials nobody else.
+    let unused = format!("zenoh.connect=[{}]", cluster[2].endpoint());
+    cluster[2].set(&unused);
     cluster[2].set("zenoh.listen=tcp/127.0.0.1:0");
     cluster[2].launch();
-    refuses(&cluster, 2, "the clients' session does not reach odgm-");
+    refuses(&cluster, 2, "the client session cannot reach odgm-");
     assert!(cluster[0].is_ready() && cluster[1].is_ready());
     cluster[2].kill();
     let own = format!("zenoh.listen={}", cluster[2].endpoint());
@@ -79,7 +80,7 @@ fn a_node_stays_ready_when_the_others_are_gone_and_becomes_ready_with_a_majority
     // A start without a majority: nobody may take the next one down in a rollout.
     cluster[0].kill();
     cluster[0].launch();
-    refuses(&cluster, 0, "has heard of no leader");
+    refuses(&cluster, 0, "has not heard from a leader");
     cluster[1].launch();
     cluster[0].await_ready();
     cluster[1].await_ready();

@@ -112,8 +112,9 @@ pub(super) async fn ask_all(context: &NodeContext) -> Vec<Answer> {
     join_all(sessions(context).map(|session| ask(session, root))).await.concat()
 }
 
+/// The nodes that this node dials need not dial back, so the dialer is included.
 fn sessions(context: &NodeContext) -> impl Iterator<Item = Arc<dyn Session>> + use<> {
-    context.other_clusters.dialer().into_iter().chain([context.client.clone()])
+    context.clients.dialer().into_iter().chain([context.client.clone()])
 }
 
 async fn ask(session: Arc<dyn Session>, root: &str) -> Vec<Answer> {

@@ -26,10 +26,17 @@ pub(crate) async fn alice(endpoints: Vec<String>) -> GridClient {
 
 /// Every partition is written and read through each node, and each sees the events of the others.
 async fn reach_everything(endpoints: &[String]) {
-    let name = CollectionName::parse("default").unwrap();
     let mut clients = Vec::new();
     for endpoint in endpoints {
-        let client = alice(vec![endpoint.clone()]).await;
+        clients.push(alice(vec![endpoint.clone()]).await);
+    }
+    reach_everything_with(clients).await;
+}
+
+pub(crate) async fn reach_everything_with(connected: Vec<GridClient>) {
+    let name = CollectionName::parse("default").unwrap();
+    let mut clients = Vec::new();
+    for client in connected {
         let events = client.watch(&name, "**").unwrap();
         clients.push((client, events, BTreeSet::new()));
     }
@@ -70,7 +77,7 @@ async fn reach_everything(endpoints: &[String]) {
     }
 }
 
-fn secret(dir: &tempfile::TempDir, name: &str) -> String {
+pub(crate) fn secret(dir: &tempfile::TempDir, name: &str) -> String {
     let file = dir.path().join(name);
     std::fs::write(&file, name.repeat(32)).unwrap();
     format!("cluster.secret_file={}", file.display())
@@ -91,7 +98,7 @@ async fn clients_reach_all_partitions_through_each_node() {
     std::fs::write(&bob, "another password").unwrap();
     tokio::task::block_in_place(|| {
         until("all nodes have seen it", || {
-            cluster.iter().all(|node| node.log().contains("clients connect again"))
+            cluster.iter().all(|node| node.log().contains("clients must reconnect"))
         });
     });
     reach_everything(&endpoints).await;
