@@ -12,6 +12,7 @@ pub mod telemetry;
 mod terminal;
 
 // Node lifecycle.
+pub mod builder;
 pub mod node;
 
 // Activities of a running node.
@@ -28,13 +29,12 @@ mod status;
 
 // Shared state and its components.
 mod access;
+mod client_endpoint;
 mod client_port;
-mod client_session;
 pub mod config;
 mod context;
 mod membership;
 mod messages;
 mod open_files;
-mod replaceable_session;
 mod stores;
 mod tasks;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use odgm::node::Node;
 use odgm_transport::held_port::HeldPort;
 
 #[path = "../../embedded.rs"]
@@ -26,10 +27,17 @@ const DEADLINE: Duration = Duration::from_secs(120);
 async fn an_embedded_node_keeps_what_it_acknowledged() {
     let data = tempfile::tempdir().unwrap();
     let (ports, mut out) = (held_ports(), Vec::new());
-    tokio::time::timeout(DEADLINE, embedded::run(data.path(), numbers(&ports), &mut out))
-        .await
-        .unwrap()
-        .unwrap();
+    let config = embedded::config(data.path(), numbers(&ports));
+    let endpoint = &config.zenoh.listen[0];
+    for is_first in [true, false] {
+        let node = Node::start(config.clone()).await.unwrap();
+        tokio::time::timeout(DEADLINE, node.ready()).await.unwrap().unwrap();
+        match is_first {
+            true => embedded::write(endpoint, &mut out).await.unwrap(),
+            false => embedded::read(endpoint, &mut out).await.unwrap(),
+        }
+        node.stop().await;
+    }
     let expected = "put alice, version 2\n\
                     put alice on an old revision: CONFLICT\n\
                     visits: 5\n\
@@ -68,4 +76,23 @@ async fn every_kind_of_replication_takes_the_same_keys() {
                     none: alice is \"hello\", version 0\n\
                     none: put if absent: EXISTS, increment: done\n";
     assert_eq!(String::from_utf8(out).unwrap(), expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_skips_a_dead_endpoint_and_its_collections_move_into_tasks() {
+    let (data, ports) = (tempfile::tempdir().unwrap(), held_ports());
+    let [clients, cluster, dead] = numbers(&ports);
+    let node = Node::start(embedded::config(data.path(), [clients, cluster])).await.unwrap();
+    tokio::time::timeout(DEADLINE, node.ready()).await.unwrap().unwrap();
+    let grid = odgm::GridClient::connect(&format!("127.0.0.1:{dead}, 127.0.0.1:{clients}")).await.unwrap();
+    let tasks = [grid.clone(), grid.clone(), grid.clone()].map(|grid| {
+        let counters = grid.collection("default").unwrap();
+        tokio::spawn(async move { counters.increment("visits", 1).await })
+    });
+    for task in tasks {
+        task.await.unwrap().unwrap();
+    }
+    assert_eq!(grid.collection("default").unwrap().get("visits").await.unwrap().unwrap().value, "3");
+    grid.session().close().unwrap();
+    node.stop().await;
 }

@@ -22,16 +22,15 @@
 //! ```no_run
 //! # #[cfg(feature = "node")]
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     odgm::node::prepare_runtime()?; // before any other thread: zenoh reads its settings once
-//!     odgm::node::end_on_panic(); // else a node may look alive and answer nobody
-//!     odgm::node::Cores::start()?; // threads on which a request needs less processor time
-//!     tokio::runtime::Runtime::new()?.block_on(async {
-//!         let node = odgm::node::Node::start(odgm::node::NodeConfig::default()).await?;
-//!         node.ready().await?;
-//!         // Clients reach it at localhost:7447, also from here.
-//!         node.stop().await;
-//!         Ok(())
-//!     })
+//!     use odgm::node::{Node, NodeConfig};
+//!
+//!     Node::builder(NodeConfig::default()).run(async |_node| {
+//!         // The node is ready. Other processes reach it at the same endpoint.
+//!         let grid = odgm::GridClient::connect("localhost:7447").await?;
+//!         grid.collection("default")?.put("greeting", "hello").await?;
+//!         Ok(grid.session().close()?)
+//!     })?;
+//!     Ok(())
 //! }
 //! # #[cfg(not(feature = "node"))]
 //! # fn main() {}
@@ -53,9 +52,11 @@ pub use odgm_shard::client;
 /// A node embedded in a program.
 #[cfg(feature = "node")]
 pub mod node {
+    pub use odgm_node::builder::NodeBuilder;
     pub use odgm_node::config::NodeConfig;
     pub use odgm_node::crash::end_on_panic;
     pub use odgm_node::node::Node;
+    pub use odgm_shard::cluster::{CollectionSpec, Replication};
     pub use odgm_transport::cores::Cores;
     pub use odgm_transport::zenoh::prepare_runtime;
 }
