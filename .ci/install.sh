@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# install.sh TARGET: as a Rust user does it. Installs the program from the URL of the repository, starts it, and runs the
-# client of docs/first-steps.md as a project of its own. What was not committed is not in it.
+# install.sh TARGET: installs odgm as a Rust user does, from the URL of the repository and from the packages for crates.io.
+# Then starts the program, and runs the client of docs/first-steps.md as a separate project. Tests only what is committed.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 export CARGO_TARGET_DIR=$1
@@ -12,9 +12,23 @@ work=$(mktemp -d)
 node=
 trap '[[ -z $node ]] || { kill "$node" && wait "$node"; } || true; rm -rf "$work"' EXIT
 
-cargo install --quiet --locked --debug --git "file://$root" --root "$work" odgm
 cd "$work"
-bin/odgm --version
+cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm
+from-git/bin/odgm --version
+
+git clone --quiet "$root" clone
+rm -f "$CARGO_TARGET_DIR"/package/*.crate
+cargo package --quiet --locked --workspace --exclude odgm-examples --no-verify --manifest-path clone/Cargo.toml
+mkdir packages
+# The packages are not in a registry, so they find each other through patches. The profile is the workspace's, so that
+# the dependencies are not built again.
+settings=(--config 'profile.dev.debug="line-tables-only"' --config 'profile.dev.package."*".debug=false')
+for package in "$CARGO_TARGET_DIR"/package/*.crate; do
+    tar -xzf "$package" -C packages
+    directory=$(basename "$package" .crate)
+    [[ ${directory%-*} == odgm ]] || settings+=(--config "patch.crates-io.${directory%-*}.path='$work/packages/$directory'")
+done
+cargo install --quiet --locked --debug --path packages/odgm-[0-9]* --root . "${settings[@]}"
 bin/odgm start 2>node.log &
 node=$!
 
