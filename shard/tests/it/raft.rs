@@ -449,7 +449,7 @@ async fn what_is_not_for_this_replica_is_refused() {
     };
     for (refused, reason) in [
         (ask(1, 3, 99, 2).await, "no replica of group 99"),
-        (ask(1, 3, GROUP.0, 5).await, "replica 2 of the group is here"),
+        (ask(1, 3, GROUP.0, 5).await, "this node has replica 2 of the group"),
         (ask(9, 3, GROUP.0, 2).await, "malformed version"),
         (ask(1, 77, GROUP.0, 2).await, "malformed kind"),
         (ask(1, 3, GROUP.0, 2).await, "malformed message"),

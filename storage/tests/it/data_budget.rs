@@ -45,7 +45,7 @@ fn one_worker_is_refused_with_the_reason() {
         let refused = FjallEngine::new(&DataStoreOptions { worker_threads, ..DataStoreOptions::default() });
         let Err(Error::Options { option, reason }) = refused else { panic!("{refused:?}") };
         assert_eq!(option, "worker_threads");
-        assert!(worker_threads > 2 || reason.contains("stops for ever"), "{reason}");
+        assert!(worker_threads > 2 || reason.contains("deadlocks"), "{reason}");
     }
 }
 

@@ -71,9 +71,9 @@ fn kind(path: &Path) -> String {
     let version = name.strip_prefix('v').is_some_and(|number| number.parse::<u64>().is_ok());
     match name {
         _ if tables => "table".to_owned(),
-        _ if version => "version of a tree".to_owned(),
-        "current" if path.components().count() == 1 => "pointer to a generation".to_owned(),
-        "current" => "pointer to a version".to_owned(),
+        _ if version => "tree version pointer".to_owned(),
+        "current" if path.components().count() == 1 => "generation pointer".to_owned(),
+        "current" => "version pointer".to_owned(),
         _ if name.ends_with(".jnl") => "journal".to_owned(),
         other => other.to_owned(),
     }
@@ -114,8 +114,8 @@ fn a_flipped_bit_in_any_file_is_never_served() {
     }
     // What belongs into the others is known, and put right.
     let refused: Vec<&str> = refused.iter().map(String::as_str).collect();
-    assert_eq!(refused, ["journal", "table", "version of a tree"], "{harmless} flips were harmless");
-    let wanted = ["journal", "table", "version of a tree", "pointer to a version", "pointer to a generation"];
+    assert_eq!(refused, ["journal", "table", "tree version pointer"], "{harmless} flips were harmless");
+    let wanted = ["journal", "table", "tree version pointer", "version pointer", "generation pointer"];
     assert!(wanted.iter().all(|kind| kinds.contains(*kind)), "{kinds:?}");
 }
 

@@ -255,7 +255,7 @@ fn a_torn_tail_is_told_and_cut_by_a_repair() {
     assert_eq!((tail.remedy, &tail.path), (Remedy::CutTail, &log));
     assert!(tail.offset.is_some_and(|offset| offset <= at as u64 && offset % 512 == 0), "{tail:?}");
     let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-    assert!(repair.done[0].contains("cut the tail"), "{repair:?}");
+    assert!(repair.done[0].contains("truncated the log tail"), "{repair:?}");
     assert_eq!(repair.report.findings, []);
 }
 
@@ -272,7 +272,7 @@ fn a_repair_gives_a_damaged_replica_up_and_the_others_go_on() {
             flip(&path, 7);
         }
         let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-        assert!(repair.done.iter().any(|done| done.contains("gave up replica 1 of group 7")), "{repair:?}");
+        assert!(repair.done.iter().any(|done| done.contains("abandoned replica 1 of group 7")), "{repair:?}");
         let [lost] = &repair.report.findings[..] else { panic!("{repair:?}") };
         assert_eq!((lost.severity, lost.group), (Severity::Lost, Some(HIT)));
         assert!(!repair.report.is_healthy());

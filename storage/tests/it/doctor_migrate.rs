@@ -197,9 +197,9 @@ fn snapshots_go_into_memory_when_the_data_are_on_disk_and_hold_as_much() {
         assert!(before == files(dir.path()));
     };
     move_data(dir.path(), DataBackend::Memory).unwrap();
-    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "nothing would be left");
+    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "would be lost");
     move_data(dir.path(), DataBackend::Fjall).unwrap();
-    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "start the node");
+    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "start and stop the node");
     let newest = begun(dir.path(), DataBackend::Fjall, SnapshotBackend::CompressedFile);
     move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot).unwrap();
     assert_eq!(begun(dir.path(), DataBackend::Fjall, SnapshotBackend::MemorySnapshot), newest);

@@ -79,7 +79,7 @@ fn data_in_memory_with_a_log_on_disk_need_snapshots_on_disk() {
     let memory = ["storage.data.backend=memory", "storage.snapshot.backend=memory_snapshot"];
     let refused = NodeConfig::load(None, [], &settings(&memory)).map(|_| ()).unwrap_err().to_string();
     assert!(refused.starts_with("storage.snapshot.backend = "), "{refused}");
-    assert!(refused.contains("allowed is compressed_file"), "{refused}");
+    assert!(refused.contains("must be compressed_file"), "{refused}");
     let all = [&memory[..], &["storage.log.backend=memory_log"]].concat();
     assert!(NodeConfig::load(None, [], &settings(&all)).is_ok());
 }

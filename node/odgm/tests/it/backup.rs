@@ -59,7 +59,7 @@ fn a_damaged_backup_is_named_and_nothing_of_it_is_imported() {
     let (node, dir) = (filled(), tempfile::tempdir().unwrap());
     let backup = file(&dir, "b");
     node.done(&["snapshot", "export", "from/0", &backup]);
-    assert!(node.refused(&["snapshot", "export", "from/0", &backup]).contains("exists already"));
+    assert!(node.refused(&["snapshot", "export", "from/0", &backup]).contains("already exists"));
     let mut bytes = std::fs::read(&backup).unwrap();
     bytes[100] ^= 4;
     let damaged = file(&dir, "damaged");
@@ -111,7 +111,7 @@ fn the_records_of_a_cluster_are_no_objects_to_import() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
     let snapshot = snapshot_after(dir.path(), odgm_shard::cluster::transaction::bootstrap(&[]));
     let refused = node.refused(&["snapshot", "import", snapshot.to_str().unwrap(), "default"]);
-    assert!(refused.contains("holds the records of a cluster"), "{refused}");
+    assert!(refused.contains("contains the records of a cluster"), "{refused}");
     assert_eq!(node.json(&["list", "default"]).as_array().map(Vec::len), Some(0));
 }
 

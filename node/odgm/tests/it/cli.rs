@@ -65,7 +65,7 @@ fn a_command_says_soon_that_no_node_runs_and_reaches_one_that_starts_meanwhile()
         .unwrap();
     let mut said = String::new();
     BufReader::new(asking.stderr.as_mut().unwrap()).read_line(&mut said).unwrap();
-    assert!(said.contains("no node listens") && said.contains("odgm start"), "{said}");
+    assert!(said.contains("no node is listening") && said.contains("odgm start"), "{said}");
     let node = Node::start_with(None, &[&format!("zenoh.listen={}", port.endpoint())]);
     let output = asking.wait_with_output().unwrap();
     assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(0), "0\n"), "{output:?}");

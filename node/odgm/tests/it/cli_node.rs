@@ -288,7 +288,7 @@ fn collections_nodes_and_shards_are_administered() {
         assert_eq!(node.json(&["shard", "compact", &format!("{kind}/0")])["partition"], 0);
         assert_eq!(node.done(&["get", &format!("{kind}/alice")]), "kept");
     }
-    assert!(node.refused(&["node", "replace", "odgm-0"]).contains("no new node waits"));
+    assert!(node.refused(&["node", "replace", "odgm-0"]).contains("no new node named"));
     for unknown in [&["shard", "status", "users/2"][..], &["shard", "status", "nothing/0"]] {
         assert!(node.refused(unknown).contains("NO_COLLECTION"), "{unknown:?}");
     }

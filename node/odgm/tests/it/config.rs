@@ -294,7 +294,7 @@ fn every_key_given_wrong_is_refused_by_name_with_value_source_and_what_is_allowe
             assert!(error.contains("odgm.yaml"), "{yaml}: {error}");
             assert!(error.lines().all(|line| line.contains(" = ")), "{yaml}: {error}");
             let line = error.lines().next().unwrap();
-            let stated = ["allowed", " is no ", "refused", "unknown", "must", "twice"];
+            let stated = ["allowed", "expected", "refused", "unknown", "must", "duplicate"];
             assert!(stated.iter().any(|word| line.contains(word)), "{yaml}: {error}");
         }
     }
@@ -323,8 +323,8 @@ fn the_table_of_wrong_values_covers_every_key() {
 #[test]
 fn collections_given_wrong_are_refused_by_name() {
     for (yaml, expected) in [
-        ("collections: 7", "collections = 7: a number is no list"),
-        ("collections: [7]", "collections[0] = 7: a number is no map of keys"),
+        ("collections: 7", "collections = 7: found a number, expected a list"),
+        ("collections: [7]", "collections[0] = 7: found a number, expected a map of keys"),
         ("collections: [{partitions: 4}]", "collections[0].name"),
         ("collections: [{name: a, size: 7}]", "collections[0].size = 7"),
         ("collections: [{name: a, partitions: x}]", "collections[0].partitions = \"x\""),
@@ -332,7 +332,7 @@ fn collections_given_wrong_are_refused_by_name() {
         ("collections: [{name: a, partitions: 0}]", "partitions is 0"),
         ("collections: [{name: a, replicas: 3}]", "collections[0].replicas = 3"),
         ("collections: [{name: a, replication: paxos}]", "collections[0].replication = \"paxos\""),
-        ("collections: [{name: a, replication: none, replicas: 2}]", "replication none has 1"),
+        ("collections: [{name: a, replication: none, replicas: 2}]", "must be 1 for replication none"),
         ("collections: [{name: a}, {name: a}]", "collections[1].name = \"a\": is given twice"),
     ] {
         let error = load(yaml, &[], &[]).map(|_| ()).expect_err(yaml).to_string();
@@ -345,7 +345,7 @@ fn an_unknown_key_is_refused_with_its_place_and_the_known_ones() {
     for (yaml, key) in [("nod: 1", "nod"), ("storage: {log: {snyc: batch}}", "storage.log.snyc")] {
         let error = load(yaml, &[], &[]).unwrap_err().to_string();
         assert!(
-            error.starts_with(&format!("{key} = ")) && error.contains("unknown key, allowed are"),
+            error.starts_with(&format!("{key} = ")) && error.contains("unknown key, expected one of"),
             "{error}"
         );
     }

@@ -33,7 +33,7 @@ fn a_stopped_node_is_checked_its_log_moved_and_damage_told_by_the_exit_code() {
     let data = data_of(&node);
     let running = odgm(&["doctor", "--data", &data]);
     assert_eq!(running.status.code(), Some(1), "{running:?}");
-    assert!(stderr(&running).contains("a node runs on"), "{running:?}");
+    assert!(stderr(&running).contains("a node is running on"), "{running:?}");
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
 
     let (code, report) = doctor(&data, &[]);
@@ -95,8 +95,8 @@ fn data_and_snapshots_of_a_node_move_into_memory_and_back_with_all_they_hold() {
     node.restart();
     is_all_there(&node);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
-    assert!(refused(&data, "snapshot=memory_snapshot").contains("nothing would be left"));
-    assert!(refused(&data, "log=memory_log").contains("keeps nothing"));
+    assert!(refused(&data, "snapshot=memory_snapshot").contains("would be lost"));
+    assert!(refused(&data, "log=memory_log").contains("stores nothing"));
 
     assert_eq!(doctor(&data, &["--migrate", "data=fjall"]).0, Some(0));
     node.set("storage.data.backend=fjall");
@@ -120,7 +120,7 @@ fn a_collection_without_a_log_keeps_the_data_of_its_node_out_of_memory() {
     node.done(&["put", "single/alice", "kept"]);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
     let said = refused(&data_of(&node), "data=memory");
-    assert!(said.contains("would lose everything"), "{said}");
+    assert!(said.contains("would lose all data"), "{said}");
     node.restart();
     assert_eq!(node.done(&["get", "single/alice"]), "kept");
 }

@@ -100,7 +100,7 @@ async fn a_node_goes_on_and_starts_again_though_a_stranger_says_that_it_runs_twi
     let is_told = |cluster: &mut Cluster, times: usize| {
         until("it is told", || {
             assert_eq!(cluster[0].ended(), None, "{}", cluster[0].log());
-            cluster[0].log().matches("and nobody proves it").count() >= times
+            cluster[0].log().matches("ignoring an unproven claim").count() >= times
         });
         cluster[0].await_ready();
     };

@@ -144,7 +144,7 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
     };
     let count = THIRD_DISK_MIB / 2;
     let (mut nodes, client) = overfilled("raft", &disk, count).await;
-    let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: the disk has no room");
+    let says_so = || nodes[2].fetch("/readyz?verbose").contains("default/0 is behind: out of disk space");
     until("the third node says that it is behind", says_so);
     assert!(!nodes[2].is_ready() && nodes[0].is_ready() && nodes[1].is_ready());
 

@@ -23,7 +23,7 @@ fn collections_of_every_kind_are_created_used_and_kept_over_a_restart() {
         assert_eq!(told.status.success(), ordered, "{kind}");
         if !ordered {
             let words = String::from_utf8_lossy(&told.stderr).into_owned();
-            assert!(words.contains("UNSUPPORTED") && words.contains("every replica writes"), "{words}");
+            assert!(words.contains("UNSUPPORTED") && words.contains("write without coordination"), "{words}");
         }
         let status = node.json(&["shard", "status", &key("0")]);
         assert_eq!(status["role"], "serving", "{kind}: {status}");

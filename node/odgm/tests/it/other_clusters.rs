@@ -24,7 +24,7 @@ fn id(cluster: &Cluster) -> String {
 
 /// `first` works with its own data, `second` answers nobody; both name the other one.
 fn assert_apart(first: &Cluster, second: &Cluster) {
-    await_page(second, "/readyz?verbose", "[-] clients: this node answers no clients");
+    await_page(second, "/readyz?verbose", "[-] clients: this node is not serving clients");
     let (of_first, of_second) = (id(first), id(second));
     assert!(second[0].fetch("/readyz").starts_with("HTTP/1.1 503"));
     assert!(second[0].fetch("/readyz?verbose").contains(&of_first));
@@ -40,7 +40,7 @@ fn assert_apart(first: &Cluster, second: &Cluster) {
     }
 
     assert!(first[0].is_ready(), "{}", first[0].fetch("/readyz?verbose"));
-    await_page(first, "/readyz?verbose", "another cluster with this root was met");
+    await_page(first, "/readyz?verbose", "another cluster with this root was detected");
     assert_eq!(first[0].done(&["get", "default/a"]), "1");
     assert_eq!(first[0].done(&["put", "default/b", "1"]), "revision 1");
     let absent = odgm(&["--connect", first[0].endpoint(), "get", "default/nothing"]);
@@ -48,7 +48,7 @@ fn assert_apart(first: &Cluster, second: &Cluster) {
     assert!(first[0].done(&["cluster", "status"]).contains(&of_second));
     let status = first[0].json(&["cluster", "status"]);
     assert_eq!(status["cluster"]["others_met"][0]["cluster"], of_second.as_str(), "{status}");
-    assert!(first[0].log().contains("another cluster has the same root"), "{}", first[0].log());
+    assert!(first[0].log().contains("another cluster uses the same root"), "{}", first[0].log());
 }
 
 #[test]

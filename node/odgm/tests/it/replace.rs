@@ -134,5 +134,5 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot
     cluster[lost].launch();
     assert_eq!(cluster[lost].await_end(), Some(1), "{}", cluster[lost].log());
     let log = cluster[lost].log();
-    assert!(log.contains("this node is no member any more"), "{log}");
+    assert!(log.contains("this node is no longer a cluster member"), "{log}");
 }

@@ -75,7 +75,7 @@ fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before()
     // Started again by what looks after it, while it is still installed.
     for _ in 0..2 {
         assert_eq!(cluster[new].await_end(), Some(1), "{}", cluster[new].log());
-        assert!(cluster[new].log().contains("start it empty"), "{}", cluster[new].log());
+        assert!(cluster[new].log().contains("with an empty data directory"), "{}", cluster[new].log());
         cluster[new].launch();
     }
     assert_eq!(cluster[new].await_end(), Some(1));
@@ -97,7 +97,7 @@ fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before()
     await_that("it is noted", || std::fs::read_to_string(&noted).is_ok_and(|noted| noted == "third"));
     cluster[0].done(&["node", "remove", "odgm-3"]);
     assert_eq!(cluster[new].await_end(), Some(1));
-    assert!(cluster[new].log().contains("start it empty"), "{}", cluster[new].log());
+    assert!(cluster[new].log().contains("with an empty data directory"), "{}", cluster[new].log());
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn replicas_move_to_a_node_that_joins_and_off_one_that_is_drained_and_removed() 
 
     cluster[1].done(&["node", "remove", "odgm-0"]);
     assert_eq!(cluster[0].await_end(), Some(1), "{}", cluster[0].log());
-    assert!(cluster[0].log().contains("this node is no member any more"), "{}", cluster[0].log());
+    assert!(cluster[0].log().contains("this node is no longer a cluster member"), "{}", cluster[0].log());
     assert_eq!(cluster[1].json(&["node", "list"]).as_array().unwrap().len(), 3);
     // Three nodes of which one may be lost.
     cluster[2].kill();

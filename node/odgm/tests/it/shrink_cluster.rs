@@ -45,7 +45,11 @@ fn resize(cluster: &Cluster, replicas: u32) {
 fn await_gone(cluster: &mut Cluster, nodes: &[usize]) {
     for node in nodes {
         assert_eq!(cluster[*node].await_end(), Some(1), "{}", cluster[*node].log());
-        assert!(cluster[*node].log().contains("this node is no member any more"), "{}", cluster[*node].log());
+        assert!(
+            cluster[*node].log().contains("this node is no longer a cluster member"),
+            "{}",
+            cluster[*node].log()
+        );
     }
 }
 
@@ -75,7 +79,10 @@ fn five_nodes_become_one_though_two_operators_remove_at_the_same_moment() {
     // As many replicas as nodes: one more could not be had.
     let refused = odgm(&["--connect", cluster[0].endpoint(), "node", "remove", "odgm-2"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("give it fewer first"), "{refused:?}");
+    assert!(
+        String::from_utf8_lossy(&refused.stderr).contains("reduce its replica count first"),
+        "{refused:?}"
+    );
     resize(&cluster, 2);
     // While the change before it is under way.
     cluster[0].done(&["node", "remove", "odgm-2"]);

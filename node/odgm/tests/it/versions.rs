@@ -52,14 +52,14 @@ async fn all_versions_are_told_and_the_nodes_that_newer_formats_wait_for() {
 
     let waits_for = |node: &Node| {
         let status = node.done(&["cluster", "status"]);
-        let named = status.split_once("newer formats are not used yet").map(|(_, named)| named.to_owned());
+        let named = status.split_once("newer formats are not in use yet").map(|(_, named)| named.to_owned());
         named.map(|named| ["odgm-0", "odgm-1", "odgm-2"].map(|name| named.contains(name)))
     };
     assert_eq!(waits_for(&cluster[0]), None);
     let (session, links) = later_node(&cluster[..2], &third).await;
     until("the others are named", || waits_for(&cluster[0]) == Some([true, true, false]));
     assert!(cluster[0].done(&["node", "list"]).contains("9.0.0"));
-    let is_logged = |node: usize| cluster[node].log().contains("newer formats are not used yet");
+    let is_logged = |node: usize| cluster[node].log().contains("newer formats are not in use yet");
     until("the log names them", || is_logged(0) || is_logged(1));
     links.close();
     session.close().unwrap();

@@ -44,8 +44,8 @@ fn every_parameter_is_read_and_written_back_the_same() {
 #[test]
 fn unknown_doubled_and_wrong_parameters_are_refused_with_what_is_allowed() {
     for (parameters, word) in [
-        ("colour=red", "allowed are cons"),
-        ("op=put", "no parameter of a read"),
+        ("colour=red", "expected one of cons"),
+        ("op=put", "unknown parameter \"op\" for a read"),
         ("limit=1;limit=1", "given twice"),
         ("cons=strong", "linearizable or local"),
         ("cons=", "linearizable or local"),
@@ -69,7 +69,7 @@ fn unknown_doubled_and_wrong_parameters_are_refused_with_what_is_allowed() {
         ("limit=%ff", "percent"),
         ("=1", "no name"),
         ("eq=1", "need an index"),
-        ("_time=[now(-1h)..]", "no parameter"),
+        ("_time=[now(-1h)..]", "unknown parameter"),
     ] {
         let refusal = read("3/**", parameters).unwrap_err();
         assert_eq!(refusal.code, Code::InvalidParameter, "{parameters}");

@@ -131,7 +131,7 @@ fn only_a_certificate_that_clients_accept_is_installed() {
     is_refused("is not signed by an authority");
     let elsewhere = vec![rcgen::SanType::DnsName("elsewhere.example".try_into().unwrap())];
     authority.sign_with("node", |certificate| certificate.subject_alt_names = elsewhere);
-    is_refused("none of the names");
+    is_refused("not valid for any name");
     write(dir, "node.key", &rcgen::KeyPair::generate().unwrap().serialize_pem());
     is_refused("does not belong to");
 
@@ -140,7 +140,7 @@ fn only_a_certificate_that_clients_accept_is_installed() {
         node.fetch("/metrics").contains("odgm_certificate_expiry_timestamp_seconds 4102444800")
     });
     until("it is presented", is_reached);
-    assert!(problems(&node) == "[]" && !node.log().contains("clients connect again"), "{}", node.log());
+    assert!(problems(&node) == "[]" && !node.log().contains("clients must reconnect"), "{}", node.log());
 
     Authority::create(dir, "ca").sign("node");
     until("a new authority is installed with its certificate", is_reached);
