@@ -24,7 +24,7 @@ fn numbers<const N: usize>(ports: &[HeldPort; N]) -> [u16; N] {
 const DEADLINE: Duration = Duration::from_secs(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_embedded_node_keeps_what_it_acknowledged() {
+async fn an_embedded_node_keeps_acknowledged_writes_across_a_restart() {
     let data = tempfile::tempdir().unwrap();
     let (ports, mut out) = (held_ports(), Vec::new());
     let config = embedded::config(data.path(), numbers(&ports));
@@ -47,7 +47,7 @@ async fn an_embedded_node_keeps_what_it_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn two_of_three_nodes_serve_on_when_one_stops() {
+async fn two_of_three_nodes_keep_serving_when_one_stops() {
     let data = tempfile::tempdir().unwrap();
     let (ports, mut out) = (held_ports(), Vec::new());
     let [a, b, c, d, e, f] = numbers(&ports);
@@ -61,7 +61,7 @@ async fn two_of_three_nodes_serve_on_when_one_stops() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_kind_of_replication_takes_the_same_keys() {
+async fn every_replication_kind_accepts_the_same_keys() {
     let data = tempfile::tempdir().unwrap();
     let (ports, mut out) = (held_ports(), Vec::new());
     let [a, b, c, d, e, f] = numbers(&ports);

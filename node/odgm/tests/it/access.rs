@@ -1,4 +1,4 @@
-//! Access control, as stock zenoh sessions meet it: every verb on every plane, for every role.
+//! Access control as seen by stock zenoh sessions: every verb on every plane, for every role.
 
 mod change;
 pub(crate) mod cluster;
@@ -31,12 +31,12 @@ access:
 collections: [{name: default, partitions: 2}, {name: robots, partitions: 2}]
 ";
 const USERS: [&str; 6] = ["reader", "writer", "admin", "robots", "arms", "keeper"];
-/// Who may do something in all collections.
+/// Users who are allowed an operation on all collections.
 const READ: &str = "reader writer admin";
 const WRITE: &str = "writer admin";
 const ALL: &str = "reader writer admin robots arms keeper";
 
-/// What is asked, and who gets an answer.
+/// Query selectors, and the users who get a reply.
 const ASKED: &[(&str, &str)] = &[
     ("odgm/default/*/a", READ),
     ("odgm/default/0/**?end=1", READ),
@@ -70,13 +70,14 @@ const ASKED: &[(&str, &str)] = &[
     ("odgm/@admin/collections/robots", "admin keeper"),
     ("odgm/@admin/shards/robots/0", "admin keeper"),
 ];
-/// Where a plain put arrives; `USER` stands for the name.
+/// Keys of plain puts, and the users whose puts are applied. `USER` is replaced by the user name.
 const PUT: &[(&str, &str)] = &[
     ("odgm/default/*/USER", WRITE),
     ("odgm/robots/*/leg-USER", "writer admin robots"),
     ("odgm/robots/*/arm-USER", "writer admin robots arms"),
 ];
-/// Who sees the events of `robots/arm-1`, and nothing of what clients put plainly.
+/// Subscriptions, and the users who receive the events of `robots/arm-1`. No user sees other clients' plain
+/// puts.
 const WATCHED: &[(&str, &str)] = &[
     ("odgm/@ev/**", READ),
     ("odgm/@ev/robots/**", "reader writer admin robots"),
@@ -84,7 +85,7 @@ const WATCHED: &[(&str, &str)] = &[
     ("odgm/**", ""),
     ("odgm/robots/**", ""),
 ];
-/// Whose liveliness tokens are seen.
+/// Liveliness token keys, and the users who can see them.
 const SEEN: &[(&str, &str)] = &[
     ("odgm/@live/**", READ),
     ("odgm/@live/node/*", ALL),
@@ -96,7 +97,7 @@ fn may(who: &str, user: &str) -> bool {
     who.split(' ').any(|one| one == user)
 }
 
-/// A node with these users, and where its clients connect.
+/// Starts a node with these users.
 fn start() -> Node {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("odgm.yaml");
@@ -124,14 +125,14 @@ async fn log_in(endpoint: &str, user: &str) -> Session {
     open(endpoint, user, &[("mode", "\"client\"")]).await
 }
 
-/// Whom a zenoh router lets in.
+/// Writes the user dictionary of a zenoh router and returns its path.
 fn guests(node: &Node) -> String {
     let file = node.dir().join("guests");
     std::fs::write(&file, "guest:password of guest\n").unwrap();
     file.display().to_string()
 }
 
-/// A client that logs in at a zenoh router as a guest, and the router, which logs in at the node.
+/// Returns a client logged in to a zenoh router as a guest, and the router, which is logged in to the node.
 async fn log_in_by_router(endpoint: &str, user: &str, guests: &str) -> (Session, Session) {
     let guests = format!("{guests:?}");
     let more = [
@@ -144,7 +145,7 @@ async fn log_in_by_router(endpoint: &str, user: &str, guests: &str) -> (Session,
     (log_in(&locator, "guest").await, router)
 }
 
-/// What was sent before has arrived when this is answered: all may ask it.
+/// Waits until all earlier messages have arrived, using a query that every user may send.
 async fn barrier(session: &Session) {
     assert!(!ask(session, "odgm/@meta/robots", None).await.samples.is_empty());
 }
@@ -159,7 +160,7 @@ async fn tokens(session: &Session, key: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_role_does_what_it_may_and_nothing_else() {
+async fn each_role_is_allowed_exactly_its_granted_operations() {
     let node = tokio::task::block_in_place(start);
     let mut sessions = Vec::new();
     for user in USERS {
@@ -169,7 +170,7 @@ async fn each_role_does_what_it_may_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn behind_a_zenoh_router_clients_do_what_its_user_may() {
+async fn clients_behind_a_zenoh_router_have_the_permissions_of_its_user() {
     let node = tokio::task::block_in_place(start);
     let guests = guests(&node);
     let (mut sessions, mut routers) = (Vec::new(), Vec::new());
@@ -181,7 +182,7 @@ async fn behind_a_zenoh_router_clients_do_what_its_user_may() {
     check_table(&node, &sessions, true).await;
 }
 
-/// A router answers for the tokens that it knows: a question that is too wide gets those that its user may see.
+/// A router replies with the tokens it knows, so a query that is too broad returns those its user may see.
 async fn check_table(node: &Node, sessions: &[(&str, Session)], is_routed: bool) {
     let admin = log_in(node.endpoint(), "admin").await;
     until(&admin, "odgm/**?count=1", |answers| answers.errors.len() == 4).await;
@@ -222,13 +223,13 @@ async fn check_table(node: &Node, sessions: &[(&str, Session)], is_routed: bool)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_role_gets_the_events_that_it_may() {
+async fn each_role_receives_only_permitted_events() {
     let node = tokio::task::block_in_place(start);
     let admin = log_in(node.endpoint(), "admin").await;
     until(&admin, "odgm/**?count=1", |answers| answers.errors.len() == 4).await;
     let (mut watching, mut sessions, guests) = (Vec::new(), Vec::new(), guests(&node));
     for user in USERS {
-        // Of one session all subscribers get what comes for any of them; of one router, all sessions.
+        // Subscribers of one session receive what arrives for any of them, as do the sessions of one router.
         for (key, who) in WATCHED {
             let direct = log_in(node.endpoint(), user).await;
             let (routed, router) = log_in_by_router(node.endpoint(), user, &guests).await;
@@ -244,7 +245,7 @@ async fn each_role_gets_the_events_that_it_may() {
     until(&admin, "odgm/robots/*/plain", |answers| !answers.samples.is_empty()).await;
     ask(&admin, "odgm/@cmd/robots/*/arm-1?op=put", Some(b"x")).await.one();
     for (watcher, _, events) in watching.iter().filter(|(_, gets, _)| *gets) {
-        // The plain put is a change too.
+        // The plain put is also a change.
         loop {
             let event = tokio::time::timeout(Duration::from_secs(30), events.recv_async()).await;
             let event = event.unwrap_or_else(|_| panic!("{watcher:?} gets nothing")).unwrap();
@@ -254,7 +255,8 @@ async fn each_role_gets_the_events_that_it_may() {
             }
         }
     }
-    // A node sends a router all events that its user may see, and the router passes on what matches.
+    // A node sends a router all events that the router's user may see, and the router forwards the matching
+    // ones.
     for ((user, key, is_routed), gets, events) in &watching {
         while let Some(event) = events.try_recv().unwrap() {
             let name = event.key_expr().as_str();
@@ -266,7 +268,7 @@ async fn each_role_gets_the_events_that_it_may() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_speaks_for_a_node() {
+async fn no_client_can_impersonate_a_node() {
     let node = tokio::task::block_in_place(start);
     let admin = log_in(node.endpoint(), "admin").await;
     until(&admin, "odgm/**?count=1", |answers| answers.errors.len() == 4).await;
@@ -298,7 +300,7 @@ async fn nobody_speaks_for_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stranger_gets_no_session_on_any_port() {
+async fn an_unauthenticated_client_gets_no_session_on_any_port() {
     let node = tokio::task::block_in_place(start);
     let cluster = node.cluster.endpoint().to_owned();
     let opens = async |endpoint: String, user: Option<(&str, &str)>| {
@@ -320,7 +322,7 @@ async fn a_stranger_gets_no_session_on_any_port() {
 }
 
 #[test]
-fn the_command_line_logs_in_and_says_what_silence_may_mean() {
+fn the_command_line_logs_in_and_explains_access_failures() {
     let node = start();
     let password = node.dir().join("password");
     let run = |user: &str, arguments: &[&str]| {

@@ -1,4 +1,4 @@
-//! `@admin` as a stranger asks it: repeats, lists, and what is refused.
+//! `@admin` as used by a stock zenoh client: retries, listings and rejected requests.
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ fn json(answers: Answers) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeat_gets_the_first_answer_and_does_nothing() {
+async fn a_retry_returns_the_original_reply_and_has_no_effect() {
     let mut node = Node::start();
     let session = answered(node.endpoint()).await;
     let create = "odgm/@admin/collections/users?op=create;rid=a";
@@ -23,7 +23,7 @@ async fn a_repeat_gets_the_first_answer_and_does_nothing() {
     let deleted = json(ask(&session, delete, None).await);
     assert_eq!(deleted["deleted"], "users");
     assert_eq!(json(ask(&session, delete, None).await), deleted);
-    // What is repeated late neither creates nor deletes, on a node that was started anew, too.
+    // A late retry neither creates nor deletes, even after the node has restarted.
     node.kill();
     node.restart();
     let session = answered(node.endpoint()).await;
@@ -42,7 +42,7 @@ async fn a_repeat_gets_the_first_answer_and_does_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_does_not_exist_is_refused_and_not_passed_over() {
+async fn requests_for_unknown_paths_are_rejected_rather_than_ignored() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     for (path, code) in [
@@ -59,7 +59,7 @@ async fn what_does_not_exist_is_refused_and_not_passed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_read_or_acknowledged_behind_the_deletion_of_a_collection() {
+async fn nothing_is_read_or_acknowledged_after_a_collection_is_deleted() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     for kind in ["raft", "mst", "eventual", "none"] {
@@ -71,7 +71,7 @@ async fn nothing_is_read_or_acknowledged_behind_the_deletion_of_a_collection() {
         let late = ask(&session, put, Some(b"lost")).await;
         assert!(late.samples.is_empty(), "{kind}: {late:?}");
         assert!(ask(&session, "odgm/users/*/alice", None).await.samples.is_empty(), "{kind}");
-        // What is acknowledged from now on is in the new one.
+        // Writes acknowledged from now on are stored in the new collection.
         ask(&session, "odgm/@admin/collections/users?op=create", Some(create.as_bytes())).await.one();
         until_with(&session, put, Some(b"new"), |answers| !answers.samples.is_empty()).await;
         assert_eq!(ask(&session, "odgm/@ev/users/*/**", None).await.samples.len(), 1, "{kind}");
@@ -80,7 +80,7 @@ async fn nothing_is_read_or_acknowledged_behind_the_deletion_of_a_collection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collection_has_limits_that_change_while_it_runs() {
+async fn collection_limits_can_be_changed_at_runtime() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     let create = br#"{"partitions": 1, "limits": {"value_bytes": "1KiB"}}"#;
@@ -92,7 +92,7 @@ async fn a_collection_has_limits_that_change_while_it_runs() {
     let txn =
         serde_json::json!({"then": [{"put": {"object": "bob", "value": "x".repeat(1025)}}]}).to_string();
     ask(&session, "odgm/@cmd/users/0?op=txn", Some(txn.as_bytes())).await.refused("TOO_LARGE");
-    // No collection takes more than its nodes do.
+    // The limits of a collection are capped by the limits of its nodes.
     let update = "odgm/@admin/collections/users?op=update";
     ask(&session, update, Some(br#"{"limits": {"value_bytes": "1GiB"}}"#)).await.one();
     until_with(&session, put, Some(&[7; 1025]), |answers| !answers.samples.is_empty()).await;
@@ -111,7 +111,7 @@ async fn a_collection_has_limits_that_change_while_it_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_listed_can_be_asked_for_and_what_is_wrong_is_refused() {
+async fn listed_items_can_be_queried_and_invalid_requests_are_rejected() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     for part in ["collections", "nodes"] {

@@ -1,4 +1,4 @@
-//! Nodes on the other backends: what survives a restart, and what is meant not to.
+//! Nodes on the other backends: what survives a restart, and what is lost by design.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ fn each_example_configuration_starts_a_node_that_serves() {
 }
 
 #[test]
-fn data_in_memory_come_back_from_the_stored_snapshot_and_the_log() {
+fn in_memory_data_is_restored_from_the_stored_snapshot_and_the_log() {
     let mut node = Node::start_with(None, &["storage.data.backend=memory"]);
     let id = node_id(&node);
     node.done(&["put", "default/alice", "before the snapshot"]);
@@ -47,7 +47,7 @@ fn data_in_memory_come_back_from_the_stored_snapshot_and_the_log() {
 }
 
 #[test]
-fn snapshots_in_memory_are_taken_again_when_they_are_needed() {
+fn in_memory_snapshots_are_recreated_on_demand() {
     let mut node = Node::start_with(None, &["storage.snapshot.backend=memory_snapshot"]);
     node.done(&["put", "default/alice", "hello"]);
     for partition in 0..4 {
@@ -60,7 +60,7 @@ fn snapshots_in_memory_are_taken_again_when_they_are_needed() {
 }
 
 #[test]
-fn a_node_on_memory_log_begins_as_a_new_one_at_each_start() {
+fn a_node_on_memory_log_starts_as_a_new_node_each_time() {
     let mut node = Node::start_with(None, &["storage.log.backend=memory_log"]);
     let id = node_id(&node);
     node.done(&["put", "default/alice", "hello"]);
@@ -74,7 +74,7 @@ fn a_node_on_memory_log_begins_as_a_new_one_at_each_start() {
 }
 
 #[test]
-fn data_in_memory_with_a_log_on_disk_need_snapshots_on_disk() {
+fn in_memory_data_with_a_log_on_disk_requires_snapshots_on_disk() {
     let settings = |set: &[&str]| set.iter().map(|text| text.parse().unwrap()).collect::<Vec<_>>();
     let memory = ["storage.data.backend=memory", "storage.snapshot.backend=memory_snapshot"];
     let refused = NodeConfig::load(None, [], &settings(&memory)).map(|_| ()).unwrap_err().to_string();
@@ -85,7 +85,7 @@ fn data_in_memory_with_a_log_on_disk_need_snapshots_on_disk() {
 }
 
 #[test]
-fn a_replica_that_begins_empty_counts_in_a_new_incarnation() {
+fn a_replica_that_starts_empty_numbers_revisions_in_a_new_incarnation() {
     let mut node = Node::start_with(None, &["storage.data.backend=memory"]);
     node.done(&["collection", "create", "cache", "--replication", "mst", "--partitions", "1"]);
     let incarnations = [(); 2].map(|()| {

@@ -1,4 +1,4 @@
-//! Backups: a shard's data as a file, and the way back into a cluster.
+//! Backups: exporting a shard's data to a file and importing it into a cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ fn file(dir: &tempfile::TempDir, name: &str) -> String {
     dir.path().join(name).display().to_string()
 }
 
-/// Two collections of one partition each, and what was written into the first.
+/// Starts a node with the collections `from` (one partition, with data) and `to` (four partitions, empty).
 fn filled() -> Node {
     let node = Node::start();
     node.done(&["collection", "create", "from", "--partitions", "1"]);
@@ -42,7 +42,7 @@ fn an_exported_shard_is_verified_offline_and_imported_into_another_collection() 
     assert_eq!(verified.status.code(), Some(0), "{verified:?}");
     assert!(stdout(&verified).contains(exported["content_hash"].as_str().unwrap()), "{verified:?}");
 
-    // What is there already is never lost to an import.
+    // An import does not overwrite existing keys by default.
     node.done(&["put", "to/object-3", "mine"]);
     let imported = node.json(&["snapshot", "import", &backup, "to"]);
     assert_eq!((&imported["written"], &imported["existed"]), (&10.into(), &1.into()), "{imported}");
@@ -55,7 +55,7 @@ fn an_exported_shard_is_verified_offline_and_imported_into_another_collection() 
 }
 
 #[test]
-fn a_damaged_backup_is_named_and_nothing_of_it_is_imported() {
+fn a_damaged_backup_is_reported_and_nothing_is_imported() {
     let (node, dir) = (filled(), tempfile::tempdir().unwrap());
     let backup = file(&dir, "b");
     node.done(&["snapshot", "export", "from/0", &backup]);
@@ -74,7 +74,7 @@ fn a_damaged_backup_is_named_and_nothing_of_it_is_imported() {
 }
 
 #[test]
-fn a_lost_shard_of_one_replica_is_made_again_from_its_backup() {
+fn a_lost_single_replica_shard_is_restored_from_its_backup() {
     let (node, dir) = (filled(), tempfile::tempdir().unwrap());
     let backup = file(&dir, "b");
     node.done(&["snapshot", "export", "from/0", &backup]);
@@ -84,7 +84,8 @@ fn a_lost_shard_of_one_replica_is_made_again_from_its_backup() {
     assert_eq!(node.done(&["get", "from/object-5"]), "value 5");
 }
 
-/// A snapshot of a shard that holds a value whose encoding is longer than zenoh carries, as earlier versions took it.
+/// Creates a shard snapshot with a value whose encoding is longer than zenoh can carry, which earlier
+/// versions accepted.
 fn snapshot_with_a_long_encoding(dir: &Path) -> PathBuf {
     let value = Value { payload: "v".into(), encoding: "e".repeat(300), attachment: None };
     let key = ObjectKey { object: ObjectId::parse("old").unwrap(), entry: None };
@@ -107,7 +108,7 @@ fn snapshot_after(dir: &Path, operation: Operation) -> PathBuf {
 }
 
 #[test]
-fn the_records_of_a_cluster_are_no_objects_to_import() {
+fn cluster_records_cannot_be_imported_as_objects() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
     let snapshot = snapshot_after(dir.path(), odgm_shard::cluster::transaction::bootstrap(&[]));
     let refused = node.refused(&["snapshot", "import", snapshot.to_str().unwrap(), "default"]);
@@ -116,7 +117,7 @@ fn the_records_of_a_cluster_are_no_objects_to_import() {
 }
 
 #[test]
-fn an_encoding_that_no_reader_could_be_sent_is_imported_as_readers_got_it() {
+fn an_overlong_encoding_is_truncated_on_import() {
     let (node, dir) = (filled(), tempfile::tempdir().unwrap());
     let backup = snapshot_with_a_long_encoding(dir.path());
     let imported = node.json(&["snapshot", "import", &backup.display().to_string(), "to"]);

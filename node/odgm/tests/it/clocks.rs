@@ -1,4 +1,4 @@
-//! Wall clocks that are wrong and are set right under running nodes: ttls last as long as they say, and writes go on.
+//! Wrong wall clocks that are corrected while nodes run: ttls keep their duration, and writes continue.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ const KINDS: [&str; 4] = ["raft", "none", "mst", "eventual"];
 const HOUR: i64 = 3600;
 const TTL: Duration = Duration::from_secs(6);
 
-/// A collection of each kind on so many nodes.
+/// Returns a setup with one collection of each replication kind on `nodes` nodes.
 fn setup(nodes: usize) -> Setup {
     let collections = KINDS.iter().map(|kind| {
         let replicas = if *kind == "none" { 1 } else { nodes };
@@ -21,7 +21,8 @@ fn setup(nodes: usize) -> Setup {
     Setup { nodes, settings: vec![format!("collections=[{collections}]")], ..Setup::default() }
 }
 
-/// Nodes whose clocks can be set, each beginning so many seconds ahead; `None` where there is no compiler.
+/// Starts nodes with adjustable clocks, each initially `ahead` by the given seconds. Returns `None` if no
+/// compiler is available.
 fn start(nodes: usize, ahead: &[i64]) -> Option<(Cluster, WallClocks)> {
     let mut cluster = Cluster::prepare(&setup(nodes));
     let clocks = match WallClocks::create(cluster.dir()) {
@@ -48,7 +49,7 @@ async fn find(client: &GridClient, kind: &str, object: &str) -> Option<Found> {
     client.find(&collection(kind), &key(object), Consistency::Strongest).await.unwrap()
 }
 
-/// Keys that were put for [`TTL`] since the moment are there until it has passed, and gone soon after.
+/// Checks that keys written at `since` with [`TTL`] exist until it has elapsed, and expire soon after.
 async fn end_in_time(client: &GridClient, object: &str, since: Instant) {
     for kind in KINDS {
         let ends = format!("{kind}/{object} ends");
@@ -72,7 +73,7 @@ fn now_unix() -> i64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_was_ahead_and_is_set_right_delays_no_end_and_refuses_no_write() {
+async fn correcting_a_clock_that_was_ahead_delays_no_expiry_and_rejects_no_write() {
     let Some((mut cluster, clocks)) = start(1, &[HOUR]) else { return };
     let client = cluster[0].client().await;
     put_all(&client, "stays", None).await;
@@ -95,8 +96,8 @@ async fn a_clock_that_was_ahead_and_is_set_right_delays_no_end_and_refuses_no_wr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_is_set_forward_ends_no_key_early() {
-    // An hour, and from the beginning of time, as on a machine without a battery that hears NTP.
+async fn a_forward_clock_step_expires_no_key_early() {
+    // Step by an hour, and from the Unix epoch, as when a machine without a clock battery syncs with NTP.
     for ahead in [0, -now_unix() + 60] {
         let Some((cluster, clocks)) = start(1, &[ahead]) else { return };
         let client = cluster[0].client().await;
@@ -114,7 +115,7 @@ async fn a_clock_that_is_set_forward_ends_no_key_early() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_an_hour_ahead_takes_no_other_along() {
+async fn a_node_that_is_an_hour_ahead_does_not_advance_the_clocks_of_others() {
     let Some((mut cluster, clocks)) = start(3, &[HOUR, 0, 0]) else { return };
     let client = cluster[0].client().await;
     put_all(&client, "shared", None).await;
@@ -123,7 +124,7 @@ async fn a_node_that_is_an_hour_ahead_takes_no_other_along() {
     clocks.set(0, 0).unwrap();
     let since = put_all(&client, "after", Some(TTL)).await;
     end_in_time(&client, "after", since).await;
-    // Without the first node the others have all that it took, and go on from there.
+    // Without the first node, the others have every write that it accepted, and continue from there.
     cluster[0].kill();
     let other = cluster[1].client().await;
     for kind in ["raft", "mst", "eventual"] {

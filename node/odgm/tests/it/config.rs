@@ -1,4 +1,4 @@
-//! The configuration: layers, forms, and every key wrong once.
+//! Configuration: layers, value formats, and an invalid value for every key.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn load(yaml: &str, environment: &[(&str, &str)], set: &[&str]) -> Result<Loaded
 }
 
 #[test]
-fn without_any_layer_the_documented_defaults_hold() {
+fn the_documented_defaults_apply_without_any_layer() {
     let config = NodeConfig::load(None, [], &[]).unwrap().config;
     let documented = r"
         node:      { name: odgm-0, data_dir: ./odgm-data, zone: '' }
@@ -37,13 +37,13 @@ fn without_any_layer_the_documented_defaults_hold() {
 }
 
 #[test]
-fn what_is_shown_reads_back_as_the_same() {
+fn the_printed_configuration_round_trips() {
     let config = load("{}", &[], &["limits.value_bytes=1000000", "raft.heartbeat=150ms"]).unwrap().config;
     assert_eq!(load(&config.to_yaml(), &[], &[]).unwrap().config, config);
 }
 
 #[test]
-fn later_layers_win_and_leave_the_rest() {
+fn later_layers_override_only_the_keys_they_set() {
     let yaml = "cluster: {name: file, root: file}\nnode: {zone: file}";
     let config =
         load(yaml, &[("ODGM_CLUSTER__NAME", "env"), ("ODGM_NODE__ZONE", "env")], &["node.zone=flag"])
@@ -56,7 +56,7 @@ fn later_layers_win_and_leave_the_rest() {
 }
 
 #[test]
-fn text_of_a_variable_becomes_what_the_key_holds() {
+fn environment_variables_are_parsed_as_the_type_of_their_key() {
     let config = load(
         "",
         &[
@@ -85,7 +85,7 @@ fn text_of_a_variable_becomes_what_the_key_holds() {
 }
 
 #[test]
-fn sizes_and_durations_take_every_documented_form() {
+fn sizes_and_durations_accept_every_documented_format() {
     for (form, bytes) in [("2MiB", 2 << 20), ("2Mi", 2 << 20), ("2MB", 2_000_000), ("2048", 2048)] {
         let config = load(&format!("limits: {{value_bytes: {form}}}"), &[], &[]).unwrap().config;
         assert_eq!(config.limits.value_bytes, Size(bytes), "{form}");
@@ -94,7 +94,7 @@ fn sizes_and_durations_take_every_documented_form() {
         let config = load(&format!("limits: {{rid_window: {form}}}"), &[], &[]).unwrap().config;
         assert_eq!(config.limits.rid_window, Period(Duration::from_millis(milliseconds)), "{form}");
     }
-    // Segments have whole blocks, which a size in powers of ten has not.
+    // Segments consist of whole blocks, so a size in powers of ten is rounded down.
     let config = load("storage: {log: {segment_bytes: 1GB}}", &[], &[]).unwrap().config;
     assert_eq!(config.storage_options().log.options.segment_bytes, 999_997_440);
     let config = load("raft: {election: 1s..1500ms}", &[], &[]).unwrap().config;
@@ -102,7 +102,7 @@ fn sizes_and_durations_take_every_documented_form() {
 }
 
 #[test]
-fn a_variable_without_levels_is_ignored_with_a_warning() {
+fn a_variable_without_a_nested_key_is_ignored_with_a_warning() {
     let others =
         [("ODGM_CONNECT", "localhost:7447"), ("ODGM_PORT", "tcp://10.0.0.1:7447"), ("OTHER__X", "1")];
     let loaded = load("", &others, &[]).unwrap();
@@ -112,7 +112,7 @@ fn a_variable_without_levels_is_ignored_with_a_warning() {
 }
 
 #[test]
-fn a_key_of_the_first_level_may_be_given_by_environment_too() {
+fn a_top_level_key_can_also_be_set_by_an_environment_variable() {
     let collections = "[{name: a, partitions: 2}, {name: b}]";
     for text in [collections, "- name: a\n  partitions: '2'\n- name: b\n"] {
         let loaded = load("", &[("ODGM_COLLECTIONS", text), ("ODGM_NODE", "{name: n}")], &[]).unwrap();
@@ -122,7 +122,7 @@ fn a_key_of_the_first_level_may_be_given_by_environment_too() {
     }
     let error = load("", &[("ODGM_COLLECTIONS", "a,b")], &[]).unwrap_err().to_string();
     assert!(error.contains("collections[0]") && error.contains("ODGM_COLLECTIONS"), "{error}");
-    // What Kubernetes says of a service called odgm, and a variable of somebody's own.
+    // The variables that Kubernetes sets for a service named odgm, and an unrelated user variable.
     let links = [
         ("ODGM_PORT", "tcp://10.0.0.1:7447"),
         ("ODGM_PORT_7447_TCP_ADDR", "10.0.0.1"),
@@ -169,7 +169,7 @@ fn a_file_is_read_as_people_save_it() {
 }
 
 #[test]
-fn what_is_refused_is_told_with_its_line() {
+fn errors_report_the_line_number() {
     for (yaml, line) in [
         ("node:\n  name: a\nlimits:\n  replicas_per_node: \"many\"\n", 4),
         ("node:\n  name: a\n  nmae:\n    b: 1\n", 3),
@@ -188,7 +188,7 @@ fn what_is_refused_is_told_with_its_line() {
 }
 
 #[test]
-fn zenoh_s_keys_that_would_do_nothing_are_refused_by_name() {
+fn ineffective_zenoh_keys_are_rejected_by_name() {
     for (config, key) in [
         ("{transport: {auth: {pubkey: {key_size: 512}}}}", "zenoh.config.transport.auth.pubkey = "),
         ("{transport: {unicast: {lowlatency: true}}}", "zenoh.config.transport.unicast.lowlatency = "),
@@ -208,18 +208,18 @@ fn zenoh_s_keys_that_would_do_nothing_are_refused_by_name() {
 }
 
 #[test]
-fn a_section_without_content_keeps_its_defaults() {
+fn an_empty_section_keeps_its_defaults() {
     assert_eq!(load("node:\nzenoh:\n  connect:\n", &[], &[]).unwrap().config, NodeConfig::default());
 }
 
 #[test]
-fn a_node_alone_founds_its_own_cluster_under_its_own_name() {
+fn a_single_node_bootstraps_its_cluster_under_its_own_name() {
     assert_eq!(load("node: {name: a}", &[], &[]).unwrap().config.cluster.bootstrap, "a");
     let error = load("node: {name: a}\ncluster: {bootstrap: b}", &[], &[]).unwrap_err().to_string();
     assert!(error.starts_with("cluster.bootstrap = \"b\": "), "{error}");
 }
 
-/// Every key, a value of the wrong type, and a value that can't be where the type allows one.
+/// Every key, with a value of the wrong type and, where one exists, an invalid value of the right type.
 const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("node.name", "[1]", Some("a/b")),
     ("node.data_dir", "{}", Some("''")),
@@ -277,7 +277,7 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("limits.replicas_per_node", "all", Some("0")),
 ];
 
-/// `a.b.c` and a value as nested YAML.
+/// Formats the key `a.b.c` and a value as nested YAML.
 fn nested(key: &str, value: &str) -> String {
     let steps: Vec<_> = key.split('.').collect();
     let open: String = steps.iter().map(|step| format!("{{{step}: ")).collect();
@@ -285,7 +285,7 @@ fn nested(key: &str, value: &str) -> String {
 }
 
 #[test]
-fn every_key_given_wrong_is_refused_by_name_with_value_source_and_what_is_allowed() {
+fn every_invalid_key_is_reported_with_its_name_value_source_and_allowed_values() {
     for (key, mistyped, impossible) in WRONG {
         for value in [Some(*mistyped), *impossible].into_iter().flatten() {
             let yaml = nested(key, value);
@@ -321,7 +321,7 @@ fn the_table_of_wrong_values_covers_every_key() {
 }
 
 #[test]
-fn collections_given_wrong_are_refused_by_name() {
+fn invalid_collections_are_rejected_by_name() {
     for (yaml, expected) in [
         ("collections: 7", "collections = 7: found a number, expected a list"),
         ("collections: [7]", "collections[0] = 7: found a number, expected a map of keys"),
@@ -341,7 +341,7 @@ fn collections_given_wrong_are_refused_by_name() {
 }
 
 #[test]
-fn an_unknown_key_is_refused_with_its_place_and_the_known_ones() {
+fn an_unknown_key_is_rejected_with_its_path_and_the_known_keys() {
     for (yaml, key) in [("nod: 1", "nod"), ("storage: {log: {snyc: batch}}", "storage.log.snyc")] {
         let error = load(yaml, &[], &[]).unwrap_err().to_string();
         assert!(
@@ -356,7 +356,7 @@ fn an_unknown_key_is_refused_with_its_place_and_the_known_ones() {
 }
 
 #[test]
-fn the_source_of_a_wrong_value_is_the_layer_that_gave_it() {
+fn an_error_names_the_layer_that_supplied_the_invalid_value() {
     let error = load("limits: {rid_window: 30s}", &[("ODGM_LIMITS__RID_WINDOW", "0s")], &[]).unwrap_err();
     assert_eq!(error.0[0].source.as_deref(), Some("environment variable ODGM_LIMITS__RID_WINDOW"));
     assert_eq!(error.0[0].value.as_deref(), Some("\"0s\""));
@@ -367,7 +367,7 @@ fn the_source_of_a_wrong_value_is_the_layer_that_gave_it() {
 }
 
 #[test]
-fn a_file_that_is_no_configuration_is_refused_in_one_line() {
+fn a_malformed_file_is_rejected_with_a_one_line_error() {
     for yaml in ["node: [", "node: {name: a}\nnode: {name: b}", "- a\n- b", "just text"] {
         let error = load(yaml, &[], &[]).map(|_| ()).expect_err(yaml).to_string();
         assert!(error.contains("odgm.yaml") && error.lines().count() == 1, "{yaml}: {error}");
@@ -377,14 +377,14 @@ fn a_file_that_is_no_configuration_is_refused_in_one_line() {
 }
 
 #[test]
-fn a_setting_without_key_or_value_is_no_setting() {
+fn a_setting_without_a_key_or_value_is_rejected() {
     for text in ["", "a", "=1", "a..b=1", ".a=1"] {
         assert!(text.parse::<Setting>().is_err(), "{text}");
     }
 }
 
 #[test]
-fn a_program_that_builds_a_configuration_gets_the_same_checks() {
+fn a_configuration_built_in_code_gets_the_same_validation() {
     let mut config = NodeConfig::default();
     assert_eq!(config.validate(), Ok(()));
     config.limits.value_bytes = Size::mib(9);

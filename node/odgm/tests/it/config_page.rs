@@ -1,4 +1,5 @@
-//! `docs/configuration.md`: its tables are made of what the code says of each key. `ODGM_WRITE_DOCS=1` writes them anew.
+//! Checks the tables of `docs/configuration.md`, which are generated from the doc comment of each key.
+//! `ODGM_WRITE_DOCS=1` regenerates them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -7,7 +8,7 @@ use std::path::Path;
 use odgm_node::config::NodeConfig;
 use serde_json::Value;
 
-/// Where the types of the configuration are described; of two with one name the first counts.
+/// Source files that define the configuration types. If two types share a name, the first is used.
 const SOURCES: [&str; 11] = [
     "node/src/config.rs",
     "node/src/config/storage.rs",
@@ -29,7 +30,7 @@ struct Part {
     says: String,
 }
 
-/// The public structs and enums of a file, with their parts.
+/// Collects the public structs and enums of a file, with their fields and variants.
 fn types_of(source: &str, into: &mut BTreeMap<String, Vec<Part>>) {
     let (mut says, mut open) = (Vec::new(), None);
     for line in source.lines() {
@@ -56,14 +57,14 @@ fn types_of(source: &str, into: &mut BTreeMap<String, Vec<Part>>) {
     }
 }
 
-/// Without the default: it has a column of its own.
+/// Returns the description without the default, which has its own column.
 fn effect(says: &str) -> String {
     let is_default = |part: &str| part.starts_with("Default ") && !part.contains([',', ';']);
     let parts = says.trim_end_matches('.').split(". ").filter(|part| !is_default(part));
     parts.collect::<Vec<_>>().join(". ")
 }
 
-/// `AppendLog` is `append_log` in a configuration.
+/// Converts a variant name to its configuration spelling: `AppendLog` becomes `append_log`.
 fn as_written(variant: &str) -> String {
     let mut written = String::new();
     for letter in variant.chars() {
@@ -86,7 +87,7 @@ fn shown(default: &Value) -> String {
     }
 }
 
-/// One row for each key below `path`.
+/// Writes one row for each key below `path`.
 fn rows(types: &BTreeMap<String, Vec<Part>>, path: &str, kind: &str, defaults: &Value, page: &mut String) {
     for part in &types[kind] {
         let (mut key, default) = (format!("{path}.{}", part.name), &defaults[&part.name]);
@@ -116,7 +117,7 @@ fn rows(types: &BTreeMap<String, Vec<Part>>, path: &str, kind: &str, defaults: &
 }
 
 #[test]
-fn the_page_of_the_configuration_says_what_the_code_says() {
+fn the_configuration_page_matches_the_doc_comments() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap();
     let mut types = BTreeMap::new();
     for source in SOURCES {

@@ -16,7 +16,7 @@ use serde_json::Value;
 /// A small log opens quickly.
 const SMALL_LOG: &str = "storage.log.segment_bytes=1MiB";
 
-/// Three nodes, and one partition in which `a` is `right` on all of them.
+/// Starts three nodes with one partition, in which `a` has the value `right` on every replica.
 fn cluster(settings: &[&str]) -> Cluster {
     let settings = settings.iter().chain([&SMALL_LOG]).map(|setting| (*setting).to_owned()).collect();
     let cluster = Cluster::start(&Setup { partitions: 1, settings, ..Setup::default() });
@@ -47,7 +47,7 @@ fn write_offline(node: &mut Node, collection: &str, write: impl FnOnce(&dyn Data
     node.launch();
 }
 
-/// Replaces a text in the rows of a replica.
+/// Replaces a string in the rows of a replica.
 fn tamper(node: &mut Node, collection: &str, keyspace: Keyspace, (from, to): (&str, &str)) {
     write_offline(node, collection, |view, batch| {
         for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
@@ -63,13 +63,13 @@ fn tamper_value(node: &mut Node, value: &str) {
     tamper(node, "default", Keyspace::Data, ("right", value));
 }
 
-/// The exit code and the JSON output.
+/// Runs `cluster check` and returns the exit code and the JSON output.
 fn check(node: &Node) -> (Option<i32>, Value) {
     let output = node.run(&["-o", "json", "cluster", "check"]);
     (output.status.code(), serde_json::from_str(&stdout(&output)).unwrap_or_else(|_| panic!("{output:?}")))
 }
 
-/// The nodes whose replica of a shard has this result.
+/// Returns the nodes whose replica of a shard has this result.
 fn nodes<'a>(report: &'a Value, shard: &str, result: &str) -> Vec<&'a str> {
     let shard = report["shards"].as_array().unwrap().iter().find(|named| named["shard"] == shard).unwrap();
     let replicas = shard["replicas"].as_array().unwrap().iter().filter(|replica| replica["result"] == result);
@@ -82,7 +82,7 @@ fn await_rebuilds(node: &mut Node, count: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_replicas_pass_without_waking_and_under_load() {
+async fn equal_replicas_pass_the_check_while_hibernating_and_under_load() {
     let cluster = cluster(&[]);
     for kind in ["mst", "none"] {
         cluster[0].done(&["collection", "create", kind, "--replication", kind, "--partitions", "1"]);
@@ -115,7 +115,7 @@ async fn equal_replicas_pass_without_waking_and_under_load() {
 }
 
 #[test]
-fn a_leader_that_differs_is_named_and_rebuilt_also_of_the_system_shard() {
+fn a_diverged_leader_is_reported_and_rebuilt_including_on_the_system_shard() {
     let mut cluster = cluster(&[]);
     tamper_value(&mut cluster[1], "wrong");
     cluster[1].await_ready();
@@ -131,7 +131,7 @@ fn a_leader_that_differs_is_named_and_rebuilt_also_of_the_system_shard() {
 
     tamper(&mut cluster[1], "@system", Keyspace::History, ("odgm-0", "ODGM-0"));
     cluster[1].await_ready();
-    // The system shard has no transfer command: the others restart until this node leads.
+    // The system shard has no transfer command, so restart the others until this node is the leader.
     loop {
         let leader = cluster.await_serving("@system");
         if leader == 1 {
@@ -166,7 +166,7 @@ fn without_a_majority_of_equal_replicas_nothing_is_rebuilt() {
 }
 
 #[test]
-fn the_background_check_finds_a_follower_that_differs() {
+fn the_background_check_detects_a_diverged_follower() {
     let mut cluster = cluster(&["cluster.check_interval=500ms"]);
     tamper_value(&mut cluster[2], "wrong");
     await_rebuilds(&mut cluster[2], 1);
@@ -178,13 +178,13 @@ fn the_background_check_finds_a_follower_that_differs() {
 }
 
 #[test]
-fn a_quarantined_replica_serves_nobody_and_keeps_its_shard_available_until_it_can_be_rebuilt() {
+fn a_quarantined_replica_serves_no_clients_and_keeps_its_shard_available_until_it_is_rebuilt() {
     let mut cluster = cluster(&[]);
     cluster[0].kill();
     let (code, report) = check(&cluster[1]);
     assert_eq!((code, nodes(&report, "default/0", "not_compared")), (Some(3), vec!["odgm-0"]), "{report}");
 
-    // As if it had been quarantined before its restart.
+    // Simulate a replica that was quarantined before its restart.
     write_offline(&mut cluster[2], "default", |view, batch| {
         batch.put(Keyspace::Meta, &b"quarantined"[..], Vec::new());
         for row in view.scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {

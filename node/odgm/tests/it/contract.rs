@@ -1,5 +1,5 @@
-//! The contract's sections 1 to 7 as a stranger with a stock zenoh session meets them, on a node of its
-//! own in a process of its own.
+//! Sections 1 to 7 of the contract, as seen by a stock zenoh session, against a dedicated node in a separate
+//! process.
 
 use odgm_shard::protocol::attachment::Attachment;
 use serde_json::Value;
@@ -17,7 +17,7 @@ fn text(sample: &Sample) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_comes_back_as_it_was_put_with_numbers_and_commit_time() {
+async fn a_value_is_returned_unchanged_with_its_metadata_and_commit_time() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     let put = ask(&session, "odgm/@cmd/default/*/alice?op=put", Some(b"hello")).await.one();
@@ -46,11 +46,11 @@ async fn a_value_comes_back_as_it_was_put_with_numbers_and_commit_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lists_end_and_events_follow_the_revisions() {
+async fn listings_terminate_and_events_arrive_in_revision_order() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     let events = session.declare_subscriber("odgm/@ev/**").await.unwrap();
-    // Behind the subscription on the same link.
+    // This query is ordered after the subscription on the same link.
     ask(&session, "odgm/@meta/default", None).await.one();
     for (key, op) in [("alice", "put"), ("alice/b", "put"), ("alice/a", "put"), ("alice", "delete")] {
         let payload = (op == "put").then_some(&b"x"[..]);
@@ -97,7 +97,7 @@ async fn lists_end_and_events_follow_the_revisions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_that_is_repeated_with_its_rid_is_the_same_to_the_byte() {
+async fn a_rejected_command_retried_with_its_rid_gets_an_identical_error() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     let refused = "odgm/@cmd/default/*/alice?op=put;if_present=1;rid=r1";
@@ -108,7 +108,7 @@ async fn a_refusal_that_is_repeated_with_its_rid_is_the_same_to_the_byte() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn liveliness_tells_of_the_node_and_of_each_served_shard() {
+async fn liveliness_reports_the_node_and_each_served_shard() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     let mut tokens = Vec::new();
@@ -120,7 +120,7 @@ async fn liveliness_tells_of_the_node_and_of_each_served_shard() {
     let mut expected: Vec<_> = (0..4).map(|n| format!("odgm/@live/shard/default/{n}")).collect();
     expected.insert(0, "odgm/@live/node/odgm-0".to_owned());
     assert_eq!(tokens, expected);
-    // A subscription to the data key sees what is put plainly, and no commands.
+    // A subscription to the data key sees plain puts, but no commands.
     let puts = session.declare_subscriber("odgm/**").await.unwrap();
     ask(&session, "odgm/@cmd/default/*/bob?op=put", Some(b"x")).await.one();
     session.put("odgm/default/0/bob", "plain").await.unwrap();

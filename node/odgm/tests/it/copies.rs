@@ -1,4 +1,5 @@
-//! A cluster and a copy of its data directories on one network of clients: the original serves, the copy does not.
+//! A cluster and a copy of its data directories on the same client network: the original serves, the copy
+//! does not.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +7,7 @@ use std::process::Command;
 use odgm_harness::{Cluster, Node, Setup, until};
 use odgm_transport::tcp_proxy::TcpProxy;
 
-/// A stopped cluster with the object `a`, and a copy of it with ports of its own.
+/// Returns a stopped cluster with the object `a`, and a copy of it with separate ports.
 fn original_and_copy(nodes: usize) -> (Cluster, Cluster) {
     let settings = vec!["storage.log.segment_bytes=1MiB".to_owned()];
     let setup = Setup { nodes, partitions: 1, settings, ..Setup::default() };
@@ -27,7 +28,7 @@ fn connect(node: &mut Node, endpoints: &[String]) {
     node.set(&format!("zenoh.connect=[{}]", endpoints.join(", ")));
 }
 
-/// The copy refuses commands, and none of them reaches the original.
+/// Asserts that the copy rejects commands and that none of them reaches the original.
 fn assert_apart(original: &mut Cluster, copy: &Cluster) {
     for node in copy.iter() {
         until("the copy leaves the network", || {
@@ -42,7 +43,7 @@ fn assert_apart(original: &mut Cluster, copy: &Cluster) {
 }
 
 #[test]
-fn the_copy_of_a_single_node_gives_way_under_any_name_and_in_either_order() {
+fn the_copy_of_a_single_node_yields_under_any_name_and_in_either_start_order() {
     let (mut original, mut copy) = original_and_copy(1);
     connect(&mut copy[0], &original.endpoints());
     original.restart();
@@ -62,7 +63,7 @@ fn the_copy_of_a_single_node_gives_way_under_any_name_and_in_either_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_copy_of_a_cluster_gives_way_when_their_networks_are_joined() {
+async fn the_copy_of_a_cluster_yields_when_their_networks_are_joined() {
     let (mut original, mut copy) = original_and_copy(3);
     let bridge = TcpProxy::to(original[1].endpoint());
     bridge.there().close();
@@ -75,9 +76,9 @@ async fn the_copy_of_a_cluster_gives_way_when_their_networks_are_joined() {
     assert_apart(&mut original, &copy);
 }
 
-/// The copy logs in at the original, which does not dial back.
+/// The copy logs in to the original, which does not connect back.
 #[test]
-fn a_copy_with_access_control_gives_way() {
+fn a_copy_with_access_control_yields_to_the_original() {
     let (mut original, mut copy) = original_and_copy(1);
     let secret = original.dir().join("secret");
     std::fs::write(&secret, "sixteen bytes and more").unwrap();

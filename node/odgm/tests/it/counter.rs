@@ -1,4 +1,4 @@
-//! A counter that one client writes and others read, while something happens to the nodes.
+//! A counter that one client writes and others read while the nodes are disrupted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use uuid::Uuid;
 
 use crate::plain_client::{Answer, Client};
 
-/// Between two operations of a client.
+/// Pause between two operations of a client.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// One read of the counter.
@@ -18,12 +18,12 @@ const PAUSE: Duration = Duration::from_millis(10);
 pub(crate) struct Read {
     pub(crate) asked: Instant,
     pub(crate) answered: Instant,
-    /// What was acknowledged before it was asked.
+    /// The last value acknowledged before the read was sent.
     acknowledged: u64,
     pub(crate) answer: Answer,
 }
 
-/// The counter, and what was acknowledged of it.
+/// The counter and its last acknowledged value.
 #[derive(Debug, Default)]
 pub(crate) struct Counter {
     acknowledged: AtomicU64,
@@ -31,7 +31,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    /// Counts until it is stopped; gives when each number was acknowledged.
+    /// Increments the counter until stopped. Returns the time at which each value was acknowledged.
     pub(crate) fn write(self: &Arc<Self>, client: Client) -> JoinHandle<Vec<Instant>> {
         let counter = self.clone();
         tokio::spawn(async move {
@@ -50,7 +50,7 @@ impl Counter {
         })
     }
 
-    /// Reads until it is stopped.
+    /// Reads the counter until stopped.
     pub(crate) fn read(self: &Arc<Self>, client: Client) -> JoinHandle<Vec<Read>> {
         let counter = self.clone();
         tokio::spawn(async move {
@@ -66,12 +66,12 @@ impl Counter {
         })
     }
 
-    /// The last number that was acknowledged.
+    /// Returns the last acknowledged value.
     pub(crate) fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::SeqCst)
     }
 
-    /// Waits until it counts on.
+    /// Waits until the counter advances.
     pub(crate) async fn await_progress(&self) {
         let wanted = self.acknowledged() + 10;
         eventually("the counter goes on", async || self.acknowledged() >= wanted).await;
@@ -82,7 +82,8 @@ impl Counter {
     }
 }
 
-/// No answer is older than what was acknowledged before its question, and none says "absent".
+/// Asserts that no read returns a value older than the one acknowledged before it was sent, and that none
+/// reports the key as absent.
 pub(crate) fn assert_linearizable(node: usize, reads: &[Read]) {
     assert!(!reads.is_empty());
     for read in reads {

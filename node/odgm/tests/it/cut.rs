@@ -1,7 +1,8 @@
-//! `mst` and `eventual` collections on nodes whose connections are cut: each side goes on, and after it all hold the
-//! same.
+//! `mst` and `eventual` collections during a network partition: each side keeps serving, and all replicas
+//! converge afterwards.
 //!
-//! `ODGM_CUT_SECONDS` and `ODGM_CUT_KEYS` make the cut as long and what is written in it as much as one likes.
+//! `ODGM_CUT_SECONDS` sets the duration of the network partition, and `ODGM_CUT_KEYS` the number of keys
+//! written during it.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +13,7 @@ use crate::plain_client::sized;
 
 const VALUE_BYTES: usize = 1024;
 
-/// Nodes with one partition on all of them.
+/// Starts nodes with one partition that is replicated on all of them.
 pub(crate) fn start(kind: &str, nodes: usize) -> (Cluster, Wires) {
     let collection = format!("{{name: default, partitions: 1, replicas: {nodes}, replication: {kind}}}");
     let settings = vec![format!("collections=[{collection}]")];
@@ -32,7 +33,7 @@ fn passes(time: Duration) {
     }
 }
 
-/// The fingerprints of all replicas, once each tells its own.
+/// Returns the fingerprints of all replicas, once every replica reports one.
 fn roots(cluster: &Cluster) -> Option<Vec<String>> {
     let root = |node: &Node| Some(node.shard("default")?["digest"]["root"].as_str()?.to_owned());
     cluster.iter().map(root).collect()
@@ -50,7 +51,7 @@ fn object(at: u64) -> String {
     format!("object-{at:06}")
 }
 
-/// Cuts two replicas from each other, writes on both sides, heals, and waits until they are equal.
+/// Disconnects two replicas, writes on both sides, reconnects them, and waits until they converge.
 async fn cut_and_heal(kind: &str) {
     let keys = sized("ODGM_CUT_KEYS", 200);
     let lasts = Duration::from_secs(sized("ODGM_CUT_SECONDS", 0));
@@ -81,7 +82,7 @@ async fn cut_and_heal(kind: &str) {
         healed - began,
         moved as f64 / changed as f64
     );
-    // What a link costs by itself counts for little where much is written.
+    // The fixed overhead of a link is negligible when much data is written.
     assert!(moved * 2 <= changed * 3 + (1 << 20), "{moved} bytes for {changed}");
     for at in [0, second, keys - 1, second + keys - 1] {
         let mut values = Vec::new();
@@ -99,7 +100,7 @@ async fn cut_and_heal(kind: &str) {
     }
 }
 
-/// What replicas that are equal cost: measured without and with many more of them.
+/// Measures the idle traffic of converged replicas, with and without many additional shards.
 fn idle(cluster: &Cluster, wires: &Wires) {
     const SHARDS: u64 = 64;
     const SECONDS: u64 = 20;
@@ -127,7 +128,7 @@ fn idle(cluster: &Cluster, wires: &Wires) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_sides_of_a_cut_of_real_sessions_are_equal_after_it_for_the_price_of_what_changed() {
+async fn both_sides_of_a_network_partition_converge_with_traffic_proportional_to_the_changes() {
     for kind in ["mst", "eventual"] {
         cut_and_heal(kind).await;
     }

@@ -1,4 +1,4 @@
-//! What a deleted collection leaves on disk: nothing.
+//! A deleted collection leaves nothing on disk.
 
 use odgm_harness::{Node, until};
 
@@ -14,7 +14,7 @@ fn await_replicas(node: &Node, expected: &[String]) {
 }
 
 #[test]
-fn a_deleted_collection_is_removed_from_disk_at_once_or_at_the_next_start() {
+fn a_deleted_collection_is_removed_from_disk_immediately_or_at_the_next_start() {
     let mut node = Node::start();
     let before = replicas(&node);
     for kind in ["raft", "mst", "eventual", "none"] {
@@ -26,7 +26,8 @@ fn a_deleted_collection_is_removed_from_disk_at_once_or_at_the_next_start() {
         node.done(&["collection", "delete", kind]);
     }
     await_replicas(&node, &before);
-    // What a node that ended in the middle of it left, and what no record ever knew.
+    // One directory left by a node that exited during the removal, and one that no cluster record ever
+    // listed.
     node.kill();
     let shards = node.data_dir().join("shards");
     for name in ["5-6", "999-1000"] {
@@ -42,7 +43,7 @@ fn a_deleted_collection_is_removed_from_disk_at_once_or_at_the_next_start() {
 }
 
 #[test]
-fn a_configured_collection_that_was_deleted_stays_deleted_until_somebody_creates_it() {
+fn a_configured_collection_that_was_deleted_stays_deleted_until_it_is_created_again() {
     let mut node = Node::start();
     node.done(&["put", "default/alice", "hello"]);
     node.done(&["collection", "delete", "default"]);

@@ -1,5 +1,5 @@
-//! An `mst` collection on three nodes: one dies with what only it has, the others go on, and in the end all
-//! hold the same.
+//! An `mst` collection on three nodes: one dies with writes that only it has, the others continue, and all
+//! eventually converge.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use odgm_transport::session::Call;
 
 use crate::cut::are_equal;
 
-/// How long a near read may take.
+/// Timeout of a near read.
 const NEAR_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn setup(replication: &str) -> Setup {
@@ -19,7 +19,7 @@ fn setup(replication: &str) -> Setup {
     Setup { settings: vec![format!("collections=[{collection}]")], ..Setup::default() }
 }
 
-/// Asks the replica on a node for what is under a key.
+/// Reads a key from the replica on a node.
 async fn near(node: &Node, object: &str) -> Option<String> {
     let grid = node.client().await;
     let found = near_of(&grid, object).await;
@@ -27,10 +27,10 @@ async fn near(node: &Node, object: &str) -> Option<String> {
     found
 }
 
-/// The same of the replica on the node that a client is connected to.
+/// Reads a key from the replica on the node that a client is connected to.
 pub(crate) async fn near_of(grid: &GridClient, object: &str) -> Option<String> {
     let key = KeyExpr::try_from(format!("odgm/@near/default/0/{object}")).unwrap();
-    // zenoh asks another node, too. Where that one has just died, the call ends by its timeout.
+    // zenoh also queries another node. If that node has just died, the call runs until its timeout.
     let mut replies = grid.session().call(Call::new(key, NEAR_TIMEOUT)).unwrap();
     let mut found = None;
     while let Some(reply) = replies.next().await {
@@ -42,7 +42,7 @@ pub(crate) async fn near_of(grid: &GridClient, object: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_that_died_and_wrote_alone_are_equal_again_and_forget_what_was_deleted() {
+async fn replicas_converge_after_a_crash_and_discard_their_tombstones() {
     for kind in ["mst", "eventual"] {
         let mut cluster = Cluster::start(&setup(kind));
         let first = cluster.await_serving("default");

@@ -1,4 +1,4 @@
-//! `odgm doctor` on the directory that a node left.
+//! `odgm doctor` on the data directory of a stopped node.
 
 use std::path::Path;
 
@@ -18,7 +18,7 @@ fn doctor(data: &str, more: &[&str]) -> (Option<i32>, Value) {
 }
 
 #[test]
-fn a_directory_of_nobody_is_refused_and_not_made() {
+fn a_missing_data_directory_is_rejected_and_not_created() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("none");
     let output = odgm(&["doctor", "--data", data.to_str().unwrap()]);
@@ -27,7 +27,7 @@ fn a_directory_of_nobody_is_refused_and_not_made() {
 }
 
 #[test]
-fn a_stopped_node_is_checked_its_log_moved_and_damage_told_by_the_exit_code() {
+fn doctor_checks_a_stopped_node_migrates_its_log_and_reports_damage_by_exit_code() {
     let mut node = Node::start();
     node.done(&["put", "default/alice", "kept"]);
     let data = data_of(&node);
@@ -60,7 +60,7 @@ fn a_stopped_node_is_checked_its_log_moved_and_damage_told_by_the_exit_code() {
     assert!(report["findings"][0]["path"].as_str().unwrap().ends_with("node.json"), "{report}");
 }
 
-/// What a move that must be refused says.
+/// Runs a migration that must be rejected and returns its error output.
 fn refused(data: &str, to: &str) -> String {
     let output = odgm(&["doctor", "--data", data, "--migrate", to]);
     assert_eq!(output.status.code(), Some(1), "{to}: {output:?}");
@@ -68,7 +68,7 @@ fn refused(data: &str, to: &str) -> String {
 }
 
 #[test]
-fn data_and_snapshots_of_a_node_move_into_memory_and_back_with_all_they_hold() {
+fn data_and_snapshots_migrate_to_memory_and_back_without_loss() {
     let mut node = Node::start();
     let data = data_of(&node);
     node.done(&["put", "default/alice", "old"]);
@@ -114,7 +114,7 @@ fn data_and_snapshots_of_a_node_move_into_memory_and_back_with_all_they_hold() {
 }
 
 #[test]
-fn a_collection_without_a_log_keeps_the_data_of_its_node_out_of_memory() {
+fn a_collection_without_a_log_prevents_migrating_data_to_memory() {
     let mut node = Node::start();
     node.done(&["collection", "create", "single", "--replication", "none"]);
     node.done(&["put", "single/alice", "kept"]);

@@ -1,7 +1,8 @@
-//! One process for one node: second processes on a data directory, and on copies of it, are refused with the
-//! reason; and bootstrapping, which makes one cluster whatever happens to the nodes meanwhile.
+//! One process per node: a second process on a data directory, or on a copy of it, is rejected with the
+//! reason. Also covers bootstrapping, which creates exactly one cluster regardless of what happens to the
+//! nodes meanwhile.
 //!
-//! `ODGM_BOOTSTRAPS` says how often a cluster is bootstrapped (default 1).
+//! `ODGM_BOOTSTRAPS` sets how many times a cluster is bootstrapped (default 1).
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,7 +41,7 @@ fn a_second_process_on_a_data_directory_is_refused_with_the_reason() {
 #[test]
 fn a_process_on_a_copy_of_a_running_nodes_data_is_refused_with_the_reason() {
     let mut cluster = Cluster::start(&Setup::default());
-    // The copy is connected to all the others; the original does not know that there is one.
+    // The copy is connected to all other nodes; the original is unaware of it.
     cluster[1].terminate();
     let copied = cluster.dir().join("copy");
     copy(cluster[1].data_dir(), &copied);
@@ -61,7 +62,7 @@ fn with_secret(dir: &Path) -> Setup {
 }
 
 #[test]
-fn of_two_processes_on_copies_that_start_at_once_one_runs() {
+fn only_one_of_two_processes_started_concurrently_on_copies_keeps_running() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&with_secret(dir.path()));
     cluster[1].terminate();
@@ -83,10 +84,10 @@ fn of_two_processes_on_copies_that_start_at_once_one_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_goes_on_and_starts_again_though_a_stranger_says_that_it_runs_twice() {
+async fn a_node_keeps_running_and_restarts_despite_an_unproven_duplicate_claim() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(&Setup { nodes: 1, ..with_secret(dir.path()) });
-    // It reaches the cluster's port, and knows no secret.
+    // This session can reach the cluster port, but does not know the secret.
     let mut config = zenoh::Config::default();
     config.insert_json5("listen/endpoints", "[\"tcp/127.0.0.1:0\"]").unwrap();
     config.insert_json5("scouting/multicast/enabled", "false").unwrap();
@@ -111,7 +112,7 @@ async fn a_node_goes_on_and_starts_again_though_a_stranger_says_that_it_runs_twi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn bootstrapping_makes_one_cluster_though_the_bootstrap_node_is_killed_at_random_moments() {
+async fn bootstrapping_creates_one_cluster_even_if_the_bootstrap_node_is_killed_at_random_times() {
     for _ in 0..sized("ODGM_BOOTSTRAPS", 1) {
         let random = Uuid::new_v4().into_bytes();
         let moment = |n: usize| Duration::from_millis(u64::from(random[n]) * 8);

@@ -1,5 +1,5 @@
-//! Subscribers on several sessions while the leader is killed: each has every change, once and in order. What is
-//! right is known from the acknowledgements.
+//! Subscribers on several sessions while the leader is killed: each receives every change, once and in order.
+//! The expected changes are derived from the acknowledgements.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,14 +13,14 @@ use tokio::task::JoinSet;
 const SESSIONS: usize = 6;
 const SUBSCRIBERS: usize = 3;
 const WRITERS: u64 = 8;
-/// Changes of each writer.
+/// Number of changes per writer.
 const CHANGES: u64 = 250;
 
-/// A change: its revision, its key and what was put.
+/// A change: its revision, key and value.
 type Change = (u64, String, Vec<u8>);
 
 #[test]
-fn every_subscriber_has_all_changes_once_and_in_order_through_the_kill_of_the_leader() {
+fn every_subscriber_receives_all_changes_once_and_in_order_when_the_leader_is_killed() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let mut nodes = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     nodes.await_serving("default");
@@ -56,7 +56,7 @@ fn every_subscriber_has_all_changes_once_and_in_order_through_the_kill_of_the_le
     });
 }
 
-/// Takes so many changes as a client that resumes does.
+/// Receives `count` changes through a resuming watch.
 async fn follow(client: &GridClient, count: u64) -> Vec<Change> {
     let mut watch = client.resume(&collection("default"), "**", Some(Partition(0)), 1).await.unwrap();
     let mut changes = Vec::new();
@@ -68,7 +68,7 @@ async fn follow(client: &GridClient, count: u64) -> Vec<Change> {
                 let value = event.found.value.to_vec();
                 changes.push((event.found.revision, event.key.object.as_str().to_owned(), value));
             }
-            // It has waited for its deadline and can be asked again.
+            // The watch reached its deadline and can be polled again.
             Ok(Err(error)) => assert!(!left.is_zero(), "{} changes, then {error}", changes.len()),
             Ok(Ok(None)) => panic!("the session is closed after {} changes", changes.len()),
             Err(_) => panic!("only {} changes came", changes.len()),

@@ -1,8 +1,9 @@
-//! A leader that is frozen, or told to stop, while clients of every node read and write.
+//! A leader that is frozen or shut down while clients of every node read and write.
 //!
-//! `ODGM_FREEZE_MS` says for how long (default 4,000), `ODGM_SERVE_MS` within which time the others must serve
-//! (default 10,000, for machines that do something else; the promise is 3,000), `ODGM_GAP_MS` how long nobody
-//! may be acknowledged while a leader stops in good order (default 3,000; the aim is 300).
+//! `ODGM_FREEZE_MS` sets the duration of the freeze (default 4,000). `ODGM_SERVE_MS` sets the time within
+//! which the other nodes must serve (default 10,000, for busy machines; the guarantee is 3,000).
+//! `ODGM_GAP_MS` sets the longest allowed gap between acknowledgements during a leader's graceful shutdown
+//! (default 3,000; ideally 300).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,9 +13,9 @@ use odgm_harness::{Cluster, DEADLINE, Setup, eventually};
 use crate::counter::{Counter, Read, assert_linearizable};
 use crate::plain_client::{Answer, Client, sized};
 
-/// When a client of the frozen node opens its session anew. Now and then zenoh leaves a session that outlived the
-/// freeze without answers: the node's end knows nothing of the key prefixes that the client's end declared before
-/// ("unknown scope" in the node's log).
+/// Time after which a client of the frozen node reopens its session. zenoh occasionally stops delivering
+/// replies on a session that outlived the freeze, because the node's side does not know the key prefixes that
+/// the client's side declared earlier ("unknown scope" in the node's log).
 const REOPEN: Duration = Duration::from_secs(10);
 
 async fn freeze_the_leader(frozen_for: Duration, serve_within: Duration) {
@@ -68,7 +69,7 @@ async fn freeze_the_leader(frozen_for: Duration, serve_within: Duration) {
         let back = back.map(|read| read.answered - frozen).min().unwrap();
         eprintln!("odgm-{n}: read again after {back:?}, {silent} of {} without a value", reads.len());
         assert!(back < serve_within, "odgm-{n}: read again after {back:?}");
-        // A refusal tells of an election; silence would be a key that nobody answers for.
+        // An error reply indicates an election; no reply would mean that no node serves the key.
         let late = |read: &&Read| {
             read.asked > frozen + serve_within && read.asked < woken && read.answer == Answer::Silence
         };
@@ -77,20 +78,20 @@ async fn freeze_the_leader(frozen_for: Duration, serve_within: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_was_frozen_gives_no_stale_read_and_the_others_serve_meanwhile() {
+async fn a_frozen_leader_serves_no_stale_read_and_the_others_serve_meanwhile() {
     let serve_within = Duration::from_millis(sized("ODGM_SERVE_MS", 10_000));
     freeze_the_leader(Duration::from_millis(sized("ODGM_FREEZE_MS", 4_000)), serve_within).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_wakes_before_its_session_is_given_up_gives_no_stale_read() {
+async fn a_leader_that_resumes_before_its_session_times_out_serves_no_stale_read() {
     freeze_the_leader(Duration::from_millis(1_300), Duration::from_millis(sized("ODGM_SERVE_MS", 10_000)))
         .await;
 }
 
-/// The connections of a node that stood still end on both sides at about the same time, and begin again.
+/// The connections of a frozen node close on both sides at about the same time, and are then reestablished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_stand_still_again_and_again_go_on_answering() {
+async fn nodes_that_are_frozen_repeatedly_keep_responding() {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     Client::connect(cluster[0].endpoint()).await.put("counter", "counter-0", "0").await;
     for turn in 0..9 {

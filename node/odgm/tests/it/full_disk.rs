@@ -1,6 +1,6 @@
-//! A client writes until the disk of a node is full. The node runs on with reads and deletes, also after a restart, and
-//! takes writes again once there is room; a replica with less room than the others catches up then. Needs the right to
-//! mount a file system in memory.
+//! A client writes until the disk of a node is full. The node keeps serving reads and deletes, even after a
+//! restart, and accepts writes again once space is freed. A replica with less free space than the others then
+//! catches up. Requires permission to mount an in-memory file system.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,9 +14,9 @@ use odgm_shard::protocol::Code;
 use crate::cut::are_equal;
 
 const VALUE_BYTES: usize = 1 << 20;
-/// So that small disks have room for values.
+/// Small buffers leave space for values on small disks.
 const SMALL_BUFFERS: [&str; 2] = ["storage.log.segment_bytes=4MiB", "storage.data.write_buffer_bytes=16MiB"];
-/// The disk of the third node. It has room for about a quarter as many values.
+/// Disk size of the third node. The disk holds about a quarter as many 1 MiB values.
 const THIRD_DISK_MIB: usize = 120;
 
 /// A small file system, unmounted when dropped.
@@ -48,7 +48,7 @@ fn object(number: usize) -> ObjectKey {
     key(&format!("o{number}"))
 }
 
-/// Bytes that do not compress.
+/// Returns incompressible bytes.
 fn value(number: usize) -> Vec<u8> {
     let mut noise = number as u64 + 1;
     std::iter::repeat_with(|| {
@@ -61,7 +61,7 @@ fn value(number: usize) -> Vec<u8> {
     .collect()
 }
 
-/// Puts until it is taken; the last refusal when it never is within the time for it.
+/// Retries a put until it is accepted. Returns the last error if the deadline passes first.
 async fn put(client: &GridClient, collection: &CollectionName, number: usize) -> Result<(), ClientError> {
     let start = Instant::now();
     loop {
@@ -74,7 +74,7 @@ async fn put(client: &GridClient, collection: &CollectionName, number: usize) ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes_again() {
+async fn a_node_with_a_full_disk_serves_reads_and_deletes_and_then_accepts_writes_again() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), 300) else {
         return println!("skipped, no small file system can be mounted");
@@ -89,7 +89,7 @@ async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes
         match client.put(&collection, &object(count), Put::value(value(count)), None).await {
             Ok(_) => count += 1,
             Err(ClientError::Refused(refused)) => break refused,
-            // A busy machine.
+            // Possible on a busy machine.
             Err(_) => {}
         }
         assert!(count < 300, "the disk is never full");
@@ -110,7 +110,8 @@ async fn a_node_whose_disk_fills_by_data_reads_and_deletes_and_then_takes_writes
     assert!(nodes[0].ended().is_none());
 }
 
-/// Three nodes with one partition of this kind, and so many objects, for which the disk of the third has no room.
+/// Starts three nodes with one partition of this kind and writes `count` objects, more than the third node's
+/// disk can hold.
 async fn overfilled(replication: &str, disk: &SmallDisk, count: usize) -> (Cluster, GridClient) {
     let mut settings: Vec<String> = SMALL_BUFFERS.map(str::to_owned).to_vec();
     settings.push(format!(
@@ -137,7 +138,7 @@ fn revision(node: &Node, collection: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_deleted() {
+async fn a_follower_that_is_out_of_disk_space_reports_it_and_catches_up_after_deletes() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
         return println!("skipped, no small file system can be mounted");
@@ -153,7 +154,8 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
 
     delete_all_but_one(&client, count).await;
     let last = revision(&nodes[nodes.await_serving("default")], "default");
-    // The leader measures its data twice for that, and pauses ten times as long as each takes.
+    // This requires the leader to measure its data twice, and it pauses ten times as long as each measurement
+    // takes.
     let has_caught_up = || revision(&nodes[2], "default") == last && nodes[2].is_ready();
     within(4 * DEADLINE, "the third node has caught up", has_caught_up);
     nodes[1].kill();
@@ -163,7 +165,7 @@ async fn a_follower_with_less_room_says_so_and_catches_up_when_objects_are_delet
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_divergent_replica_with_less_room_takes_the_deletes_and_then_the_rest() {
+async fn a_divergent_replica_that_is_out_of_disk_space_applies_deletes_and_then_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
         return println!("skipped, no small file system can be mounted");
@@ -205,7 +207,7 @@ async fn a_divergent_partition_is_served_by_a_replica_with_free_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn values_are_refused_when_the_majority_needs_a_follower_without_room() {
+async fn values_are_rejected_when_the_majority_needs_a_follower_that_is_out_of_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount(dir.path().join("disk"), THIRD_DISK_MIB) else {
         return println!("skipped, no small file system can be mounted");
@@ -233,7 +235,7 @@ async fn values_are_refused_when_the_majority_needs_a_follower_without_room() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_without_inodes_says_so_restarts_and_deletes_and_then_accepts_writes_again() {
+async fn a_node_out_of_inodes_reports_it_restarts_deletes_and_then_accepts_writes_again() {
     let dir = tempfile::tempdir().unwrap();
     let Some(disk) = SmallDisk::mount_with(dir.path().join("disk"), "size=300m,nr_inodes=2000") else {
         return println!("skipped, no small file system can be mounted");
@@ -246,7 +248,7 @@ async fn a_node_without_inodes_says_so_restarts_and_deletes_and_then_accepts_wri
 
     let filler = disk.data().join("filler");
     std::fs::create_dir(&filler).unwrap();
-    // The node must not get between two of them, or its ballast would be taken too.
+    // The node must not run between two file creations, or the inodes of its ballast would also be used up.
     nodes[0].freeze();
     (0..).find(|number: &u32| std::fs::File::create(filler.join(number.to_string())).is_err());
     nodes[0].thaw();
@@ -267,14 +269,14 @@ async fn a_node_without_inodes_says_so_restarts_and_deletes_and_then_accepts_wri
     put(&client, &collection, 1).await.unwrap();
 }
 
-/// MiB that the replicas of a node take on its disk.
+/// Returns the disk usage of a node's replicas, in MiB.
 fn replica_mib(node: &Node) -> usize {
     let output = Command::new("du").arg("-sm").arg(node.data_dir().join("shards")).output().unwrap();
     String::from_utf8_lossy(&output.stdout).split_whitespace().next().unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleted_and_expired_objects_return_their_space_on_a_disk_that_is_not_full() {
+async fn the_space_of_deleted_and_expired_objects_is_reclaimed_on_a_disk_that_is_not_full() {
     const COUNT: usize = 12;
     let spec = |name| format!("{{name: {name}, partitions: 1, replicas: 3, events: {{enabled: false}}}}");
     let settings = vec![format!("collections=[{}, {}]", spec("default"), spec("expiring"))];
@@ -287,7 +289,7 @@ async fn deleted_and_expired_objects_return_their_space_on_a_disk_that_is_not_fu
         let is_put = async || client.put(&expiring, &object(number), short_lived.clone(), None).await.is_ok();
         eventually("a put with a ttl", is_put).await;
     }
-    // Its checkpoint keeps the tables.
+    // The checkpoint of this compaction retains the tables.
     nodes[0].done(&["shard", "compact", "default/0"]);
     delete_all_but_one(&client, COUNT).await;
     within(2 * DEADLINE, "the space is back", || nodes.iter().all(|node| replica_mib(node) < COUNT / 2));

@@ -1,4 +1,4 @@
-//! Partitions that nobody uses.
+//! Idle partitions.
 
 use std::time::Duration;
 
@@ -32,13 +32,13 @@ async fn an_idle_partition_hibernates_until_it_is_used_or_its_leader_is_lost() {
     client.session().close().unwrap();
 }
 
-/// As from a sensor that reports once a minute: nobody repeats it.
+/// Models a sensor that reports once a minute: the put is never retried.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_put_that_wakes_a_partition_is_stored() {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let client = cluster.client(0).await;
     until("all replicas hibernate", || hibernates(&cluster, &[0, 1, 2]));
-    // Until the leader's lease is over.
+    // Wait until the leader's lease has expired.
     tokio::time::sleep(Duration::from_secs(3)).await;
     let sample = Sample {
         key: "odgm/default/0/sensor".try_into().unwrap(),

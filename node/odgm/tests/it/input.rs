@@ -1,4 +1,4 @@
-//! Wrong input from a stranger: each gets its error, and the node goes on.
+//! Invalid input from a stock client: each request gets its error, and the node keeps running.
 
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpStream};
 use crate::zenoh_client::{answered, ask, until};
 use odgm_harness::Node;
 
-/// Bytes and choices that are the same in each run.
+/// Deterministic source of pseudo-random bytes and choices.
 struct Noise(u64);
 
 impl Noise {
@@ -27,7 +27,7 @@ impl Noise {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wrong_is_refused_with_its_code_and_writes_nothing() {
+async fn invalid_requests_are_rejected_with_their_error_code_and_write_nothing() {
     let node = Node::start();
     let session = answered(node.endpoint()).await;
     ask(&session, "odgm/@cmd/default/*/alice?op=put", Some(b"x")).await.one();
@@ -76,7 +76,7 @@ async fn what_is_wrong_is_refused_with_its_code_and_writes_nothing() {
         session.put(wild, "y").await.unwrap();
         session.delete(wild).await.unwrap();
     }
-    // On the same link behind them.
+    // This put is ordered after the others on the same link.
     session.put("odgm/default/3/alice/last", "z").await.unwrap();
     until(&session, "odgm/default/3/alice/last", |answers| !answers.samples.is_empty()).await;
     let left = ask(&session, "odgm/default/*/**", None).await;
@@ -85,7 +85,7 @@ async fn what_is_wrong_is_refused_with_its_code_and_writes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn garbage_and_half_open_connections_on_every_port_stop_nobody() {
+async fn garbage_and_half_open_connections_on_any_port_do_not_block_other_clients() {
     let node = Node::start();
     let mut noise = Noise(0x5eed);
     let mut held = Vec::new();
@@ -93,7 +93,7 @@ async fn garbage_and_half_open_connections_on_every_port_stop_nobody() {
     for port in [clients, node.cluster.address(), node.http.address()] {
         for n in 0..40 {
             let mut stream = TcpStream::connect(port).unwrap();
-            // The other side may have hung up already.
+            // The peer may already have closed the connection.
             let _ = match n % 4 {
                 0 => Ok(()),
                 1 => stream.write_all(&noise.bytes(2000)),
@@ -112,7 +112,7 @@ async fn garbage_and_half_open_connections_on_every_port_stop_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn selectors_without_sense_are_answered_or_met_with_silence() {
+async fn nonsensical_selectors_are_answered_or_ignored() {
     const CHUNKS: [&str; 18] = [
         "default", "nothing", "*", "**", "3", "9", "x", "alice", "a b", "@x", "@cmd", "@ev", "@meta",
         "@admin", "@near", "al$*", "ü", "shards",

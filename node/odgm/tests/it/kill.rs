@@ -1,7 +1,8 @@
-//! Three nodes under load: the leader is killed at a random moment, then all three at once. Whatever was
-//! acknowledged is there, nothing is that was not written, and every repeat ends.
+//! Three nodes under load: the leader is killed at a random moment, then all three at once. Every
+//! acknowledged write survives, nothing appears that was not written, and every retried operation completes.
 //!
-//! Small by default; `ODGM_ROUNDS`, `ODGM_CLIENTS` and `ODGM_CHANGES` make it large, `ODGM_SEED` another one.
+//! Small by default. `ODGM_ROUNDS`, `ODGM_CLIENTS` and `ODGM_CHANGES` scale the test up, and `ODGM_SEED`
+//! selects another seed.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use rand::{Rng, SeedableRng};
 use crate::plain_client::sized;
 
 #[test]
-fn what_was_acknowledged_survives_the_kill_of_the_leader_and_of_all_nodes() {
+fn acknowledged_writes_survive_killing_the_leader_and_then_all_nodes() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let (rounds, seed) = (sized("ODGM_ROUNDS", 1), sized("ODGM_SEED", 1));
     for seed in seed..seed + rounds {
@@ -67,7 +68,7 @@ async fn kill_under_load(seed: u64) {
     }
 }
 
-/// The longest time without an acknowledgement, of any partition and of the worst.
+/// Prints the longest time without an acknowledgement, overall and for the worst partition.
 fn report(what: &str, load: &Load, at: Instant) {
     let (record, partitions) = (&load.shared().record, load.shared().workload.partitions);
     let worst = (0..partitions).map(|partition| record.longest_gap(partition, at)).max().unwrap();

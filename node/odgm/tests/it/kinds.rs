@@ -1,9 +1,9 @@
-//! Every kind of replication on a running node: what its clients see.
+//! Every replication kind on a running node, as seen by its clients.
 
 use odgm_harness::Node;
 
 #[test]
-fn collections_of_every_kind_are_created_used_and_kept_over_a_restart() {
+fn collections_of_every_kind_are_created_used_and_preserved_across_a_restart() {
     let mut node = Node::start();
     let kinds = ["raft", "mst", "eventual", "none"];
     for kind in kinds {

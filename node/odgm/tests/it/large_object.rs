@@ -1,4 +1,5 @@
-//! The delete of an object with more entries than one command removes, on a real node that is killed meanwhile.
+//! Deleting an object with more entries than one command removes, on a real node that is killed during the
+//! delete.
 
 use std::time::Duration;
 
@@ -10,11 +11,11 @@ use crate::zenoh_client::{ask, session};
 
 const ENTRIES: u64 = 12_000;
 const TXN_ENTRIES: u64 = 2_000;
-/// A debug build takes long to replay and to remove so many entries.
+/// A debug build takes a long time to replay and remove this many entries.
 const SLOW: Duration = DEADLINE.saturating_mul(5);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delete_survives_a_kill_and_ends_with_an_event_for_each_entry() {
+async fn a_delete_survives_a_kill_and_completes_with_an_event_for_each_entry() {
     let mut node = Node::start();
     for kind in ["raft", "none", "mst"] {
         describe(&node, "create", kind, &format!("partitions: 1\nreplication: {kind}\n"));

@@ -1,4 +1,4 @@
-//! A leader that is cut off answers no read from its old state, whatever its clock and its settings are.
+//! An isolated leader serves no stale reads, regardless of its clock and its settings.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,8 @@ use odgm_harness::{Cluster, Plane, Setup, Wires, until};
 
 use crate::plain_client::Client;
 
-/// Three nodes that are connected through wires, with clocks that can be stopped. None runs yet.
+/// Prepares three nodes that are connected through wires, with clocks that can be stopped. None is started
+/// yet.
 fn prepare() -> (Cluster, Wires, WallClocks) {
     let mut cluster = Cluster::prepare(&Setup { partitions: 1, ..Setup::default() });
     let wires = Wires::between(&mut cluster, &[Plane::Clients, Plane::Cluster]);
@@ -18,7 +19,7 @@ fn prepare() -> (Cluster, Wires, WallClocks) {
     (cluster, wires, clocks)
 }
 
-/// Holds back everything to and from a node. Its connections stay open.
+/// Blocks all traffic to and from a node. Its connections stay open.
 fn isolate(wires: &Wires, node: usize) {
     let pairs = wires.pairs().into_iter().filter(|(from, to)| *from == node || *to == node);
     pairs.for_each(|pair| wires.way(pair).block());
@@ -33,7 +34,7 @@ async fn write_elsewhere(cluster: &Cluster, old: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_resumes_after_a_suspend_does_not_read_its_old_state() {
+async fn a_leader_that_resumes_after_a_suspend_serves_no_stale_read() {
     let (mut cluster, wires, clocks) = prepare();
     cluster.restart();
     let leader = cluster.await_serving("default");
@@ -43,7 +44,7 @@ async fn a_leader_that_resumes_after_a_suspend_does_not_read_its_old_state() {
     let suspended = Instant::now();
     isolate(&wires, leader);
     write_elsewhere(&cluster, leader).await;
-    // Less the moment that the signal took, so that the clock does not go back.
+    // Subtract the time that the signal took, so that the clock does not go backwards.
     clocks.lose(leader, suspended.elapsed() - Duration::from_millis(50)).unwrap();
     cluster[leader].thaw();
     // The first session has timed out meanwhile.
@@ -52,7 +53,7 @@ async fn a_leader_that_resumes_after_a_suspend_does_not_read_its_old_state() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_longer_election_timeout_than_its_followers_does_not_read_its_old_state() {
+async fn a_leader_with_a_longer_election_timeout_than_its_followers_serves_no_stale_read() {
     let (mut cluster, wires, _clocks) = prepare();
     cluster[0].set("raft.election=20s..30s");
     cluster.restart();

@@ -1,6 +1,7 @@
-//! Machines that stop under `storage.log.sync: none`, and data that an earlier cluster left.
+//! Machine crashes under `storage.log.sync: none`, and data left by an earlier cluster.
 //!
-//! A node tells another boot of its system by a note beside its log: without the note each start counts as another boot.
+//! A node detects a system reboot through a marker file next to its log. Without the file, every start counts
+//! as a reboot.
 
 use odgm_harness::{Cluster, Node, Setup, collection, key, until};
 use odgm_shard::client::{GridClient, Put};
@@ -10,7 +11,7 @@ fn unsynced(nodes: usize) -> Setup {
     Setup { nodes, partitions: 1, settings, ..Setup::default() }
 }
 
-/// Ends a node as its machine does.
+/// Stops nodes as if their machines had crashed.
 fn stop_with_the_machine(cluster: &mut Cluster, nodes: &[usize]) {
     for node in nodes {
         cluster[*node].kill();
@@ -38,16 +39,16 @@ fn is_marked(cluster: &Cluster, node: usize) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_whose_machines_stopped_come_back_with_what_they_have() {
+async fn nodes_recover_with_their_remaining_data_after_a_machine_crash() {
     let mut cluster = Cluster::start(&unsynced(3));
     let client = cluster.client(0).await;
     put(&client, "alice").await;
-    // One alone catches up from the others.
+    // A single crashed node catches up from the others.
     stop_with_the_machine(&mut cluster, &[2]);
     put(&client, "bob").await;
     cluster[2].restart();
     until("a replica that caught up has no mark", || !is_marked(&cluster, 2));
-    // All together go on with what they have.
+    // If all nodes crash together, they continue with the data they have.
     stop_with_the_machine(&mut cluster, &[0, 1, 2]);
     cluster.restart();
     for object in ["alice", "bob"] {
@@ -59,11 +60,11 @@ async fn nodes_whose_machines_stopped_come_back_with_what_they_have() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_node_that_is_its_own_peer_comes_back_with_what_it_has() {
+async fn a_single_node_that_is_its_own_peer_recovers_with_its_remaining_data() {
     let mut cluster = Cluster::prepare(&unsynced(1));
     let own = format!("cluster.peers=[tcp/localhost:{}]", cluster[0].cluster.number());
     cluster[0].set(&own);
-    // A name that is not the bootstrap's: it bootstraps because it is alone.
+    // The name differs from the bootstrap node's; the node bootstraps because it is the only one.
     cluster[0].set("node.name=single");
     cluster[0].restart();
     let client = cluster.client(0).await;
@@ -74,9 +75,9 @@ async fn a_single_node_that_is_its_own_peer_comes_back_with_what_it_has() {
     client.session().close().unwrap();
 }
 
-/// As nodes of an earlier version left them after such a stop: without an identity, their data set aside.
+/// Earlier versions left nodes in this state after a machine crash: no identity, and the data moved aside.
 #[test]
-fn no_cluster_is_founded_beside_data_that_a_node_holds() {
+fn no_cluster_is_bootstrapped_while_a_node_holds_data_of_an_earlier_cluster() {
     let mut cluster = Cluster::prepare(&Setup { partitions: 1, ..Setup::default() });
     let aside = cluster[1].data_dir().join("damaged/shards/7-1");
     std::fs::create_dir_all(&aside).unwrap();
@@ -87,7 +88,7 @@ fn no_cluster_is_founded_beside_data_that_a_node_holds() {
     });
     until("that one says where", || says(1, "damaged/shards holds data"));
     assert!((0..3).all(|node| !cluster[node].is_ready()));
-    // Taken away, and started again, it bootstraps with the others.
+    // After the data is removed and the node is restarted, it bootstraps with the others.
     cluster[1].kill();
     std::fs::remove_dir_all(cluster[1].data_dir().join("damaged")).unwrap();
     cluster[1].launch();

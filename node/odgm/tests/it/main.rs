@@ -1,4 +1,4 @@
-//! Tests of the node from the outside.
+//! Black-box tests of the node.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

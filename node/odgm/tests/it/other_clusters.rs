@@ -1,5 +1,5 @@
-//! Two clusters with one root whose clients' sessions get connected: the one that was there first goes on as if alone,
-//! the other one answers no clients, and says why.
+//! Two clusters with the same root whose client sessions become connected: the older cluster continues
+//! unaffected, while the newer one serves no clients and reports why.
 
 use odgm_harness::{Cluster, Setup, odgm, stdout, until};
 
@@ -11,7 +11,7 @@ fn await_page(cluster: &Cluster, path: &str, words: &str) {
     until(words, || cluster[0].fetch(path).contains(words));
 }
 
-/// Starts a cluster that has answered for clearly longer than one that starts afterwards.
+/// Starts a cluster and waits until it has served clearly longer than any cluster started afterwards.
 fn settle(first: &mut Cluster) {
     first[0].restart();
     first[0].done(&["put", "default/a", "1"]);
@@ -22,7 +22,8 @@ fn id(cluster: &Cluster) -> String {
     cluster[0].status().unwrap()["cluster"]["id"].as_str().unwrap().to_owned()
 }
 
-/// `first` works with its own data, `second` answers nobody; both name the other one.
+/// Asserts that `first` serves its own data, that `second` serves no clients, and that each reports the
+/// other.
 fn assert_apart(first: &Cluster, second: &Cluster) {
     await_page(second, "/readyz?verbose", "[-] clients: this node is not serving clients");
     let (of_first, of_second) = (id(first), id(second));
@@ -52,14 +53,14 @@ fn assert_apart(first: &Cluster, second: &Cluster) {
 }
 
 #[test]
-fn a_newcomer_that_dials_a_working_cluster_of_its_root_answers_nobody() {
+fn a_new_cluster_that_dials_a_running_cluster_with_the_same_root_serves_no_clients() {
     let (mut first, mut second) = (alone(), alone());
     settle(&mut first);
     second[0].set(&format!("zenoh.connect=[{}]", first[0].endpoint()));
     second[0].launch();
     assert_apart(&first, &second);
 
-    // With a root of its own it works beside the other one.
+    // With its own root, the second cluster works alongside the first.
     assert_eq!(second[0].terminate(), Some(0), "{}", second[0].log());
     second[0].set("cluster.root=mine");
     second[0].restart();
@@ -69,7 +70,7 @@ fn a_newcomer_that_dials_a_working_cluster_of_its_root_answers_nobody() {
 }
 
 #[test]
-fn a_newcomer_that_is_dialed_by_a_working_cluster_of_its_root_answers_nobody() {
+fn a_new_cluster_dialed_by_a_running_cluster_with_the_same_root_serves_no_clients() {
     let (mut first, mut second) = (alone(), alone());
     first[0].set(&format!("zenoh.connect=[{}]", second[0].endpoint()));
     settle(&mut first);

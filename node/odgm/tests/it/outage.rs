@@ -1,4 +1,4 @@
-//! What nodes and the command line say while shards have no majority, and afterwards.
+//! What nodes and the command line report while shards have no majority, and afterwards.
 
 use std::process::Output;
 
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 const WARNING: &str = "the cluster is degraded";
 const RECOVERY: &str = "the cluster has recovered";
 
-/// Three nodes that keep their leaders on a busy machine.
+/// Returns a setup of three nodes whose leaders remain stable on a busy machine.
 fn setup(more: impl IntoIterator<Item = String>) -> Setup {
     let timing = ["raft.heartbeat=400ms", "raft.election=1200ms..1800ms"].map(str::to_owned);
     Setup { settings: timing.into_iter().chain(more).collect(), ..Setup::default() }
@@ -18,7 +18,7 @@ fn health(node: &Node) -> Value {
     node.status().unwrap_or_default()["health"].clone()
 }
 
-/// Whether the last log line about availability contains this text.
+/// Returns whether the last log line about availability contains this text.
 fn logged_last(node: &Node, text: &str) -> bool {
     let log = node.log();
     log.lines()
@@ -30,7 +30,7 @@ fn first_line(output: &Output) -> String {
     stdout(output).lines().next().unwrap_or_default().to_owned()
 }
 
-/// Checks everything that `odgm-0` says when it is alone; `run` runs a command against it.
+/// Checks everything that `odgm-0` reports when it is alone. `run` runs a command against it.
 fn assert_alone(node: &Node, run: impl Fn(&[&str]) -> Output) {
     let problem = "the cluster has no majority: odgm-0 reaches 1 of 3 nodes; absent nodes: odgm-1, odgm-2";
     until("the status shows the problem", || health(node)["cluster"]["problems"][0] == problem);
@@ -58,7 +58,7 @@ fn assert_recovers(node: &Node) {
 }
 
 #[test]
-fn the_last_node_of_a_hibernating_cluster_names_the_absent_ones_also_after_a_restart() {
+fn the_last_node_of_a_hibernating_cluster_reports_the_absent_nodes_even_after_a_restart() {
     let mut cluster = Cluster::start(&setup([]));
     until("the system shard hibernates", || {
         cluster[0].shard("@system").is_some_and(|shard| shard["hibernates"] == true)
@@ -89,7 +89,7 @@ fn the_last_node_of_a_hibernating_cluster_names_the_absent_ones_also_after_a_res
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_side_of_a_cut_reports_the_shards_that_it_has_lost() {
+async fn each_side_of_a_network_partition_reports_the_shards_that_it_has_lost() {
     let collections = "collections=[{name: default, partitions: 4, replicas: 3}, {name: single, partitions: 3, replicas: 1}]";
     let mut cluster = Cluster::prepare(&setup([collections.to_owned()]));
     let wires = Wires::between(&mut cluster, &[Plane::Clients, Plane::Cluster]);

@@ -1,4 +1,4 @@
-//! What a stock client gets for one question to one node: a value, a refusal, or nothing.
+//! The outcome of one query from a stock client to one node: a value, an error, or no reply.
 
 use std::time::Duration;
 
@@ -11,19 +11,19 @@ use odgm_transport::zenoh::ZenohSession;
 use serde_json::Value;
 use std::sync::Arc;
 
-/// The answer that decides: a value before any refusal.
+/// The deciding reply: a value takes precedence over any error.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Answer {
     /// The value.
     Value(Bytes),
-    /// The code of the refusal.
+    /// The error code.
     Refused(String),
-    /// Nobody answered: unknown.
+    /// No reply; the outcome is unknown.
     Silence,
 }
 
 impl Answer {
-    /// The value as a number.
+    /// Returns the value as a number.
     pub(crate) fn number(&self) -> Option<u64> {
         match self {
             Answer::Value(value) => std::str::from_utf8(value).ok()?.parse().ok(),
@@ -31,7 +31,7 @@ impl Answer {
         }
     }
 
-    /// Whether there is a value.
+    /// Returns whether the reply is a value.
     pub(crate) fn is_value(&self) -> bool {
         matches!(self, Answer::Value(_))
     }
@@ -52,7 +52,7 @@ impl Client {
         Client { session: ZenohSession::open(&options, "test").await.unwrap() }
     }
 
-    /// Asks once, for `timeout` at most.
+    /// Sends one query and waits for at most `timeout`.
     pub(crate) async fn ask(
         &self,
         key: &str,
@@ -86,7 +86,8 @@ impl Client {
         self.ask(&format!("odgm/default/0/{key}"), "", None, Duration::from_secs(5)).await
     }
 
-    /// Puts until it is acknowledged; the refusals and silences on the way.
+    /// Retries a put until it is acknowledged. Returns the number of attempts that were rejected or got no
+    /// reply.
     pub(crate) async fn put(&self, key: &str, rid: &str, value: impl Into<Bytes>) -> u32 {
         let (key, parameters) = (format!("odgm/@cmd/default/0/{key}"), format!("op=put;rid={rid}"));
         let value = value.into();
@@ -100,7 +101,7 @@ impl Client {
     }
 }
 
-/// A number of the environment, for runs of another size.
+/// Reads a number from the environment, to scale a test run.
 pub(crate) fn sized(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }

@@ -1,4 +1,4 @@
-//! What a collection takes in all.
+//! Collection quotas.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ pub(crate) fn describe(node: &Node, op: &str, name: &str, description: &str) {
 }
 
 #[test]
-fn a_full_collection_takes_changes_and_deletes_and_no_more() {
+fn a_full_collection_accepts_only_updates_and_deletes() {
     let mut node = Node::start();
     for kind in ["raft", "mst", "eventual", "none"] {
         let key = |path: &str| format!("{kind}/{path}");
@@ -46,16 +46,16 @@ fn a_full_collection_takes_changes_and_deletes_and_no_more() {
 }
 
 #[test]
-fn a_collection_takes_so_many_writes_in_a_second() {
+fn a_collection_limits_its_writes_per_second() {
     let node = Node::start();
     describe(&node, "create", "slow", "partitions: 1\nlimits: {writes_per_second: 2}\n");
     let started = Instant::now();
     for n in 0..6 {
-        // The client repeats what was refused.
+        // The client retries rejected writes.
         node.done(&["put", "slow/a", &n.to_string()]);
     }
     assert!(started.elapsed() > Duration::from_secs(1), "{:?}", started.elapsed());
-    // A large transaction uses up the writes of the next minutes. Deletes are free.
+    // A large transaction uses up the write budget for the next few minutes. Deletes are not counted.
     let puts = (0..500).map(|n| serde_json::json!({"put": {"object": format!("o{n}"), "value": "1"}}));
     let txn = serde_json::json!({"then": puts.collect::<Vec<_>>()}).to_string();
     let output = node.run_with(&["txn", "slow", "--file", "-"], &txn);
@@ -85,12 +85,12 @@ async fn race(node: &Node, collection: &str, prefix: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_writers_of_empty_values_stay_within_the_share_also_under_another_leader() {
+async fn concurrent_writers_of_empty_values_stay_within_the_quota_across_a_leader_change() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let is_upgraded =
         |node: &Node| node.status().is_some_and(|status| status["cluster"]["formats"] == FORMATS);
     odgm_harness::until("all nodes know the formats", || cluster.iter().all(is_upgraded));
-    // Each key is charged its three letters and the overhead.
+    // Each key is charged for its three characters plus the overhead.
     let bytes = 10 * (3 + KEY_OVERHEAD_BYTES);
     for (kind, limits) in [
         ("none", "objects: 10".to_owned()),

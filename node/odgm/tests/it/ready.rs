@@ -1,9 +1,9 @@
-//! `/readyz` of nodes that should not be counted on, and of those that should.
+//! `/readyz` on nodes that should and should not be considered ready.
 
 use odgm_harness::load::fill;
 use odgm_harness::{Cluster, Setup, until};
 
-/// Waits until the node says that it is not ready, and why.
+/// Waits until the node reports that it is not ready, with the given reason.
 fn refuses(cluster: &Cluster, node: usize, words: &str) {
     until(words, || {
         let reply = cluster[node].fetch("/readyz?verbose");
@@ -13,7 +13,7 @@ fn refuses(cluster: &Cluster, node: usize, words: &str) {
 }
 
 #[test]
-fn a_node_with_another_secret_is_not_ready_and_the_others_stay_so() {
+fn a_node_with_a_different_secret_is_not_ready_and_the_others_stay_ready() {
     let dir = tempfile::tempdir().unwrap();
     let secret = |name: &str| {
         let file = dir.path().join(name);
@@ -38,7 +38,7 @@ fn a_node_with_another_secret_is_not_ready_and_the_others_stay_so() {
 fn a_node_whose_clients_cannot_reach_the_others_is_not_ready() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     assert_eq!(cluster[2].terminate(), Some(0));
-    // The others dial its old port, and it dials nobody else.
+    // The other nodes dial its old port, and it dials no other node.
     let unused = format!("zenoh.connect=[{}]", cluster[2].endpoint());
     cluster[2].set(&unused);
     cluster[2].set("zenoh.listen=tcp/127.0.0.1:0");
@@ -52,11 +52,11 @@ fn a_node_whose_clients_cannot_reach_the_others_is_not_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_was_away_is_ready_when_it_has_what_was_written_meanwhile() {
+async fn a_restarted_node_is_ready_only_after_it_has_caught_up() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     assert_eq!(cluster[2].terminate(), Some(0));
     let client = cluster.client(0).await;
-    // A few at a time: on a busy machine, the repeats of 40 large puts crowd each other out.
+    // Write a few at a time: on a busy machine, the retries of 40 large puts starve each other.
     for first in (0..40).step_by(4) {
         fill(&client, "default", (first..first + 4).map(|number| (format!("o{number}"), vec![0; 1 << 20])))
             .await;
@@ -70,14 +70,14 @@ async fn a_node_that_was_away_is_ready_when_it_has_what_was_written_meanwhile() 
 }
 
 #[test]
-fn a_node_stays_ready_when_the_others_are_gone_and_becomes_ready_with_a_majority_only() {
+fn a_node_stays_ready_without_the_others_but_needs_a_majority_to_become_ready() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     cluster[1].kill();
     cluster[2].kill();
     let leaderless = || cluster[0].shard("default").is_some_and(|shard| shard["role"] == "leaderless");
     until("nobody serves", leaderless);
     assert!(cluster[0].is_ready(), "{}", cluster[0].fetch("/readyz?verbose"));
-    // A start without a majority: nobody may take the next one down in a rollout.
+    // A node that starts without a majority is not ready, so that a rollout does not take down the next one.
     cluster[0].kill();
     cluster[0].launch();
     refuses(&cluster, 0, "has not heard from a leader");
@@ -87,7 +87,7 @@ fn a_node_stays_ready_when_the_others_are_gone_and_becomes_ready_with_a_majority
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ready_node_stays_so_while_more_replicas_are_copied_to_it() {
+async fn a_ready_node_stays_ready_while_more_replicas_are_copied_to_it() {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     cluster[0].done(&["collection", "create", "grows", "--partitions", "1", "--replicas", "1"]);
     let client = cluster.client(0).await;

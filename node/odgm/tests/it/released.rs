@@ -1,5 +1,5 @@
-//! Data directories written by version 0.1.0 of the first release go on working: objects, events, indexes and
-//! descriptions are what that version answered from them (`tests/released/*/expected.json`).
+//! Data directories written by version 0.1.0 of the first release keep working: objects, events, indexes and
+//! descriptions match what that version returned for them (`tests/released/*/expected.json`).
 
 use std::path::Path;
 use std::process::Command;
@@ -23,37 +23,37 @@ const WRITTEN_UNIX_S: i64 = 1_797_552_000;
 const SHOWN_BYTES: usize = 100;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_a_node_that_was_stopped_are_kept() {
+async fn data_of_a_cleanly_stopped_node_is_preserved() {
     is_kept("clean").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_a_node_that_was_killed_are_kept() {
+async fn data_of_a_killed_node_is_preserved() {
     is_kept("killed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_behind_a_compacted_log_are_kept() {
+async fn data_with_a_compacted_log_is_preserved() {
     is_kept("compacted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_behind_a_compacted_log_of_a_node_that_was_killed_are_kept() {
+async fn data_of_a_killed_node_with_a_compacted_log_is_preserved() {
     is_kept("compacted-killed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_the_log_on_fjall_are_kept() {
+async fn data_with_the_log_on_fjall_is_preserved() {
     is_kept("fjall-log").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_with_the_log_on_fjall_of_a_node_that_was_killed_are_kept() {
+async fn data_of_a_killed_node_with_the_log_on_fjall_is_preserved() {
     is_kept("fjall-log-killed").await;
 }
 
-/// Starts on the data, twice: the second start reads what this version made of them. Then writes go on behind the
-/// last revision.
+/// Starts a node on the data twice; the second start reads what this version has written. Then checks that
+/// writes continue after the last revision.
 async fn is_kept(name: &str) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name);
     let expected = std::fs::read(released.join("expected.json")).unwrap();
@@ -82,17 +82,17 @@ async fn is_kept(name: &str) {
     }
 }
 
-/// Lets the node live when the data were written, whatever the time is: a clock that was set back moves the ends of
-/// keys, and that is a change.
+/// Sets the node's clock to the time when the data was written, regardless of the real time. A clock that was
+/// set back shifts the expiry times of keys, which counts as a change.
 fn keep_time(node: &mut Cluster) {
     let Ok(clocks) = WallClocks::create(node.dir()) else { return };
-    // NTP64: whole seconds are the upper half.
+    // NTP64: the upper 32 bits are whole seconds.
     let now = i64::try_from(TokioRuntime::wall_clock() >> 32).unwrap();
     clocks.set(0, WRITTEN_UNIX_S - now).unwrap();
     node[0].set_environment(clocks.environment(0));
 }
 
-/// Waits until the node is ready; gives the session that asked.
+/// Waits until the node is ready and checks its data. Returns the session used for the queries.
 async fn assert_kept(node: &mut Cluster, expected: &Value) -> Session {
     node[0].await_ready();
     let session = session(node[0].endpoint()).await;
@@ -110,7 +110,7 @@ async fn assert_kept(node: &mut Cluster, expected: &Value) -> Session {
     session
 }
 
-/// All that a client can learn of a collection, in the form of the record.
+/// Returns everything a client can observe about a collection, in the format of the recorded data.
 async fn state(session: &Session, collection: &str, partitions: usize, questions: &[Value]) -> Value {
     let mut told = Vec::new();
     for number in 0..partitions {
@@ -176,7 +176,7 @@ fn record(sample: &Sample) -> Value {
     })
 }
 
-/// Of a key of data or of an event.
+/// Returns the object and entry of a data key or an event key.
 fn object_and_entry(key: &str) -> (&str, &str) {
     let data = key.strip_prefix("odgm/@ev/").or_else(|| key.strip_prefix("odgm/")).unwrap();
     let path = data.splitn(3, '/').nth(2).unwrap();
@@ -190,7 +190,7 @@ fn bytes(bytes: &[u8]) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-/// Where what was then is not the same now. Further fields are no difference.
+/// Returns the first difference between the recorded and the current value. Additional fields are ignored.
 fn difference(then: &Value, now: &Value) -> Option<String> {
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => then.iter().find_map(|(name, then)| {

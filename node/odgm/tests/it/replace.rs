@@ -1,8 +1,9 @@
-//! A follower that missed a purged log, and an empty node in the place of a lost one: both are filled by a
-//! streamed snapshot while writes go on.
+//! A follower that is behind a purged log, and an empty node that replaces a lost one: both catch up from a
+//! streamed snapshot while writes continue.
 //!
-//! `ODGM_WRITES` says how many writes the follower misses (default 1,500), `ODGM_BULK_MIB` how large the shard is
-//! besides (default 4), `ODGM_GROWTH_MIB` by how much a process may grow meanwhile (default 256).
+//! `ODGM_WRITES` sets how many writes the follower misses (default 1,500), `ODGM_BULK_MIB` the additional
+//! size of the shard (default 4), and `ODGM_GROWTH_MIB` how much the memory of a process may grow meanwhile
+//! (default 256).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +16,10 @@ use serde_json::Value;
 use crate::counter::Counter;
 use crate::plain_client::{Answer, Client, sized};
 
-/// Larger than those of other tests: so much is streamed here.
+/// Longer than the timeouts of other tests, because this test streams a lot of data.
 const PATIENCE: Duration = Duration::from_secs(600);
 
-/// What is written before `n` of each kind, so that values do not compress away.
+/// Returns a pseudo-random value derived from `n`, so that values are incompressible.
 fn value(n: u64, bytes: usize) -> Bytes {
     let mut state = n.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let words = std::iter::repeat_with(|| {
@@ -30,8 +31,8 @@ fn value(n: u64, bytes: usize) -> Bytes {
     words.take(bytes.div_ceil(8)).flatten().take(bytes).collect::<Vec<u8>>().into()
 }
 
-/// Waits until `node` has caught up with `leader` as of now; the most memory that each process took, in MiB above
-/// the present.
+/// Waits until `node` has reached the current revision of `leader`. Returns the peak memory growth of either
+/// process, in MiB.
 fn await_caught_up(cluster: &Cluster, node: usize, leader: usize, done: impl Fn(&Value) -> bool) -> u64 {
     let start = Instant::now();
     let revision =
@@ -50,23 +51,24 @@ fn await_caught_up(cluster: &Cluster, node: usize, leader: usize, done: impl Fn(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot_while_writes_go_on() {
+async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_from_a_snapshot_during_writes() {
     let (writes, bulk) = (sized("ODGM_WRITES", 1_500), sized("ODGM_BULK_MIB", 4));
     let most_growth = sized("ODGM_GROWTH_MIB", 256);
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let leader = cluster.await_serving("default");
     let (behind, lost) = ((leader + 1) % 3, (leader + 2) % 3);
     let client = cluster[leader].client().await;
-    // It stays the leader: another one, whose log is whole, would send no snapshot.
+    // Pin the leader: another leader with a complete log would not send a snapshot.
     cluster[leader].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{leader}")]);
     cluster[behind].kill();
     fill(&client, "default", (0..bulk).map(|n| (format!("bulk{n}"), value(n, 1 << 20)))).await;
     let log = || cluster[leader].shard("default").unwrap()["log"].clone();
-    // On a busy machine many writes are one entry, and what a follower lacks a few of stays in the log.
+    // On a busy machine, many writes share one log entry, and the log is retained for a follower that is only
+    // a few entries behind.
     for _ in 0..10 {
         fill(&client, "default", (0..writes).map(|n| (format!("small{n}"), value(n, 256)))).await;
         cluster[leader].done(&["shard", "snapshot", "default/0"]);
-        // It is purged a moment later.
+        // The log is purged a moment later.
         let begun = Instant::now();
         while log()["purged"].is_null() && begun.elapsed() < Duration::from_secs(5) {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -85,7 +87,7 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot
     let log = cluster[behind].shard("default").unwrap()["log"].clone();
     assert!(!log["snapshot"].is_null(), "no snapshot was installed: {log}");
 
-    // The lost node's place is taken by an empty one of its name.
+    // An empty node with the same name replaces the lost node.
     cluster[lost].kill();
     let name = format!("odgm-{lost}");
     let new = cluster.add(lost, &cluster.dir().join("new"));
@@ -96,7 +98,7 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot
         shard["voters"].as_array().unwrap().len() == 3 && shard["learners"].as_array().unwrap().is_empty()
     };
     cluster[new].await_ready();
-    // Ready is who votes: the loss of another node is no loss of the majority.
+    // A ready node is a voter, so losing another node does not lose the majority.
     for collection in ["@system", "default"] {
         let shard = cluster[new].shard(collection).unwrap();
         let votes = |voter: &Value| voter["replica"] == shard["replica"];
@@ -115,7 +117,7 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot
     let most_gap = Duration::from_millis(sized("ODGM_GAP_MS", 5_000));
     assert!(gap < most_gap, "a write took {gap:?}");
 
-    // Every replica has the same, and the old node's replicas are members no more.
+    // All replicas hold the same data, and the old node's replicas are no longer members.
     let replica = cluster[new].shard("default").unwrap()["replica"].clone();
     let voters = cluster[leader].shard("default").unwrap()["voters"].clone();
     assert!(voters.as_array().unwrap().iter().any(|voter| voter["replica"] == replica), "{voters}");
@@ -130,7 +132,7 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_by_a_snapshot
         }
     }
 
-    // The old one comes back with its data, and is told.
+    // The old node returns with its data and is notified that it is no longer a member.
     cluster[lost].launch();
     assert_eq!(cluster[lost].await_end(), Some(1), "{}", cluster[lost].log());
     let log = cluster[lost].log();

@@ -1,4 +1,4 @@
-//! Replicas that move: to a node that joins, off one that is drained, and when their number changes.
+//! Replica moves: to a joining node, off a drained node, and when the replica count changes.
 
 use odgm_harness::{Cluster, DEADLINE, Node, Setup, within};
 use serde_json::{Value, json};
@@ -6,19 +6,20 @@ use serde_json::{Value, json};
 const KINDS: [&str; 2] = ["raft", "mst"];
 const OBJECTS: usize = 20;
 
-/// The shards that a node runs, without that of the cluster's records.
+/// Returns the shards that a node runs, excluding the system shard.
 fn shards(cluster: &Cluster, node: usize) -> Option<Vec<Value>> {
     let status = cluster[node].status()?;
     let shards = status["shards"].as_array()?.iter();
     Some(shards.filter(|shard| shard["collection"] != "@system").cloned().collect())
 }
 
-/// Waits, with the time that moving takes.
+/// Waits with a timeout that is long enough for replica moves.
 fn await_that(what: &str, holds: impl FnMut() -> bool) {
     within(2 * DEADLINE, what, holds);
 }
 
-/// Whether every shard of a collection has this many replicas that run, and vote where they do.
+/// Returns whether every shard of a collection has this many running replicas, all of them voters where
+/// applicable.
 fn is_settled(cluster: &Cluster, nodes: &[usize], collection: &str, replicas: usize) -> bool {
     let running: Vec<Value> = nodes.iter().filter_map(|node| shards(cluster, *node)).flatten().collect();
     let of: Vec<&Value> = running.iter().filter(|shard| shard["collection"] == collection).collect();
@@ -26,7 +27,7 @@ fn is_settled(cluster: &Cluster, nodes: &[usize], collection: &str, replicas: us
     of.len() == 4 * replicas && (collection == "mst" || of.iter().all(|shard| votes(shard)))
 }
 
-/// Whether each partition is served.
+/// Returns whether every partition is served.
 fn is_served(cluster: &Cluster, collection: &str) -> bool {
     let meta = cluster[1].json(&["meta", collection]);
     meta["shards"].as_array().unwrap().iter().all(|shard| !shard["serving"].is_null())
@@ -40,7 +41,7 @@ fn read_all(cluster: &Cluster, node: usize) {
     }
 }
 
-/// Starts an empty node that knows where the three others are.
+/// Starts an empty node configured with the endpoints of the other three.
 fn start_fourth_node(cluster: &mut Cluster, settings: &[&str]) -> usize {
     let new = cluster.add(0, &cluster.dir().join("odgm-3"));
     let all = |endpoint: fn(&Node) -> &str| cluster[..3].iter().map(endpoint).collect::<Vec<_>>().join(", ");
@@ -54,7 +55,7 @@ fn start_fourth_node(cluster: &mut Cluster, settings: &[&str]) -> usize {
 }
 
 #[test]
-fn a_node_that_joins_by_itself_holds_as_much_as_the_others() {
+fn a_node_that_joins_automatically_gets_as_many_replicas_as_the_others() {
     let mut cluster = Cluster::start(&Setup::default());
     cluster[0].done(&["collection", "create", "even", "--partitions", "8", "--replicas", "2"]);
     let new = start_fourth_node(&mut cluster, &["cluster.auto_join=true"]);
@@ -62,9 +63,9 @@ fn a_node_that_joins_by_itself_holds_as_much_as_the_others() {
     await_that("four replicas on each node", || cluster.iter().all(|node| node.shards("even").len() == 4));
 }
 
-/// As the pod of a StatefulSet that is scaled down and up again does, which gets its old volume.
+/// Models a StatefulSet pod that gets its old volume back after scaling down and up again.
 #[test]
-fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before() {
+fn a_removed_node_rejoins_as_a_new_node_only_after_it_is_reinstalled() {
     let mut cluster = Cluster::start(&Setup::default());
     let new = start_fourth_node(&mut cluster, &["cluster.auto_join=true", "node.installation=first"]);
     cluster[new].await_ready();
@@ -72,7 +73,7 @@ fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before()
     let before = node(&cluster);
 
     cluster[0].done(&["node", "remove", "odgm-3"]);
-    // Started again by what looks after it, while it is still installed.
+    // The supervisor restarts the node within the same installation.
     for _ in 0..2 {
         assert_eq!(cluster[new].await_end(), Some(1), "{}", cluster[new].log());
         assert!(cluster[new].log().contains("with an empty data directory"), "{}", cluster[new].log());
@@ -89,7 +90,7 @@ fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before()
     assert_eq!(count(&cluster), 4);
     assert_ne!(node(&cluster), before);
 
-    // A member whose pod was replaced is installed there, too.
+    // A member whose pod was replaced also records the new installation.
     cluster[new].terminate();
     cluster[new].set("node.installation=third");
     cluster[new].restart();
@@ -101,7 +102,7 @@ fn a_removed_node_joins_as_a_new_one_when_it_is_installed_again_and_not_before()
 }
 
 #[test]
-fn each_node_leads_its_share_again_after_one_led_everything() {
+fn leadership_is_rebalanced_after_one_node_led_all_partitions() {
     let mut cluster = Cluster::start(&Setup::default());
     cluster[0].done(&["collection", "create", "even", "--partitions", "6"]);
     for node in [0, 1] {
@@ -109,7 +110,7 @@ fn each_node_leads_its_share_again_after_one_led_everything() {
         cluster[node].restart();
     }
     await_that("two partitions on each node", || cluster.iter().all(|node| node.served("even") == 2));
-    // What an operator moves stays where it is.
+    // Leadership transferred by an operator is not moved back.
     let meta = cluster[0].json(&["meta", "even"]);
     let to = if meta["shards"][0]["serving"] == "odgm-1" { "odgm-2" } else { "odgm-1" };
     cluster[0].done(&["shard", "transfer", "even/0", "--to", to]);
@@ -160,7 +161,7 @@ fn replicas_move_to_a_node_that_joins_and_off_one_that_is_drained_and_removed() 
     assert_eq!(cluster[0].await_end(), Some(1), "{}", cluster[0].log());
     assert!(cluster[0].log().contains("this node is no longer a cluster member"), "{}", cluster[0].log());
     assert_eq!(cluster[1].json(&["node", "list"]).as_array().unwrap().len(), 3);
-    // Three nodes of which one may be lost.
+    // The three remaining nodes tolerate the loss of one.
     cluster[2].kill();
     for kind in KINDS {
         cluster[1].done(&["put", &format!("{kind}/o0"), "v0"]);
@@ -169,9 +170,9 @@ fn replicas_move_to_a_node_that_joins_and_off_one_that_is_drained_and_removed() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_that_are_wanted_back_before_they_left_lose_nothing() {
+async fn replica_moves_that_are_reverted_before_they_complete_lose_nothing() {
     let mut cluster = Cluster::start(&Setup::default());
-    // The command line would wait until they have moved.
+    // The command line would wait until the replicas have moved.
     let client = cluster[2].client().await;
     for kind in KINDS {
         let create = ["collection", "create", kind, "--replication", kind, "--replicas", "1"];
@@ -180,7 +181,7 @@ async fn replicas_that_are_wanted_back_before_they_left_lose_nothing() {
             cluster[2].done(&["put", &format!("{kind}/o{n}"), &format!("v{n}")]);
         }
     }
-    // Each is sent elsewhere before it arrived; one node stops in the middle of it.
+    // Each replica is reassigned before its move completes; one node is killed during a move.
     for (node, stops) in [(0, false), (1, true), (0, false), (1, false)] {
         let name = format!("nodes/odgm-{node}");
         client.admin(&name, Some("drain"), &[], None).await.unwrap();

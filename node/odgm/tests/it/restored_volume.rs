@@ -17,7 +17,7 @@ fn cluster_of(collections: &[&str]) -> Cluster {
 const SMALL_LOG: &str = "storage.log.segment_bytes=1MiB";
 const RAFT: &str = "{name: default, partitions: 1, replicas: 3}";
 
-/// A snapshot of the volume of a node, which may run.
+/// Takes a snapshot of the volume of a node, which may be running.
 fn take_copy(node: &Node) -> PathBuf {
     let copy = node.data_dir().with_extension("copy");
     if node.is_started() {
@@ -35,7 +35,7 @@ fn put_back(node: &Node, copy: PathBuf) {
     std::fs::rename(copy, node.data_dir()).unwrap();
 }
 
-/// The last ledger that a node has saved: see `docs/formats/volume.md`.
+/// Returns the last ledger that a node has saved. See `docs/formats/volume.md`.
 fn ledger(node: &Node) -> Value {
     let read = |name| {
         let bytes = std::fs::read(node.data_dir().join(name)).ok()?;
@@ -46,7 +46,7 @@ fn ledger(node: &Node) -> Value {
     records.max_by_key(|(serial, _): &(u64, Value)| *serial).unwrap_or_default().1
 }
 
-/// Writes until all other nodes have stored a later generation of a node than the one that it has now.
+/// Writes until all other nodes have stored a later generation of `node` than its current one.
 fn make_copy_outdated(cluster: &Cluster, node: usize, name: &str) {
     let copied = ledger(&cluster[node]);
     let (id, sequence) = (copied["node"].to_string(), copied["lineage"]["sequence"].as_u64());
@@ -132,12 +132,12 @@ async fn replicas_converge_after_a_restore_that_no_running_node_could_detect() {
     put_back(&cluster[1], copy);
     cluster[1].launch();
     cluster[2].restart();
-    // It gets the group id of the collection that was lost.
+    // This collection gets the group id of the lost one.
     cluster[2].done(&["collection", "create", "later", "--partitions", "1", "--replicas", "3"]);
     put(&client, "later", "later").await;
     put(&client, "default", "later").await;
     cluster[0].launch();
-    // An election decides which history stays, for each shard by itself.
+    // An election decides which history survives, independently for each shard.
     await_equal(&cluster, "default", |node| {
         let has_collection = ["later", "lost"].map(|name| node.shard(name).is_some());
         json!([shown(node, "default", "revision"), has_collection])
@@ -159,7 +159,7 @@ async fn replicas_converge_after_a_restore_that_no_running_node_could_detect() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_restored_nodes_recover_from_the_third_and_bring_no_deleted_key_back() {
+async fn two_restored_nodes_recover_from_the_third_and_resurrect_no_deleted_key() {
     let divergent = ["mst", "eventual"];
     let mut cluster = cluster_of(&[
         RAFT,
@@ -191,7 +191,8 @@ async fn two_restored_nodes_recover_from_the_third_and_bring_no_deleted_key_back
         cluster[node].kill();
         put_back(&cluster[node], copy);
     }
-    // One after the other, so that the second meets the third node before it can form a majority with the first.
+    // Start them one at a time, so that the second contacts the third node before it can form a majority with
+    // the first.
     for node in [1, 2] {
         cluster[node].launch();
         until("the restore is detected", || restore(&cluster[node]).is_object());
@@ -223,7 +224,7 @@ async fn a_replica_that_was_rebuilt_accepts_no_deleted_key_from_the_next_restore
     client.delete(&collection("mst"), &key("deleted"), None, None).await.unwrap();
     holders.iter().for_each(|node| make_copy_outdated(&cluster, *node, "default"));
     await_items(&cluster, 1);
-    // The second one hands its entries to the first, which has never seen the tombstone.
+    // The second replica sends its entries to the first, which has never seen the tombstone.
     for (node, copy) in copies {
         cluster[node].kill();
         put_back(&cluster[node], copy);
@@ -237,7 +238,7 @@ async fn a_replica_that_was_rebuilt_accepts_no_deleted_key_from_the_next_restore
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn watchers_that_are_ahead_of_a_restored_single_node_start_again() {
+async fn watchers_that_are_ahead_of_a_restored_single_node_start_over() {
     let mut node =
         Node::start_with(None, &["collections=[{name: default, partitions: 1, replicas: 1}]", SMALL_LOG]);
     let (client, name) = (node.client().await, collection("default"));
@@ -261,7 +262,7 @@ async fn watchers_that_are_ahead_of_a_restored_single_node_start_again() {
     assert_eq!(told.unwrap_err().code(), Some(Code::Compacted));
     assert_eq!(watch.next().await.unwrap().unwrap().key, key("later"));
 
-    // Nobody can detect this restore, but the operator can declare it.
+    // This restore cannot be detected, but the operator can declare it.
     let incarnation = shown(&node, "default", "incarnation");
     node.terminate();
     std::fs::write(node.data_dir().join("restored"), "").unwrap();

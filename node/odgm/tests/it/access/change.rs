@@ -1,4 +1,4 @@
-//! Access control that changes while the node runs.
+//! Changes to access control while the node is running.
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ fn write(dir: &Path, name: &str, text: &str) {
     std::fs::write(dir.join(name), text.replace("DIR", &dir.display().to_string())).unwrap();
 }
 
-/// What a user gets for a command: the exit code, and what was printed.
+/// Runs a command as a user and returns the exit code and the output.
 fn run(
     endpoint: &str,
     dir: &Path,
@@ -70,7 +70,7 @@ fn problems(node: &Node) -> String {
 }
 
 #[test]
-fn a_revocation_takes_effect_beside_mistakes_and_these_are_reported() {
+fn a_revocation_takes_effect_despite_configuration_errors_which_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
     write(dir, "alice", "first password");
@@ -154,7 +154,7 @@ async fn all_listeners_survive_a_reload_while_clients_are_connected() {
     write(dir, "alice", "password of alice");
     write(dir, "odgm.yaml", &format!("{USERS}{TLS}"));
     let ports: [HeldPort; 5] = std::array::from_fn(|_| HeldPort::any());
-    // zenoh itself serves the last two, and must bind them again.
+    // zenoh itself serves the last two endpoints and must rebind them.
     let kinds =
         [("tcp", ""), ("tls", ""), ("quic", ""), ("tcp", "#so_sndbuf=65000"), ("quic", "?multistream=auto")];
     let endpoints = Vec::from_iter(

@@ -1,4 +1,5 @@
-//! Several nodes with access control: they know each other by their secret, and clients reach all partitions through each.
+//! Multiple nodes with access control: nodes authenticate each other by their secret, and clients reach all
+//! partitions through any node.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
@@ -13,7 +14,7 @@ use odgm_transport::zenoh::ZenohSession;
 
 pub(crate) const ACCESS: &str = "access={users: {alice: {password: password of alice, roles: [admin]}}}";
 
-/// A client that logs in at the first of these endpoints that answers.
+/// Returns a client logged in at the first of these endpoints that responds.
 pub(crate) async fn alice(endpoints: Vec<String>) -> GridClient {
     let user = Some(("alice".to_owned(), "password of alice".to_owned()));
     let options = SessionOptions {
@@ -24,7 +25,7 @@ pub(crate) async fn alice(endpoints: Vec<String>) -> GridClient {
     GridClient::new(session, ClientOptions { deadline: DEADLINE, ..ClientOptions::default() })
 }
 
-/// Every partition is written and read through each node, and each sees the events of the others.
+/// Writes and reads every partition through each node, and checks that each node sees the others' events.
 async fn reach_everything(endpoints: &[String]) {
     let mut clients = Vec::new();
     for endpoint in endpoints {
@@ -94,7 +95,7 @@ async fn clients_reach_all_partitions_through_each_node() {
     let mut cluster = tokio::task::block_in_place(|| Cluster::start(&setup));
     let endpoints = cluster.endpoints();
     reach_everything(&endpoints).await;
-    // All nodes open their port anew, at about the same time.
+    // All nodes reopen their port at about the same time.
     std::fs::write(&bob, "another password").unwrap();
     tokio::task::block_in_place(|| {
         until("all nodes have seen it", || {
@@ -107,7 +108,7 @@ async fn clients_reach_all_partitions_through_each_node() {
         cluster[1].restart();
     });
     reach_everything(&endpoints).await;
-    // A node with another secret is let in on no port.
+    // A node with a different secret is rejected on every port.
     tokio::task::block_in_place(|| {
         cluster[2].kill();
         cluster[2].set(&secret(&dir, "b"));
@@ -120,7 +121,7 @@ async fn clients_reach_all_partitions_through_each_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_find_those_with_higher_numbers_by_a_pattern() {
+async fn nodes_discover_higher_ordinals_through_an_endpoint_pattern() {
     let dir = tempfile::tempdir().unwrap();
     let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     let connect = format!("zenoh.connect=[\"tcp/127.0.1{{ordinal}}.1:{port}\"]");

@@ -94,7 +94,7 @@ fn the_command_line_names_the_cause_on_every_transport() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_rust_client_gets_errors_that_it_can_tell_from_an_outage() {
+async fn the_rust_client_distinguishes_access_errors_from_an_outage() {
     let (cluster, admin) = start("tls");
     let rita =
         |password: &str| Login { user: Some(("rita".to_owned(), password.to_owned())), ..admin.clone() };
@@ -108,7 +108,7 @@ async fn the_rust_client_gets_errors_that_it_can_tell_from_an_outage() {
 }
 
 #[test]
-fn a_node_without_access_control_says_that_it_accepts_no_login() {
+fn a_node_without_access_control_reports_that_it_accepts_no_login() {
     let node = Node::start();
     let password = node.dir().join("password");
     std::fs::write(&password, "password of rita").unwrap();

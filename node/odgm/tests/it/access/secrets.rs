@@ -1,11 +1,12 @@
-//! No error repeats a password or a private key, wherever a mistake has put it.
+//! No error message contains a password or a private key, even if the secret is misplaced in the
+//! configuration.
 
 use odgm_harness::{odgm_with, stderr, stdout};
 
 const SECRET: &str = "hunter2hunter2";
 
 #[test]
-fn a_wrong_configuration_does_not_show_its_secrets() {
+fn errors_for_an_invalid_configuration_do_not_reveal_secrets() {
     let key = format!("{}{SECRET}", "LS0tLS1CRUdJTiBQUklWQVRF".repeat(6));
     let wrong = [
         "access: {users: {alice: SECRET}}",

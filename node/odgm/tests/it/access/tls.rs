@@ -1,4 +1,4 @@
-//! TLS and QUIC on the clients' port, with certificates that stand for users.
+//! TLS and QUIC on the client port, with certificates that identify users.
 
 use odgm_harness::{Authority, Cluster, Node, Setup, odgm, stderr, stdout, vanishing_clients};
 use odgm_transport::held_port::HeldPort;
@@ -24,7 +24,7 @@ zenoh:
 ";
 
 #[test]
-fn a_certificate_has_its_roles_and_a_user_beside_it_has_both() {
+fn a_certificate_grants_its_roles_and_a_login_adds_those_of_the_user() {
     for protocol in ["tls", "quic"] {
         certificates_have_roles(protocol);
     }
@@ -77,7 +77,7 @@ fn certificates_have_roles(protocol: &str) {
     }
 }
 
-/// One node with access control, and what a stock zenoh client needs to reach it.
+/// Starts one node with access control. Also returns the CA path that a stock zenoh client needs to connect.
 fn encrypted(protocol: &'static str) -> (Cluster, String) {
     let mut cluster = Cluster::prepare(&Setup { nodes: 1, partitions: 1, ..Setup::default() });
     let authority = cluster.encrypt(protocol).authorities.unwrap();
@@ -103,12 +103,12 @@ async fn over_quic_no_put_overtakes_the_declaration_of_its_publisher() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_that_vanish_in_their_handshake_keep_nobody_out() {
+async fn clients_that_vanish_during_the_handshake_do_not_block_others() {
     let (cluster, authority) = encrypted("tls");
     let _vanished = vanishing_clients(cluster[0].endpoint(), 300).await;
     stock_client(&cluster, &authority).await.close().await.unwrap();
 
-    // The first datagram of a client reaches the node, and no answer returns.
+    // The client's first datagram reaches the node, but the reply is lost.
     let (cluster, authority) = encrypted("quic");
     let radio = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let lost = format!("quic/{}", radio.local_addr().unwrap());
