@@ -1,4 +1,4 @@
-//! The rules for retries, against a server that answers as it is told.
+//! Retry rules, tested against a scripted server.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -14,12 +14,12 @@ use super::{ClientError, ClientOptions, GridClient, Put, Selected};
 use crate::object::{CollectionName, ObjectId, ObjectKey};
 use crate::protocol::{Attachment, Code, Refusal};
 
-/// What the server does with one command.
+/// How the server handles one command.
 #[derive(Clone, Copy)]
 enum Step {
     Silent,
     Refuse(Code),
-    /// Gives the answer to somebody else's command.
+    /// Replies with the response to a different command.
     Foreign(Code),
     Succeed,
 }
@@ -42,12 +42,13 @@ fn sample(query: &Query, payload: Bytes) -> Sample {
     }
 }
 
-/// A collection `users` of one partition whose server takes these steps, the last one for ever.
+/// Creates a collection `users` with one partition whose server follows these steps and repeats the last one
+/// forever.
 fn grid(steps: &'static [Step], deadline: Duration) -> Grid {
     grid_that_remembers("60000", steps, deadline)
 }
 
-/// Request ids, for so many milliseconds.
+/// Like `grid`, with request ids retained for `window_ms` milliseconds.
 fn grid_that_remembers(window_ms: &'static str, steps: &'static [Step], deadline: Duration) -> Grid {
     let network = SimNetwork::new(1, Arc::new(TokioTimer::current().unwrap()));
     let (server, session) = (network.session("server"), network.session("client"));
@@ -109,7 +110,7 @@ impl Grid {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_is_repeated_with_its_request_id_until_it_is_decided() {
+async fn command_is_retried_with_the_same_request_id_until_it_is_decided() {
     let steps = &[
         Step::Silent,
         Step::Refuse(Code::Busy),
@@ -126,21 +127,21 @@ async fn a_command_is_repeated_with_its_request_id_until_it_is_decided() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_condition_that_does_not_hold_is_final_at_once() {
+async fn failed_condition_is_not_retried() {
     let grid = grid(&[Step::Refuse(Code::Conflict)], Duration::from_secs(30));
     assert_eq!(grid.put("users").await.unwrap_err().code(), Some(Code::Conflict));
     assert_eq!(grid.asked().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_of_another_command_is_no_answer() {
+async fn refusal_of_another_command_is_ignored() {
     let grid = grid(&[Step::Foreign(Code::Conflict), Step::Succeed], Duration::from_secs(30));
     assert_eq!(grid.put("users").await, Ok(7));
     assert_eq!(grid.asked().len(), 2);
 }
 
 #[test]
-fn a_refusal_of_a_command_answers_no_read() {
+fn refusal_of_a_command_does_not_match_a_read() {
     let refuse = |code, parameters: &str| {
         let reply = Refusal::new(code, "told to").reply_to(parameters, Uuid::new_v4);
         Refusal::decode(&reply.unwrap_err()).unwrap()
@@ -152,7 +153,7 @@ fn a_refusal_of_a_command_answers_no_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_an_answer_the_outcome_is_unknown_and_never_absent() {
+async fn outcome_without_a_reply_is_unknown_and_never_absent() {
     for step in [&[Step::Silent], &[Step::Refuse(Code::Unavailable)]] {
         let grid = grid(step, Duration::from_millis(600));
         let error = grid.put("users").await.unwrap_err();
@@ -162,7 +163,7 @@ async fn without_an_answer_the_outcome_is_unknown_and_never_absent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_is_not_repeated_when_its_request_id_may_be_forgotten() {
+async fn command_is_not_retried_once_its_request_id_may_have_expired() {
     let grid = grid_that_remembers("800", &[Step::Silent], Duration::from_secs(60));
     let began = std::time::Instant::now();
     let error = grid.put("users").await.unwrap_err();
@@ -172,14 +173,14 @@ async fn a_command_is_not_repeated_when_its_request_id_may_be_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refusal_after_an_attempt_without_answer_stays_unknown() {
+async fn outcome_stays_unknown_when_a_refusal_follows_an_unanswered_attempt() {
     let grid = grid(&[Step::Silent, Step::Refuse(Code::Busy)], Duration::from_millis(600));
     let error = grid.put("users").await.unwrap_err();
     assert!(matches!(error, ClientError::Unknown { .. }), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_always_refused_before_it_was_tried_is_refused() {
+async fn command_is_refused_when_every_attempt_was_rejected_before_execution() {
     let grid = grid(&[Step::Refuse(Code::Busy)], Duration::from_millis(600));
     assert_eq!(grid.put("users").await.unwrap_err().code(), Some(Code::Busy));
     let quota = self::grid(&[Step::Refuse(Code::Quota)], Duration::from_secs(60));
@@ -188,14 +189,14 @@ async fn what_was_always_refused_before_it_was_tried_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_collection_is_said_by_meta() {
+async fn unknown_collection_is_reported_by_the_meta_query() {
     let grid = grid(&[Step::Succeed], Duration::from_millis(600));
     assert_eq!(grid.put("nothing").await.unwrap_err().code(), Some(Code::NoCollection));
     assert!(grid.asked().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collection_asks_for_what_was_given() {
+async fn collection_handle_sends_the_given_options() {
     let grid = grid(&[Step::Succeed], Duration::from_secs(30));
     let users = grid.client.collection("users").unwrap();
     let ttl = Duration::from_millis(1_500);
@@ -224,7 +225,7 @@ async fn a_collection_asks_for_what_was_given() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_page_that_lost_all_its_keys_is_not_taken_for_an_empty_one() {
+async fn page_that_lost_all_its_keys_is_not_mistaken_for_an_empty_page() {
     const END: &str = r#"{"code":"END","collection":"users","partition":0,"partitions":1,"incarnation":"","revision":7,"count":2}"#;
     let grid = grid(&[Step::Succeed], Duration::from_secs(30));
     let end = |query: Query| {

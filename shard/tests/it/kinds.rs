@@ -1,4 +1,4 @@
-//! Every kind of replication through the one trait: what it promises, and what it refuses.
+//! Tests every replication kind through the common trait: what it guarantees and what it rejects.
 
 mod conformance;
 mod grid;

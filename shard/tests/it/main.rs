@@ -1,4 +1,4 @@
-//! The tests of this crate, through its public boundary.
+//! Tests of this crate through its public API.
 
 #![allow(clippy::unwrap_used, reason = "a test that can not go on fails")]
 

@@ -1,4 +1,4 @@
-//! Divergent replicas: whatever happens between them, in the end they hold the same, and it is the newest.
+//! Divergent replicas: whatever happens between them, they eventually converge on the newest data.
 
 mod contract;
 mod removal;
@@ -15,11 +15,11 @@ use odgm_shard::state::{Command, Condition, Operation};
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::data::memory::MemoryData;
 
-/// A second of NTP64.
+/// One second in NTP64 format.
 const SECOND: u64 = 1 << 32;
-/// A wall clock to begin with.
+/// Initial wall clock time.
 const NOW: u64 = 1_800_000_000 * SECOND;
-/// How long answers are remembered.
+/// How long responses are retained for deduplication.
 const RID_WINDOW_MS: u64 = 60_000;
 
 fn storage() -> Arc<dyn ApplicationDataStorage> {

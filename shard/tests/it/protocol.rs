@@ -1,4 +1,4 @@
-//! The protocol, both ways: what the contract says of keys, parameters, payloads and replies.
+//! Protocol encoding and decoding: keys, parameters, payloads and replies as specified by the contract.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod attachment;

@@ -1,4 +1,4 @@
-//! Groups of Raft replicas over the links of a simulated network: what a node relies on.
+//! Raft groups over the links of a simulated network: the behaviour that a node relies on.
 
 mod compaction;
 mod cuts;
@@ -25,7 +25,7 @@ use odgm_shard::state::{
 use odgm_storage::data::Direction;
 use odgm_transport::link::{Class, PeerId};
 
-/// With the patience of a machine that runs many tests at once.
+/// Returns options with timeouts long enough for a machine that runs many tests concurrently.
 fn options() -> RaftShardOptions {
     RaftShardOptions {
         heartbeat: Duration::from_millis(250),
@@ -55,19 +55,19 @@ async fn a_single_replica_serves_at_once_and_again_after_a_restart(layers: Layer
     assert!(began.elapsed() < Duration::from_secs(1), "served again after {:?}", began.elapsed());
     grid.shard(1).read_barrier().await.unwrap();
     assert_eq!(read(grid.shard(1), "alice").unwrap(), "2");
-    // The bootstrap is remembered.
+    // The bootstrap is persisted.
     let others = [(ReplicaId(9), NodeId(9)), (ReplicaId(1), NodeId(1))].into();
     grid.shard(1).initialize(others).await.unwrap();
     assert_eq!(status(grid.shard(1)).voters, [(ReplicaId(1), NodeId(1))]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_replica_in_memory_serves_at_once_and_again_after_a_restart() {
+async fn single_replica_in_memory_serves_immediately_on_start_and_restart() {
     a_single_replica_serves_at_once_and_again_after_a_restart(Layers::Memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_replica_on_disk_serves_at_once_and_again_after_a_restart() {
+async fn single_replica_on_disk_serves_immediately_on_start_and_restart() {
     a_single_replica_serves_at_once_and_again_after_a_restart(Layers::Disk).await;
 }
 
@@ -97,17 +97,17 @@ async fn a_write_is_applied_everywhere_and_outlives_its_leader(layers: Layers) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_in_memory_is_applied_everywhere_and_outlives_its_leader() {
+async fn write_in_memory_is_applied_everywhere_and_survives_leader_failure() {
     a_write_is_applied_everywhere_and_outlives_its_leader(Layers::Memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_on_disk_is_applied_everywhere_and_outlives_its_leader() {
+async fn write_on_disk_is_applied_everywhere_and_survives_leader_failure() {
     a_write_is_applied_everywhere_and_outlives_its_leader(Layers::Disk).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_refuses_writes_and_barriers_and_names_the_leader() {
+async fn follower_rejects_writes_and_barriers_and_reports_the_leader() {
     let grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
@@ -123,7 +123,8 @@ async fn a_follower_refuses_writes_and_barriers_and_names_the_leader() {
     }
 }
 
-/// All but one node are down, until that one says that nobody serves; then somebody does again.
+/// Crashes all nodes but one and waits until that node reports no leader. Then restarts the others and waits
+/// until it reports a leader again.
 async fn loses_the_others_for_a_while(grid: &mut Grid, node: u64) {
     let others: Vec<u64> = grid.nodes.keys().copied().filter(|other| *other != node).collect();
     let mut known = grid.shard(node).status();
@@ -142,7 +143,7 @@ async fn loses_the_others_for_a_while(grid: &mut Grid, node: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_hears_nobody_says_so_and_follows_again_once_it_does() {
+async fn isolated_follower_reports_no_leader_and_follows_again_after_reconnecting() {
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     let last = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
@@ -153,7 +154,7 @@ async fn a_follower_that_hears_nobody_says_so_and_follows_again_once_it_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_lost_its_quorum_says_so_and_serves_again_once_it_has_one() {
+async fn leader_reports_lost_quorum_and_service_resumes_when_quorum_returns() {
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     write(grid.shard(leader), "alice", "1").await;
@@ -162,9 +163,9 @@ async fn a_leader_that_lost_its_quorum_says_so_and_serves_again_once_it_has_one(
     assert_eq!(read(grid.shard(serving), "alice"), Some("1".into()));
 }
 
-/// Its heartbeats are answered, whether somebody writes or not.
+/// The leader's heartbeats are acknowledged even when there are no writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_idle_leader_goes_on_serving() {
+async fn idle_leader_continues_serving() {
     let grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     let mut known = grid.shard(leader).status();
@@ -195,14 +196,14 @@ async fn an_isolated_leader_confirms_no_read_after_another_has_taken_over() {
     assert_eq!(read(grid.shard(old), "alice").unwrap(), "new");
 }
 
-/// The schedule in which a restarted voter forgets the lease that it granted: the third replica, long cut off,
-/// asks it for its vote while the old leader still reads by that lease.
+/// The schedule that would expose a restarted voter forgetting the lease that it granted: the third replica,
+/// long isolated, requests its vote while the old leader still serves reads under that lease.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_voter_holds_the_lease_that_it_granted_before() {
+async fn restarted_voter_honours_the_lease_that_it_granted_before() {
     let options = RaftShardOptions {
         election_min: Duration::from_secs(3),
         election_max: Duration::from_secs(4),
-        // A read without a lease must not hold up the campaigns below.
+        // A read without a lease must not delay the campaigns below.
         request_deadline: Duration::from_secs(2),
         ..options()
     };
@@ -217,7 +218,7 @@ async fn a_restarted_voter_holds_the_lease_that_it_granted_before() {
 
     let down = grid.crash(voter).await;
     grid.restart(down).await;
-    // The name is that of a new session: cut before the leader speaks to it.
+    // The name now refers to a new session. Disconnect it before the leader contacts it.
     grid.network.partition(&[&name(old)], &[&name(voter)]);
     let (mut reads, mut taken_over) = (0, false);
     let end = Instant::now() + 4 * options.election_max;
@@ -260,13 +261,13 @@ async fn a_thousand_writers_share_log_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_bytes_than_the_budget_are_refused_as_busy() {
+async fn writes_exceeding_the_byte_budget_are_rejected_as_busy() {
     let options = RaftShardOptions { inflight_bytes: 10_000, ..options() };
     let grid = Grid::bootstrap(Layers::Memory, 1, options).await;
     let shard = grid.shard(1);
     assert!(matches!(shard.write(put("big", vec![0; 20_000])).await, Err(Error::Busy(_))));
     write(shard, "small", vec![0; 5_000]).await;
-    // What was answered is given back.
+    // A completed write releases its share of the budget.
     write(shard, "small", vec![1; 5_000]).await;
 }
 
@@ -276,7 +277,7 @@ async fn fill(grid: &Grid, leader: u64, objects: usize) {
     }
 }
 
-/// What follows from the objects: the history, the deadlines, what an index finds.
+/// Returns the state derived from the objects: the history, the expiry deadlines and the index results.
 fn derived(shard: &Shard) -> (HistoryBounds, Vec<Change>, Vec<Due>, Vec<String>) {
     let view = shard.view();
     let history = view.history().unwrap();
@@ -350,7 +351,7 @@ async fn a_replica_is_replaced_through_a_snapshot(layers: Layers) {
     assert_eq!((after.0.oldest, after.1.len(), after.2, after.3), (54, 150, before.2, before.3));
 }
 
-/// Killed while its disk was slow: the log had not been written, the data had.
+/// Simulates a replica killed while its disk was slow: the data was written, but the log was not.
 async fn data_ahead_of_the_log_are_gone_on_from(layers: Layers) {
     let mut grid = Grid::bootstrap(layers, 3, options()).await;
     let leader = grid.leader().await;
@@ -367,7 +368,7 @@ async fn data_ahead_of_the_log_are_gone_on_from(layers: Layers) {
     write(grid.shard(leader), "after", "v").await;
     grid.settled(leader).await;
     assert_eq!(read(grid.shard(follower), "after").unwrap(), "v");
-    // And again, from what it has now.
+    // Restart again, from the recovered state.
     let down = grid.crash(follower).await;
     grid.restart(down).await;
     grid.settled(leader).await;
@@ -375,12 +376,12 @@ async fn data_ahead_of_the_log_are_gone_on_from(layers: Layers) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_ahead_of_the_log_in_memory_are_gone_on_from() {
+async fn replica_in_memory_recovers_when_its_data_is_ahead_of_the_log() {
     data_ahead_of_the_log_are_gone_on_from(Layers::Memory).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_ahead_of_the_log_on_disk_are_gone_on_from() {
+async fn replica_on_disk_recovers_when_its_data_is_ahead_of_the_log() {
     data_ahead_of_the_log_are_gone_on_from(Layers::Disk).await;
 }
 
@@ -395,7 +396,7 @@ async fn a_replica_on_disk_is_replaced_through_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_was_away_catches_up_by_a_snapshot_that_is_due_by_itself() {
+async fn returning_follower_catches_up_from_an_automatic_snapshot() {
     let options = RaftShardOptions { keep_entries: 0, snapshot_entries: 50, ..options() };
     let mut grid = Grid::bootstrap(Layers::Disk, 3, options).await;
     let leader = grid.leader().await;
@@ -438,7 +439,7 @@ async fn leadership_moves_on_request_and_removed_learners_are_forgotten() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_for_this_replica_is_refused() {
+async fn misaddressed_and_malformed_messages_are_rejected() {
     let grid = Grid::bootstrap(Layers::Memory, 2, options()).await;
     let ask = |version: u8, kind: u8, group: u64, target: u64| {
         let mut message = vec![1, version, kind];
@@ -460,7 +461,7 @@ async fn what_is_not_for_this_replica_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_replica_takes_nothing_and_may_be_closed_again() {
+async fn closed_replica_rejects_requests_and_can_be_closed_again() {
     let grid = Grid::bootstrap(Layers::Memory, 1, options()).await;
     let shard = grid.shard(1);
     tokio::time::timeout(PATIENCE, shard.close()).await.unwrap();
@@ -471,16 +472,17 @@ async fn a_closed_replica_takes_nothing_and_may_be_closed_again() {
     assert_eq!(shard.group(), GROUP);
 }
 
-/// Over links of one rate a large entry comes to all of them at the same time.
+/// Over links of equal bandwidth, a large entry reaches all followers at the same time.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_stays_while_all_its_followers_write_to_slow_disks() {
+async fn leader_keeps_leadership_while_all_followers_write_to_slow_disks() {
     let grid = Grid::bootstrap(Layers::Disk, 3, options()).await;
     let leader = grid.leader().await;
     let shard = grid.shard(leader);
     write(shard, "alice", "1").await;
     grid.settled(leader).await;
     let term = status(shard).term;
-    // A follower answers without its disk once it has answered one heartbeat of this leader with it.
+    // After a follower has answered one heartbeat of this leader with disk access, it answers later ones
+    // without.
     tokio::time::sleep(3 * options().heartbeat).await;
     let followers = grid.nodes.iter().filter(|(node, _)| **node != leader);
     let held: Vec<_> = followers.map(|(_, node)| node.disk.hold()).collect();

@@ -1,5 +1,5 @@
-//! The secret of a cluster is changed by restarts of one node after the other, while a client writes. Access control is on, so
-//! the nodes also log in to each other with what they make of the secret.
+//! Rotates the cluster secret with rolling restarts while a client writes. Access control is enabled, so the
+//! nodes also authenticate to each other with credentials derived from the secret.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,10 +14,10 @@ use odgm_shard::object::{CollectionName, ObjectId, ObjectKey};
 
 use crate::access::cluster::{ACCESS, alice};
 
-/// Between two writes.
+/// Pause between two writes.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// One client that puts one object after the other.
+/// A single client that writes objects sequentially.
 #[derive(Default)]
 struct Writer {
     stops: AtomicBool,
@@ -34,14 +34,15 @@ fn key(number: u64) -> ObjectKey {
 }
 
 impl Writer {
-    /// Writes until told to stop; how many objects.
+    /// Writes until told to stop. Returns the number of objects written.
     async fn run(&self, client: &GridClient) -> u64 {
         let (users, mut written, mut last) = (users(), 0, Instant::now());
         while !self.stops.load(Ordering::Relaxed) {
             let put = Put::value(written.to_string());
             let done = client.put(&users, &key(written), put, None).await.unwrap();
             written += 1;
-            // The partition counts its changes: one that is lost, or applied twice, shows at the next.
+            // The partition numbers its changes, so a lost or duplicated change is detected at the next
+            // write.
             assert_eq!(done.revision, written);
             let waited = u64::try_from(last.elapsed().as_millis()).unwrap();
             self.longest_ms.fetch_max(waited, Ordering::Relaxed);
@@ -51,7 +52,8 @@ impl Writer {
         written
     }
 
-    /// Restarts all nodes, one after the other. Writes go on while a node is away: the longest time without one is shorter.
+    /// Performs a rolling restart and checks that writes continue: the longest gap between writes must be
+    /// shorter than the longest downtime of a node. Returns that gap.
     fn during_restarts(&self, cluster: &mut Cluster) -> Duration {
         self.longest_ms.store(0, Ordering::Relaxed);
         let mut away = Duration::ZERO;
@@ -68,7 +70,7 @@ impl Writer {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_secret_comes_to_one_node_after_the_other_while_a_client_writes() {
+async fn secret_is_rotated_by_rolling_restarts_while_a_client_writes() {
     const OLD: &str = "the secret of the first days\n";
     const NEW: &str = "the secret of later days\n";
     let dir = tempfile::tempdir().unwrap();

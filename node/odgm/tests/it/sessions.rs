@@ -1,4 +1,4 @@
-//! More clients than a node has open files for.
+//! More clients than the open file limit of a node allows.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
@@ -11,10 +11,11 @@ use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 
-/// What a node takes with 1,024 open files.
+/// Number of sessions that a node accepts with a limit of 1,024 open files.
 const TAKEN: usize = 256;
 
-/// A program that starts the node with few open files, of which it may use a quarter at first.
+/// Writes a script that starts the node with a low open file limit. The soft limit is a quarter of the hard
+/// limit.
 fn bounded(dir: &std::path::Path) -> std::path::PathBuf {
     let script = dir.join("few-files");
     let text =
@@ -33,7 +34,7 @@ async fn connect(endpoint: &str, patience: Duration) -> Option<Arc<ZenohSession>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_refuses_the_clients_that_it_has_no_files_for_and_serves_the_others() {
+async fn node_rejects_clients_beyond_its_file_limit_and_serves_the_others() {
     let dir = tempfile::tempdir().unwrap();
     let setup = Setup { nodes: 1, program: Some(bounded(dir.path())), ..Setup::default() };
     let mut cluster = tokio::task::block_in_place(|| Cluster::start(&setup));

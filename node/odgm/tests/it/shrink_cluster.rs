@@ -1,4 +1,4 @@
-//! Clusters that get smaller, node by node: a node leaves when its votes have moved, and not before.
+//! Shrinking a cluster node by node: a node leaves only after its votes have moved.
 
 use odgm_harness::{Cluster, Setup, eventually, odgm, until};
 use odgm_shard::client::GridClient;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const KINDS: [&str; 3] = ["raft", "mst", "eventual"];
 const OBJECTS: usize = 16;
 
-/// Patient voters: here nodes leave, and none of them fails.
+/// Uses long election timeouts, because nodes leave in these tests but never fail.
 fn setup(nodes: usize) -> Setup {
     let settings = ["raft.heartbeat=200ms", "raft.election=1s..2s"].map(str::to_owned).to_vec();
     Setup { nodes, settings, ..Setup::default() }
@@ -41,7 +41,7 @@ fn resize(cluster: &Cluster, replicas: u32) {
     ["default"].into_iter().chain(KINDS).for_each(|collection| update(cluster, collection, replicas));
 }
 
-/// Each of these ends by itself, since it was removed.
+/// Waits for each of these nodes to exit on its own because it was removed.
 fn await_gone(cluster: &mut Cluster, nodes: &[usize]) {
     for node in nodes {
         assert_eq!(cluster[*node].await_end(), Some(1), "{}", cluster[*node].log());
@@ -59,13 +59,13 @@ async fn nodes(client: &GridClient) -> Vec<Value> {
 }
 
 #[test]
-fn five_nodes_become_one_though_two_operators_remove_at_the_same_moment() {
+fn five_nodes_shrink_to_one_despite_concurrent_removals() {
     let mut cluster = Cluster::start(&setup(5));
     create(&cluster, "3");
     resize(&cluster, 3);
     let endpoint = cluster[0].endpoint().to_owned();
     let remove = |node: &str| {
-        // Whoever is refused for now is asked again, until it works.
+        // A temporarily rejected removal is retried until it succeeds.
         let (endpoint, node) = (endpoint.clone(), node.to_owned());
         std::thread::spawn(move || {
             odgm(&["--connect", &endpoint, "--timeout", "120s", "node", "remove", &node]).status.code()
@@ -76,7 +76,7 @@ fn five_nodes_become_one_though_two_operators_remove_at_the_same_moment() {
     await_gone(&mut cluster, &[3, 4]);
     read_all(&cluster);
 
-    // As many replicas as nodes: one more could not be had.
+    // There are as many replicas as nodes, so no further node can be removed.
     let refused = odgm(&["--connect", cluster[0].endpoint(), "node", "remove", "odgm-2"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(
@@ -84,11 +84,11 @@ fn five_nodes_become_one_though_two_operators_remove_at_the_same_moment() {
         "{refused:?}"
     );
     resize(&cluster, 2);
-    // While the change before it is under way.
+    // Remove the node while the previous change is still in progress.
     cluster[0].done(&["node", "remove", "odgm-2"]);
     await_gone(&mut cluster, &[2]);
     read_all(&cluster);
-    // The one replica that stays is then on the other node.
+    // Drain first, so that the remaining replica is on the other node.
     cluster[0].done(&["node", "drain", "odgm-1"]);
     resize(&cluster, 1);
     cluster[0].done(&["node", "remove", "odgm-1"]);
@@ -97,7 +97,7 @@ fn five_nodes_become_one_though_two_operators_remove_at_the_same_moment() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_node_that_was_stopped_too_early_brings_its_votes_back() {
+async fn removed_node_stopped_too_early_hands_over_its_votes_after_restart() {
     let mut cluster = Cluster::start(&setup(3));
     create(&cluster, "2");
     resize(&cluster, 2);

@@ -1,5 +1,5 @@
-//! Keys that end by themselves in `mst` and `eventual` collections, on real sessions: with whoever serves, on both sides
-//! of a cut, while a replica is down; and none comes back.
+//! Key expiry in `mst` and `eventual` collections, over real sessions: on whichever replica serves, on both
+//! sides of a network partition, and while a replica is down. No expired key reappears.
 
 use odgm_harness::{DEADLINE, collection, eventually, key, until};
 use odgm_shard::client::{GridClient, Put};
@@ -12,8 +12,8 @@ async fn put(client: &GridClient, path: &str, ttl: Option<&str>) {
     client.put(&collection("default"), &key(path), put, None).await.unwrap();
 }
 
-/// What the serving replica that a client reaches tells of a key since its beginning: for each change, whether it ended
-/// the key. A mark that is written now says when that was all.
+/// Returns the full history of a key as reported by the serving replica that the client reaches: for each
+/// change, whether it deleted the key. A newly written marker key identifies the end of the history.
 async fn told(client: &GridClient, path: &str, mark: &str) -> Vec<bool> {
     put(client, mark, None).await;
     let mut events = client.resume(&collection("default"), "**", None, 1).await.unwrap();
@@ -29,19 +29,19 @@ async fn told(client: &GridClient, path: &str, mark: &str) -> Vec<bool> {
     }
 }
 
-/// Waits until the replica that a client is next to has a key, or has it no longer.
+/// Waits until a key is present, or absent, on the replica nearest to the client.
 async fn await_near(client: &GridClient, path: &str, there: bool) {
     let shows = async || near_of(client, path).await.is_some() == there;
     eventually(&format!("{path} is there: {there}"), shows).await;
 }
 
-/// Waits until a replica has a key; or until it is over, on a machine that does something else.
+/// Waits until a replica has a key, or until the key has expired, which can happen first on a busy machine.
 async fn await_seen(client: &GridClient, server: &GridClient, path: &str) {
     let seen = async || near_of(client, path).await.is_some() || near_of(server, path).await.is_none();
     eventually(&format!("{path} is seen"), seen).await;
 }
 
-/// The three lives of a key: in peace, over a cut, and while a replica is down.
+/// Tests expiry in three situations: without faults, during a network partition, and while a replica is down.
 async fn live_and_end(kind: &str) {
     let (mut cluster, wires) = start(kind, 3);
     let first = cluster.await_serving("default");
@@ -67,7 +67,7 @@ async fn live_and_end(kind: &str) {
         assert_eq!(told(&client, path, "mark-1").await, events, "{kind} {path}");
     }
 
-    // Over a cut: one ends on both sides, one is written anew on the far side.
+    // During a network partition, one key expires on both sides and the other is rewritten on the far side.
     for path in ["cut", "kept"] {
         put(&client, path, Some("5s")).await;
         await_seen(&far, &client, path).await;
@@ -89,7 +89,7 @@ async fn live_and_end(kind: &str) {
         await_near(replica, "cut", false).await;
     }
 
-    // A replica that is down while it ends brings nothing back.
+    // A replica that is down while a key expires does not resurrect the key.
     put(&client, "late", Some("5s")).await;
     await_seen(&other, &client, "late").await;
     other.session().close().unwrap();
@@ -109,7 +109,7 @@ async fn live_and_end(kind: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_end_once_on_every_replica_and_never_return() {
+async fn keys_expire_once_on_every_replica_and_never_reappear() {
     for kind in ["mst", "eventual"] {
         live_and_end(kind).await;
     }

@@ -1,4 +1,5 @@
-//! Which version each node runs, and who keeps the others from using newer formats, as nodes and the command line tell it.
+//! How nodes and the command line report the version of each node, and which nodes prevent the use of newer
+//! formats.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A node of a later version in the place of the third one. It says who it is, and does nothing else.
+/// Replaces the third node with a mock of a later version that only identifies itself.
 async fn later_node(nodes: &[Node], status: &Value) -> (Arc<ZenohSession>, Arc<Links>) {
     let connect = nodes.iter().map(|node| node.cluster.endpoint().to_owned()).collect();
     let session = ZenohSession::open(&SessionOptions::cluster(Vec::new(), connect), "later").await.unwrap();
@@ -35,7 +36,7 @@ async fn later_node(nodes: &[Node], status: &Value) -> (Arc<ZenohSession>, Arc<L
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_versions_are_told_and_the_nodes_that_newer_formats_wait_for() {
+async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let versions = |node: &Node| {
         let status = node.status().unwrap();

@@ -1,4 +1,4 @@
-//! A client that knows zenoh and nothing of ours: selectors go out, samples and JSON come back.
+//! A plain zenoh client without odgm code: it sends selectors and receives samples and JSON.
 
 use std::time::Instant;
 
@@ -8,7 +8,7 @@ use zenoh::Session;
 use zenoh::query::ConsolidationMode;
 use zenoh::sample::Sample;
 
-/// What a query brought, in the order of arrival of each kind.
+/// The replies to a query, each kind in order of arrival.
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     pub(crate) samples: Vec<Sample>,
@@ -27,14 +27,14 @@ impl Answers {
         self.samples.iter().map(|sample| sample.key_expr().as_str()).collect()
     }
 
-    /// The one sample, without an error.
+    /// Returns the only sample and asserts that there are no errors.
     #[track_caller]
     pub(crate) fn one(mut self) -> Sample {
         assert!(self.samples.len() == 1 && self.errors.is_empty(), "{self:?}");
         self.samples.remove(0)
     }
 
-    /// The one refusal, held to its form.
+    /// Returns the only error reply after validating its format.
     #[track_caller]
     pub(crate) fn refused(&self, code: &str) -> &Value {
         assert!(self.samples.is_empty() && self.errors.len() == 1, "{code}: {self:?}");
@@ -54,7 +54,7 @@ impl Answers {
     }
 }
 
-/// A session of its own, as `mode: client`.
+/// Opens a separate session with `mode: client`.
 pub(crate) async fn session(endpoint: &str) -> Session {
     let mut config = zenoh::Config::default();
     config.insert_json5("mode", "\"client\"").unwrap();
@@ -63,14 +63,15 @@ pub(crate) async fn session(endpoint: &str) -> Session {
     zenoh::open(config).await.unwrap()
 }
 
-/// A session that the node answers on: what it declares may be on its way to clients still.
+/// Opens a session and waits until the node replies on it, because the node's declarations may still be
+/// propagating to clients.
 pub(crate) async fn answered(endpoint: &str) -> Session {
     let session = session(endpoint).await;
     until(&session, "odgm/default/*/*?count=1", |answers| answers.errors.len() == 4).await;
     session
 }
 
-/// Asks once.
+/// Sends a single query.
 pub(crate) async fn ask(session: &Session, selector: &str, payload: Option<&[u8]>) -> Answers {
     let mut get = session.get(selector).consolidation(ConsolidationMode::None).timeout(DEADLINE);
     if let Some(payload) = payload {
@@ -91,12 +92,12 @@ pub(crate) async fn ask(session: &Session, selector: &str, payload: Option<&[u8]
     answers
 }
 
-/// Asks until there is what is waited for.
+/// Repeats a query until the replies satisfy the predicate.
 pub(crate) async fn until(session: &Session, selector: &str, is: impl Fn(&Answers) -> bool) -> Answers {
     until_with(session, selector, None, is).await
 }
 
-/// The same, with a payload.
+/// Like `until`, with a payload.
 pub(crate) async fn until_with(
     session: &Session,
     selector: &str,

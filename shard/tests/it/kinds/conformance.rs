@@ -1,4 +1,4 @@
-//! What each kind promises, as docs/guarantees.md has it.
+//! The guarantees of each replication kind, as described in docs/guarantees.md.
 
 use std::time::Instant;
 
@@ -11,7 +11,7 @@ use odgm_shard::state::{Command, Condition, Operation, Outcome, Selection, Step}
 use super::grid::{GROUP, Grid, KINDS, PATIENCE, name, record};
 use super::{delete, key, put, put_bytes, read};
 
-/// What every kind does on the replica that serves.
+/// Checks the behaviour that all kinds share on the serving replica.
 async fn serves(kind: Replication) {
     let count = if kind == Replication::None { 1 } else { 3 };
     let mut grid = Grid::start(kind, count).await;
@@ -25,25 +25,26 @@ async fn serves(kind: Replication) {
         state.read_barrier().await.unwrap();
         assert_eq!(read(&*state, path).as_deref(), Some(text), "{kind:?}");
     }
-    // Revisions are 1, 2, 3 … without holes; a delete takes one for each key; absence takes none.
+    // Revisions are 1, 2, 3 … without gaps. A delete uses one revision per key, and none if the key is
+    // absent.
     write(delete("o")).await;
     write(delete("nothing")).await;
     assert_eq!(state.view().revision(), 7, "{kind:?}");
     assert_eq!(read(&*state, "o/x"), None);
-    // A transaction without conditions is taken whole.
+    // A transaction without conditions is applied atomically.
     let step = |path: &str| Step::Put { key: key(path), value: Default::default(), ttl_ms: None };
     let then = vec![step("t"), step("u/e"), Step::Delete { key: key("p") }];
     let txn = Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() };
     let Outcome::Txn(done) = write(Command { rid: None, operation: txn }).await else { panic!("{kind:?}") };
     assert_eq!((done.then, done.revision), (true, 10), "{kind:?}");
-    // A repeated request id gets the first answer, and changes nothing; also after a restart.
+    // A repeated request id returns the first response and changes nothing, even after a restart.
     let once = Command { rid: Some(Bytes::from_static(b"r")), ..put("once", "1") };
     let first = write(once.clone()).await;
     assert_eq!(write(once.clone()).await, first, "{kind:?}");
     assert_eq!(state.view().revision(), 11, "{kind:?}");
     let reused = Command { operation: put("once", "2").operation, ..once.clone() };
     assert!(matches!(write(reused).await, Outcome::Refused(_)), "{kind:?}");
-    // Changes come in the order of their revisions, with rising times.
+    // Changes arrive in revision order, with increasing timestamps.
     let told: Vec<_> = grid.nodes[&serving].changes.lock().unwrap().clone();
     let revisions: Vec<_> = told.iter().map(|change| change.revision).collect();
     assert_eq!(revisions, (1..=11).collect::<Vec<_>>(), "{kind:?}");
@@ -58,7 +59,7 @@ async fn serves(kind: Replication) {
     state.read_barrier().await.unwrap();
     let kept: Vec<_> = state.view().list(&Selection::all(), None).map(|row| row.unwrap().0).collect();
     assert_eq!(kept, ["once", "t", "u/e"].map(key), "{kind:?}");
-    // A list of objects has those that have entries only.
+    // An object listing includes objects that have only entries.
     let objects = Selection::new([vec!["*"]]);
     let listed: Vec<_> = state.view().list(&objects, None).map(|row| row.unwrap().0).collect();
     assert_eq!(listed, ["once", "t", "u"].map(key), "{kind:?}");
@@ -71,14 +72,14 @@ async fn serves(kind: Replication) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_kind_does_what_all_promise() {
+async fn every_kind_provides_the_common_guarantees() {
     for kind in KINDS {
         tokio::time::timeout(PATIENCE * 2, serves(kind)).await.unwrap_or_else(|_| panic!("{kind:?} hangs"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kinds_with_one_order_of_writes_take_conditions_and_increments() {
+async fn totally_ordered_kinds_accept_conditions_and_increments() {
     for (kind, count) in [(Replication::Raft, 3), (Replication::None, 1)] {
         let grid = Grid::start(kind, count).await;
         let state = grid.state(grid.serving().await);
@@ -98,7 +99,7 @@ async fn kinds_with_one_order_of_writes_take_conditions_and_increments() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_replica_of_a_divergent_shard_gets_what_one_took_and_says_so_once() {
+async fn divergent_replicas_receive_every_write_and_report_it_once() {
     for kind in [Replication::Mst, Replication::Eventual] {
         let grid = Grid::start(kind, 3).await;
         for (node, path) in [(1, "a"), (2, "b"), (3, "c/x")] {
@@ -120,8 +121,8 @@ async fn every_replica_of_a_divergent_shard_gets_what_one_took_and_says_so_once(
     }
 }
 
-/// Two sides write what they like; healed, they are equal, soon, and at little more than the price of what was
-/// changed.
+/// Both sides of a network partition write independently. After it heals, they converge quickly and transfer
+/// little more than the changed data.
 async fn cut_and_heal(kind: Replication, keys: usize) {
     let grid = Grid::start(kind, 2).await;
     grid.until("they see each other", |grid| grid.nodes.values().all(|node| !node.links.peers().is_empty()))
@@ -132,7 +133,7 @@ async fn cut_and_heal(kind: Replication, keys: usize) {
     })
     .await;
     let before = grid.nodes[&1].mst().digest().traffic;
-    // Every side serves.
+    // Both sides serve.
     assert_eq!((grid.serving_among(&[1]).await, grid.serving_among(&[2]).await), (1, 2));
     let mut writing = Vec::new();
     for (node, first) in [(1, 0), (2, keys * 9 / 10)] {
@@ -169,14 +170,14 @@ async fn cut_and_heal(kind: Replication, keys: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_sides_of_a_cut_are_equal_again_after_it_for_the_price_of_what_changed() {
+async fn replicas_converge_after_a_network_partition_with_traffic_proportional_to_changes() {
     let keys = if std::env::var_os("ODGM_TEST_FULL").is_some() { 10_000 } else { 1000 };
     cut_and_heal(Replication::Mst, keys).await;
     cut_and_heal(Replication::Eventual, keys).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deletion_is_forgotten_when_all_replicas_have_seen_it_and_not_before() {
+async fn tombstone_is_removed_only_after_all_replicas_have_seen_it() {
     let grid = Grid::start(Replication::Mst, 3).await;
     grid.state(1).write(put("o", "1")).await.unwrap();
     grid.until("all have it", |grid| (1..=3).all(|node| read(&*grid.state(node), "o").is_some())).await;
@@ -195,7 +196,7 @@ async fn a_deletion_is_forgotten_when_all_replicas_have_seen_it_and_not_before()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_leaves_pushes_what_only_it_has_and_a_new_one_fills_from_empty() {
+async fn leaving_replica_pushes_its_unreplicated_writes_to_the_others() {
     let grid = Grid::start(Replication::Mst, 3).await;
     grid.network.partition(&[&name(3)], &[&name(1), &name(2)]);
     grid.until("it is cut off", |grid| grid.nodes[&3].links.peers().is_empty()).await;
@@ -214,7 +215,7 @@ async fn a_replica_that_leaves_pushes_what_only_it_has_and_a_new_one_fills_from_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_handed_over_to_a_replica_is_handed_on_when_it_leaves_too() {
+async fn data_handed_over_to_a_replica_is_handed_over_again_when_it_leaves() {
     let grid = Grid::start(Replication::Mst, 3).await;
     for node in 1..=3 {
         grid.nodes[&node].mst().place(vec![record(node)]);
@@ -231,7 +232,7 @@ async fn what_was_handed_over_to_a_replica_is_handed_on_when_it_leaves_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn equal_replicas_cost_next_to_nothing() {
+async fn converged_replicas_cause_almost_no_traffic() {
     let grid = Grid::start(Replication::Mst, 2).await;
     grid.state(1).write(put("o", "1")).await.unwrap();
     grid.until("the replicas are equal", Grid::is_equal).await;
@@ -248,7 +249,7 @@ async fn equal_replicas_cost_next_to_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_raft_group_is_led_by_the_replica_that_is_named_first() {
+async fn first_listed_replica_becomes_the_leader_of_a_new_raft_group() {
     for _ in 0..10 {
         assert_eq!(Grid::start(Replication::Raft, 3).await.serving().await, 1);
     }

@@ -1,4 +1,4 @@
-//! Nodes on the simulated network, in real time, with replicas of shards of any kind.
+//! Nodes on the simulated network, running in real time, with shard replicas of any kind.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const KINDS: [Replication; 4] =
     [Replication::Raft, Replication::Mst, Replication::Eventual, Replication::None];
 
-/// What outlives a restart.
+/// State that survives a restart.
 struct Stores {
     dir: TempDir,
     log: Arc<dyn AppendOnlyLogStorage>,
@@ -52,7 +52,7 @@ impl Node {
     }
 }
 
-/// Opens the session of a node; the name is the node's.
+/// Opens the session of the node with the given name.
 type Sessions = Box<dyn Fn(&str) -> Arc<dyn Session>>;
 
 pub(crate) struct Grid {
@@ -74,7 +74,7 @@ pub(crate) fn record(node: u64) -> ReplicaRecord {
 }
 
 impl Grid {
-    /// Replicas 1..=count on nodes of the same numbers; one serves.
+    /// Starts replicas 1..=count on nodes with the same numbers and waits until one serves.
     pub(crate) async fn start(kind: Replication, count: u64) -> Self {
         let timer = Arc::new(TokioTimer::current().unwrap());
         let network = SimNetwork::new(7, timer.clone() as Arc<dyn Timer>);
@@ -83,7 +83,7 @@ impl Grid {
         Self::start_over(kind, count, timer, network, sessions).await
     }
 
-    /// As [`Grid::start`], over sessions of the caller's.
+    /// Like [`Grid::start`], but with sessions provided by the caller.
     pub(crate) async fn start_over(
         kind: Replication,
         count: u64,
@@ -150,7 +150,7 @@ impl Grid {
         self.nodes.insert(node, Node { links, replica, changes, events, stores });
     }
 
-    /// Ends a node for the others, and starts it again with what it kept.
+    /// Crashes a node, as seen by its peers, and restarts it with its stored state.
     pub(crate) async fn restart(&mut self, node: u64) {
         self.network.crash(&name(node));
         let stopped = self.nodes.remove(&node).unwrap();
@@ -160,7 +160,8 @@ impl Grid {
         self.open(node, stores).await;
     }
 
-    /// Answers clients for the replica of a node, on a session of the name `clients-` and the node's, and does its upkeep.
+    /// Serves clients from the replica of a node and runs its upkeep. The session is named `clients-`
+    /// followed by the node name.
     pub(crate) fn answer(
         &self,
         node: u64,
@@ -187,7 +188,7 @@ impl Grid {
         self.nodes[&node].replica.state.clone()
     }
 
-    /// The node that serves, once one does.
+    /// Waits until a node serves, and returns that node.
     pub(crate) async fn serving(&self) -> u64 {
         self.serving_among(&self.nodes.keys().copied().collect::<Vec<_>>()).await
     }
@@ -204,7 +205,7 @@ impl Grid {
         tokio::time::timeout(PATIENCE, first).await.expect("one replica serves").0
     }
 
-    /// Waits until something holds.
+    /// Waits until a condition holds.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let waiting = async {
             while !holds(self) {
@@ -214,7 +215,7 @@ impl Grid {
         tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
     }
 
-    /// Whether all replicas of a divergent shard hold the same.
+    /// Returns whether all replicas of a divergent shard have the same contents.
     pub(crate) fn is_equal(&self) -> bool {
         let mut roots = self.nodes.values().map(|node| node.mst().digest().root);
         let first = roots.next();

@@ -1,4 +1,4 @@
-//! The table of what each kind refuses, with the reason.
+//! Table of the operations that each kind rejects, with the reason.
 
 use odgm_shard::Error;
 use odgm_shard::cluster::Replication;
@@ -17,7 +17,7 @@ fn txn(checks: Vec<Check>, then: Vec<Step>, otherwise: Vec<Step>) -> Operation {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn divergent_kinds_refuse_what_needs_one_order_and_the_others_refuse_nothing() {
+async fn only_divergent_kinds_reject_operations_that_need_a_total_order() {
     let check = |kind| Check { key: key("o"), kind };
     let increment = || Step::Increment { key: key("n"), by: 1 };
     let ordered: [(&str, Operation, &str); 9] = [

@@ -1,5 +1,5 @@
-//! What time brings to divergent replicas: each sees to its own history and indexes, whoever serves, and the one that
-//! serves a side ends the keys whose time is over.
+//! Time-based upkeep of divergent replicas. Each replica maintains its own history and indexes, regardless of
+//! which one serves. The serving replica on each side of a network partition expires keys.
 
 use std::ops::Bound;
 
@@ -38,7 +38,7 @@ async fn cut(grid: &Grid, node: u64, others: &[u64]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_replica_keeps_its_own_history_and_indexes_also_of_what_was_merged() {
+async fn each_replica_maintains_its_own_history_and_indexes_including_merged_changes() {
     for kind in DIVERGENT {
         let grid = Grid::start(kind, 3).await;
         let index = IndexSpec { name: "age".into(), source: IndexSource::Path("/age".into()) };
@@ -65,7 +65,7 @@ async fn each_replica_keeps_its_own_history_and_indexes_also_of_what_was_merged(
             let wanted: Vec<_> = (40..60).map(|at| key(&format!("object-{at}"))).collect();
             assert_eq!(found.collect::<Vec<_>>(), wanted, "{kind:?} {node}");
         }
-        // Less is to be kept, and nobody writes any more.
+        // Reduce the retention while there are no further writes.
         let retain = Retain { count: 10, ..Retain::default() };
         told.send_replace(Settings { history: Some(retain), ..settings.clone() });
         grid.until("each keeps the last ten of its own changes", |grid| {
@@ -85,7 +85,7 @@ async fn each_replica_keeps_its_own_history_and_indexes_also_of_what_was_merged(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_end_on_each_side_of_a_cut_once_and_never_return() {
+async fn keys_expire_once_on_each_side_of_a_network_partition_and_never_reappear() {
     for kind in DIVERGENT {
         let grid = Grid::start(kind, 3).await;
         let told = watch::Sender::new(Settings::default());
@@ -130,7 +130,7 @@ async fn keys_end_on_each_side_of_a_cut_once_and_never_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_end_of_an_objects_value_ends_its_entries_and_that_of_an_entry_nothing_else() {
+async fn object_expiry_deletes_its_entries_and_entry_expiry_deletes_only_the_entry() {
     for kind in KINDS {
         let count = if kind == Replication::None { 1 } else { 3 };
         let grid = Grid::start(kind, count).await;
@@ -153,11 +153,11 @@ async fn the_end_of_an_objects_value_ends_its_entries_and_that_of_an_entry_nothi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_over_before_it_was_merged_ends_too() {
+async fn key_that_was_due_before_it_was_merged_also_expires() {
     let grid = Grid::start(Replication::Mst, 2).await;
     let told = watch::Sender::new(Settings::default());
     cut(&grid, 2, &[1]).await;
-    // The second replica has nobody who does its upkeep.
+    // No upkeep runs for the second replica.
     grid.state(2).write(lasting("late", 1)).await.unwrap();
     let shard = grid.answer(1, told.subscribe());
     grid.state(1).write(lasting("own", 1)).await.unwrap();
@@ -172,7 +172,7 @@ async fn what_was_over_before_it_was_merged_ends_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_begins_to_serve_does_not_publish_all_that_it_ever_merged() {
+async fn replica_that_starts_serving_does_not_publish_all_previously_merged_changes() {
     let grid = Grid::start(Replication::Mst, 2).await;
     let told = watch::Sender::new(Settings::default());
     let shards = [grid.answer(1, told.subscribe()), grid.answer(2, told.subscribe())];
@@ -189,14 +189,14 @@ async fn a_replica_that_begins_to_serve_does_not_publish_all_that_it_ever_merged
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rows_are_combined_when_all_nodes_read_them_and_not_before() {
+async fn rows_are_combined_only_after_all_nodes_support_the_format() {
     for kind in KINDS {
         let grid = Grid::start(kind, 1).await;
         let shard = grid.answer(1, watch::Sender::new(Settings::default()).subscribe());
         shard.allow_formats(COMBINED_ROWS - 1);
         grid.until("it serves", |grid| grid.state(1).status().borrow().role == Role::Serving).await;
         grid.state(1).write(put("before", "1")).await.unwrap();
-        // A tick of the upkeep comes to this after it has decided on the rows.
+        // An upkeep tick reaches this step after it has decided whether to combine rows.
         grid.until("it is published", |grid| grid.state(1).view().history().unwrap().published == 1).await;
         assert!(!grid.state(1).view().combines_rows().unwrap(), "{kind:?}");
         shard.allow_formats(COMBINED_ROWS);
@@ -208,7 +208,7 @@ async fn rows_are_combined_when_all_nodes_read_them_and_not_before() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn history_ends_by_its_age_after_a_time_without_any() {
+async fn history_is_trimmed_by_age_after_having_been_empty() {
     for kind in KINDS {
         let grid = Grid::start(kind, 1).await;
         let settings =

@@ -1,4 +1,4 @@
-//! What one replica promises its clients.
+//! The guarantees that a single replica gives its clients.
 
 use bytes::Bytes;
 use odgm_shard::object::ReplicaId;
@@ -16,7 +16,7 @@ fn write(table: &mut MstTable, command: Command) -> Outcome {
     written.outcomes.remove(0)
 }
 
-/// Exchanges until both hold the same.
+/// Runs an exchange until both replicas have the same contents.
 fn exchange(a: &mut MstTable, b: &mut MstTable, now: u64) -> Exchange {
     let mut exchange = Exchange::new(b.replica());
     while let Some(request) = exchange.next(a, true, now).unwrap() {
@@ -28,7 +28,7 @@ fn exchange(a: &mut MstTable, b: &mut MstTable, now: u64) -> Exchange {
 }
 
 #[test]
-fn revisions_count_every_change_of_this_replica_and_objects_have_no_numbers() {
+fn revisions_count_every_local_change_and_objects_have_no_version_or_created_revision() {
     let (mut a, mut b) = (table(1), table(2));
     write(&mut b, put("far", "1"));
     let Outcome::Done(done) = write(&mut a, put("near", "1")) else { panic!("done") };
@@ -44,7 +44,7 @@ fn revisions_count_every_change_of_this_replica_and_objects_have_no_numbers() {
 }
 
 #[test]
-fn the_deletion_of_an_object_covers_its_older_entries_on_every_replica() {
+fn deleting_an_object_deletes_its_older_entries_on_every_replica() {
     let (mut a, mut b) = (table(1), table(2));
     for path in ["o", "o/x", "o/y"] {
         write(&mut a, put(path, "old"));
@@ -79,7 +79,7 @@ fn super_path(key: &odgm_shard::object::ObjectKey) -> String {
 }
 
 #[test]
-fn a_delete_of_what_is_not_here_deletes_it_where_it_is() {
+fn deleting_a_locally_absent_key_deletes_it_on_other_replicas() {
     let (mut a, mut b) = (table(1), table(2));
     write(&mut a, put("o", "acknowledged by a replica that then was out of reach"));
     let written = b.write(vec![delete("o")], NOW + SECOND, RID_WINDOW_MS, Durability::Now).unwrap();
@@ -89,7 +89,7 @@ fn a_delete_of_what_is_not_here_deletes_it_where_it_is() {
 }
 
 #[test]
-fn a_repeated_request_id_gets_the_first_answer_and_writes_nothing_even_after_a_restart() {
+fn repeated_request_id_returns_the_first_response_and_writes_nothing_even_after_restart() {
     let storage = storage();
     let mut a = MstTable::open(storage.clone(), ReplicaId(1)).unwrap();
     let command = Command { rid: Some(Bytes::from_static(b"r1")), ..delete("o") };
@@ -102,7 +102,7 @@ fn a_repeated_request_id_gets_the_first_answer_and_writes_nothing_even_after_a_r
 }
 
 #[test]
-fn a_clock_that_is_ahead_takes_no_other_along_and_who_writes_later_wins() {
+fn clock_that_is_ahead_does_not_advance_other_clocks_and_the_later_write_wins() {
     let (mut a, mut b) = (table(1), table(2));
     a.write(vec![put("o", "from an hour ahead")], NOW + HOUR, RID_WINDOW_MS, Durability::Now).unwrap();
     exchange(&mut a, &mut b, NOW);
@@ -120,7 +120,7 @@ fn a_clock_that_is_ahead_takes_no_other_along_and_who_writes_later_wins() {
 }
 
 #[test]
-fn a_replica_whose_clock_was_set_back_goes_on_and_its_later_writes_win() {
+fn replica_whose_clock_was_set_back_continues_and_its_later_writes_win() {
     let storage = storage();
     let mut a = MstTable::open(storage.clone(), ReplicaId(1)).unwrap();
     let mut b = table(2);
@@ -142,7 +142,7 @@ fn a_replica_whose_clock_was_set_back_goes_on_and_its_later_writes_win() {
     check(&mut a, &mut b, "after a restart");
 }
 
-/// How long a key still lasts by the clock, milliseconds.
+/// Returns the remaining lifetime of a key at `now`, in milliseconds.
 fn lasts(table: &MstTable, path: &str, now: u64) -> i64 {
     let record = table.view().get(&key(path)).unwrap().unwrap();
     record.expires_unix_ms as i64 - unix_ms(now) as i64
@@ -159,10 +159,10 @@ fn put_for(path: &str, ttl_ms: u64) -> Command {
 }
 
 #[test]
-fn a_ttl_lasts_as_long_as_it_says_when_the_clock_steps() {
+fn ttl_keeps_its_duration_when_the_clock_steps() {
     for by_ms in [-3_600_000_i64, 3_600_000] {
         let (mut a, mut b) = (table(1), table(2));
-        // More than a page, all at one moment.
+        // More than one page of keys, all written at the same time.
         let keys: Vec<Command> = (0..1500).map(|at| put_for(&format!("k{at}"), 5000)).collect();
         a.write(keys, NOW, RID_WINDOW_MS, Durability::Now).unwrap();
         write(&mut b, put_for("of another", 5000));
@@ -187,7 +187,7 @@ fn a_ttl_lasts_as_long_as_it_says_when_the_clock_steps() {
 }
 
 #[test]
-fn a_clock_that_was_set_back_while_the_replica_was_down_leaves_ttls_as_long_as_they_were() {
+fn ttls_keep_their_duration_when_the_clock_was_set_back_while_the_replica_was_down() {
     let storage = storage();
     let open = |now: u64| {
         let mut table = MstTable::open(storage.clone(), ReplicaId(1)).unwrap();
@@ -205,7 +205,7 @@ fn a_clock_that_was_set_back_while_the_replica_was_down_leaves_ttls_as_long_as_t
 }
 
 #[test]
-fn a_transaction_is_taken_whole() {
+fn transaction_is_applied_atomically() {
     let (mut a, mut b) = (table(1), table(2));
     write(&mut a, put("gone", "1"));
     let step = |path: &str| Step::Put { key: key(path), value: value("t"), ttl_ms: None };
@@ -220,7 +220,7 @@ fn a_transaction_is_taken_whole() {
 }
 
 #[test]
-fn messages_of_garbage_are_refused_and_change_nothing() {
+fn malformed_messages_are_rejected_and_change_nothing() {
     let mut a = table(1);
     write(&mut a, put("o", "1"));
     let root = a.root();

@@ -8,7 +8,7 @@ use odgm_storage::data::Durability;
 
 use super::{NOW, RID_WINDOW_MS, SECOND, delete, key, put, storage, table, value};
 
-/// What one batch removes at most.
+/// Maximum number of entries that one batch removes.
 const AT_ONCE: usize = 10_000;
 
 fn command(operation: Operation) -> Command {
@@ -45,7 +45,7 @@ fn finish(table: &mut MstTable, now: u64) {
 }
 
 #[test]
-fn a_large_object_vanishes_at_once_on_each_replica_and_only_newer_entries_outlive_it() {
+fn large_object_disappears_immediately_on_each_replica_and_only_newer_entries_survive() {
     let due = Due { key: key("set"), expires_unix_ms: unix_ms(NOW) + 1000 };
     for deletion in [delete("set"), upkeep(Upkeep::Expire(vec![due]))] {
         let store = storage();
@@ -75,7 +75,8 @@ fn a_large_object_vanishes_at_once_on_each_replica_and_only_newer_entries_outliv
         let expected = ["e12002", "e12003"];
         assert!(entries(&a) == expected && entries(&b) == expected);
 
-        // One replica is done and forgets the deletion, while the other still stores what it covers.
+        // One replica finishes and drops the tombstone, while the other still stores the entries that it
+        // covers.
         let now = NOW + 4 * SECOND;
         finish(&mut b, now);
         assert_eq!([&mut a, &mut b].map(|table| table.collect_tombstones_until(now).unwrap()), [0, 1]);

@@ -1,12 +1,12 @@
-//! Random schedules: writes, deletions and expiries on three replicas whose clocks differ, with exchanges that
-//! break off, messages that are lost, late or come twice, crashes and long absences.
+//! Random schedules of writes, deletions and expiries on three replicas with skewed clocks. They include
+//! interrupted exchanges, lost, delayed and duplicated messages, crashes and long outages.
 
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::world::{Event, KEYS, REPLICAS, World};
 
-/// More in a long run: `ODGM_TEST_SCHEDULES`.
+/// Set `ODGM_TEST_SCHEDULES` to run more schedules.
 fn schedules(short: u32) -> Config {
     let cases = std::env::var("ODGM_TEST_SCHEDULES").map_or(short, |cases| cases.parse().unwrap());
     Config { cases, failure_persistence: None, ..Config::default() }
@@ -31,7 +31,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// How far a clock is off, milliseconds.
+/// Clock skew in milliseconds.
 fn skew() -> impl Strategy<Value = i64> {
     prop_oneof![4 => Just(0), 4 => -900_i64..900, 2 => Just(1500), 1 => Just(3_600_000), 1 => Just(-3_600_000)]
 }
@@ -47,14 +47,14 @@ fn live(skews: [i64; REPLICAS], events: Vec<Event>, forgetful: bool) -> Result<(
 }
 
 #[test]
-fn every_schedule_ends_with_the_newest_write_of_each_key_on_every_replica() {
+fn every_schedule_converges_on_the_newest_write_of_each_key() {
     TestRunner::new(schedules(600))
         .run(&world(), |(skews, events)| live(skews, events, false).map_err(TestCaseError::fail))
         .unwrap();
 }
 
 #[test]
-fn a_forgotten_tombstone_is_caught() {
+fn premature_tombstone_removal_is_detected() {
     let mut runner = TestRunner::new(schedules(3000));
     let caught =
         runner.run(&world(), |(skews, events)| live(skews, events, true).map_err(TestCaseError::fail));
@@ -64,13 +64,14 @@ fn a_forgotten_tombstone_is_caught() {
     );
 }
 
-/// One of 100,000: a copy from a clock that was ahead was older than the tombstone that all had seen and forgotten.
+/// Found in one of 100,000 schedules: a copy stamped by a clock that was ahead was older than a tombstone
+/// that all replicas had already seen and removed.
 #[test]
-fn what_came_from_a_clock_that_was_ahead_revives_nothing() {
+fn write_from_a_clock_that_was_ahead_does_not_resurrect_a_deleted_key() {
     let exchange = |leader, other| Event::Exchange { leader, other, until: usize::MAX, kept: 9 };
     let events = vec![
         Event::Put { at: 2, key: 4 },
-        // To the first, whose clock is two seconds behind.
+        // Delivered to the first replica, whose clock is two seconds behind.
         Event::Deliver { message: 0, again: false },
         Event::Wait { ms: 1497 },
         exchange(0, 2),
@@ -84,9 +85,9 @@ fn what_came_from_a_clock_that_was_ahead_revives_nothing() {
     live([-495, 0, 1500], events, false).unwrap();
 }
 
-/// What the search for it found, made small.
+/// Minimized from the schedule that the random search found.
 #[test]
-fn a_replica_that_was_away_brings_nothing_back() {
+fn returning_replica_does_not_resurrect_deleted_keys() {
     let script = || {
         let exchange = |leader, other| Event::Exchange { leader, other, until: usize::MAX, kept: 9 };
         let mut events =

@@ -1,4 +1,4 @@
-//! What an exchange costs, counted by itself.
+//! The cost of an exchange, as measured by its own counters.
 
 use std::time::Instant;
 
@@ -43,7 +43,7 @@ fn bytes(traffic: Traffic) -> u64 {
 }
 
 #[test]
-fn equal_replicas_say_so_in_a_few_bytes() {
+fn equal_replicas_exchange_only_a_few_bytes() {
     let (mut a, mut b) = (table(1), table(2));
     write(&mut a, 0..100, 1, 10);
     exchange(&mut a, &mut b);
@@ -53,11 +53,11 @@ fn equal_replicas_say_so_in_a_few_bytes() {
 }
 
 #[test]
-fn after_a_cut_the_traffic_is_little_more_than_what_was_changed() {
+fn traffic_after_a_network_partition_is_little_more_than_the_changed_data() {
     let (mut a, mut b) = (table(1), table(2));
     write(&mut a, 0..30_000, 1, 1024);
     exchange(&mut a, &mut b);
-    // 10,000 keys on each side, 1,000 of them the same.
+    // 10,000 keys on each side, of which 1,000 overlap.
     write(&mut a, 0..10_000, 2, 1024);
     write(&mut b, 9_000..19_000, 3, 1024);
     let traffic = exchange(&mut a, &mut b);
@@ -66,7 +66,7 @@ fn after_a_cut_the_traffic_is_little_more_than_what_was_changed() {
     assert!(bytes(traffic) * 2 <= changed as u64 * 3, "{traffic:?}");
 }
 
-/// One per cent of `objects` changed, spread over all of them.
+/// Changes one percent of `objects`, evenly distributed.
 fn one_per_cent(objects: usize, value_bytes: usize) {
     let (mut a, mut b) = (table(1), table(2));
     let started = Instant::now();
@@ -84,12 +84,12 @@ fn one_per_cent(objects: usize, value_bytes: usize) {
 }
 
 #[test]
-fn one_per_cent_changed_costs_three_per_cent_of_a_copy_at_most() {
+fn syncing_one_percent_of_objects_costs_at_most_three_percent_of_a_full_copy() {
     one_per_cent(20_000, 1024);
 }
 
 #[test]
-fn a_million_objects_are_affordable() {
+fn sync_cost_stays_low_with_a_million_objects() {
     if std::env::var_os("ODGM_TEST_FULL").is_some() {
         one_per_cent(1_000_000, 1024);
     }

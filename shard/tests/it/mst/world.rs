@@ -1,4 +1,5 @@
-//! Replicas, a network that delays, repeats and loses, clocks that differ, and the truth to compare with.
+//! Simulated replicas with skewed clocks, a network that delays, duplicates and drops messages, and a
+//! reference model to compare with.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use super::{NOW, RID_WINDOW_MS, SECOND, delete, key, put, storage};
 
 pub(super) const REPLICAS: usize = 3;
 
-/// What can happen.
+/// An event in a schedule.
 #[derive(Debug, Clone)]
 pub(super) enum Event {
     Put {
@@ -29,27 +30,27 @@ pub(super) enum Event {
         at: usize,
         key: usize,
     },
-    /// Ends what is over.
+    /// Expires the keys that are due.
     Expire {
         at: usize,
     },
-    /// An exchange that breaks off after so many messages; some of them come again later.
+    /// An exchange that is interrupted after `until` messages. Some of them are delivered again later.
     Exchange {
         leader: usize,
         other: usize,
         until: usize,
         kept: u8,
     },
-    /// A message that was sent earlier arrives, perhaps again.
+    /// Delivers a previously sent message, possibly as a duplicate.
     Deliver {
         message: usize,
         again: bool,
     },
-    /// The process dies and starts again.
+    /// The process crashes and restarts.
     Crash {
         at: usize,
     },
-    /// Goes out of reach, or comes back.
+    /// The replica becomes unreachable; `Return` makes it reachable again.
     Leave {
         at: usize,
     },
@@ -59,7 +60,7 @@ pub(super) enum Event {
     Wait {
         ms: u64,
     },
-    /// The wall clock of a replica is set.
+    /// Sets the wall clock of a replica.
     SetClock {
         at: usize,
         skew_ms: i64,
@@ -69,22 +70,22 @@ pub(super) enum Event {
 struct Replica {
     storage: Arc<dyn ApplicationDataStorage>,
     table: MstTable,
-    /// Its clock against the true one.
+    /// Offset of the replica's clock from the true time.
     skew: i64,
     away: bool,
 }
 
-/// What was written to a slot: the greatest decides.
+/// A write to a slot. The greatest one wins.
 type Written = (Stamp, bool, Option<Bytes>);
 
 pub(super) struct World {
     replicas: Vec<Replica>,
     now: u64,
     under_way: Vec<(usize, usize, Bytes)>,
-    /// Everything that anybody wrote.
+    /// The writes of all replicas.
     written: BTreeMap<Vec<u8>, Written>,
     writes: u64,
-    /// Planted: a replica that is away is not asked before tombstones are forgotten.
+    /// Injected bug: tombstones are removed without waiting for unreachable replicas.
     forgetful: bool,
 }
 
@@ -158,7 +159,7 @@ impl World {
         let now = self.now(at);
         let table = &mut self.replicas[at].table;
         let written = table.write(vec![command.clone()], now, RID_WINDOW_MS, Durability::Now).unwrap();
-        // Whatever clock stamped what was here before: who writes sees its own write.
+        // A writer sees its own write, regardless of which clock stamped the previous value.
         match command.operation {
             Operation::Put { key, value, .. } => {
                 assert_eq!(table.view().get(&key).unwrap().map(|record| record.value), Some(value));
@@ -186,7 +187,7 @@ impl World {
         self.spread(at, written.entries);
     }
 
-    /// Notes what was written, and sends it.
+    /// Records the written entries and sends them to the other replicas.
     fn spread(&mut self, at: usize, entries: Vec<Entry>) {
         for entry in &entries {
             let fresh = (entry.stamp(), entry.value().is_none(), entry.value().map(|v| v.payload.clone()));
@@ -216,7 +217,7 @@ impl World {
         }
     }
 
-    /// Says whether it was complete, and the replicas the same from the start.
+    /// Returns whether the exchange completed and the replicas were equal from the start.
     fn exchange(&mut self, leader: usize, other: usize, until: usize, kept: u8) -> bool {
         if leader == other || self.replicas[leader].away || self.replicas[other].away {
             return false;
@@ -235,7 +236,7 @@ impl World {
             let (response, _) =
                 answer(&mut self.replicas[other].table, Self::id(leader), &request, now).unwrap();
             if step + 1 == until {
-                break; // the answer is lost
+                break; // the response is lost
             }
             let now = self.now(leader);
             exchange.answered(&mut self.replicas[leader].table, &response, now).unwrap();
@@ -252,7 +253,7 @@ impl World {
         self.replicas[at].table.collect_tombstones(&others, now).unwrap();
     }
 
-    /// What each key must have in the end.
+    /// Returns the expected final value of each key.
     fn truth(&self) -> BTreeMap<String, Bytes> {
         let mut truth = BTreeMap::new();
         for (slot, (stamp, _, value)) in &self.written {
@@ -298,7 +299,7 @@ impl World {
         equal
     }
 
-    /// Everybody is there again, and nothing is lost: says what is wrong then.
+    /// Reconnects all replicas, lets them converge without message loss, and reports any discrepancy.
     pub(super) fn settle(mut self) -> Result<(), String> {
         self.replicas.iter_mut().for_each(|replica| replica.away = false);
         self.pass(5000);
@@ -320,7 +321,8 @@ impl World {
             return Err("the replicas still differ".to_owned());
         }
         truth(&self, "after the exchanges")?;
-        // What a clock that was an hour ahead has stamped is forgotten when all clocks are behind it.
+        // A tombstone stamped by a clock that was an hour ahead is removed once all clocks have passed its
+        // timestamp.
         self.pass(3 * 3_600_000);
         let tombstones = |world: &Self| -> Vec<u64> {
             world.replicas.iter().map(|replica| replica.table.tombstones()).collect()

@@ -1,4 +1,4 @@
-//! The attachment against zenoh-ext's own serialization.
+//! Compares the attachment format with zenoh-ext's own serialization.
 
 use bytes::Bytes;
 use odgm_shard::protocol::Attachment;
@@ -8,7 +8,7 @@ type Tuple = (u8, u64, u64, u64, u64, Vec<u8>, Vec<u8>);
 
 proptest! {
     #[test]
-    fn the_attachment_is_zenoh_exts_serialization_of_the_tuple(
+    fn attachment_matches_zenoh_ext_serialization_of_the_tuple(
         numbers in any::<[u64; 4]>(),
         incarnation in any::<[u8; 16]>(),
         user in prop::collection::vec(any::<u8>(), 0..400),
@@ -25,7 +25,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_attachment_and_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn decoding_garbage_as_an_attachment_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
         let bytes = Bytes::from(bytes);
         if let Some(attachment) = Attachment::decode(&bytes) {
             prop_assert_eq!(Attachment::decode(&attachment.encode()), Some(attachment));
@@ -34,7 +34,7 @@ proptest! {
 }
 
 #[test]
-fn a_cut_or_extended_attachment_is_refused() {
+fn truncated_or_extended_attachment_is_rejected() {
     let whole = Attachment { user: "tag".into(), ..Attachment::default() }.encode();
     for length in 0..whole.len() {
         assert_eq!(Attachment::decode(&whole.slice(..length)), None, "{length}");

@@ -32,7 +32,7 @@ fn a_put_carries_payload_encoding_attachment_and_one_condition() {
 }
 
 #[test]
-fn the_other_commands_are_read() {
+fn delete_and_increment_commands_are_parsed() {
     let alice = || key("alice", None);
     assert_eq!(
         operation("op=delete", Body::default()),
@@ -59,7 +59,7 @@ fn a_rid_has_1_to_64_bytes_and_is_percent_decoded() {
 }
 
 #[test]
-fn wrong_commands_are_refused() {
+fn invalid_commands_are_rejected() {
     for parameters in [
         "",
         "op=",
@@ -92,7 +92,7 @@ fn wrong_commands_are_refused() {
 }
 
 #[test]
-fn an_op_must_fit_its_key() {
+fn op_must_match_its_key() {
     assert_eq!(code(command("users/3", "op=put", text("x"))), Code::InvalidKey);
     assert_eq!(code(command("users/3/alice", "op=txn", text("{}"))), Code::InvalidKey);
     assert_eq!(code(command("users/*", "op=txn", text("{}"))), Code::InvalidKey);
@@ -101,7 +101,7 @@ fn an_op_must_fit_its_key() {
 }
 
 #[test]
-fn a_ttl_is_a_duration_or_for_touch_none() {
+fn ttl_is_a_duration_and_touch_also_accepts_none() {
     let ttl_of = |parameters: &str, body| match command("users/3/alice", parameters, body) {
         Ok(Some(request)) => match request.command.operation {
             Operation::Put { ttl_ms, .. } | Operation::Touch { ttl_ms, .. } => ttl_ms,
@@ -120,7 +120,7 @@ fn a_ttl_is_a_duration_or_for_touch_none() {
 }
 
 #[test]
-fn a_value_over_the_limit_is_too_large_and_the_limit_is_told() {
+fn oversized_value_is_rejected_and_the_limit_is_reported() {
     operation("op=put", text("sixteen bytes ok"));
     let refusal = command("users/3/alice", "op=put", text("seventeen bytes !")).unwrap_err();
     assert_eq!(refusal.code, Code::TooLarge);
@@ -132,7 +132,7 @@ fn a_value_over_the_limit_is_too_large_and_the_limit_is_told() {
 }
 
 #[test]
-fn an_encoding_that_no_reader_can_be_sent_is_too_large_and_the_limit_is_told() {
+fn encoding_too_long_to_send_to_readers_is_rejected_and_the_limit_is_reported() {
     let encoded = |schema| Body { encoding: format!("text/plain;{}", "s".repeat(schema)), ..text("x") };
     operation("op=put", encoded(255));
     let refusal = command("users/3/alice", "op=put", encoded(256)).unwrap_err();
@@ -169,7 +169,7 @@ fn plain_puts_and_deletes_become_commands_of_the_owner() {
 }
 
 #[test]
-fn what_a_client_encodes_is_what_the_server_reads() {
+fn server_decodes_what_the_client_encodes() {
     let put = |condition| Operation::Put {
         key: key("alice", None),
         value: Value { payload: "v".into(), encoding: "a/b;c".into(), attachment: Some("t".into()) },

@@ -1,4 +1,4 @@
-//! Whatever comes in, parsing it gives an answer and never a panic.
+//! Parsing arbitrary input returns a result and never panics.
 
 use bytes::Bytes;
 use odgm_shard::protocol::{Body, Keys, Plane, cursor, parameters, reply, request};
@@ -81,7 +81,7 @@ proptest! {
     }
 
     #[test]
-    fn percent_encoding_goes_both_ways(text in ".{0,40}") {
+    fn percent_encoding_round_trips(text in ".{0,40}") {
         let encoded = parameters::percent_encode(&text);
         prop_assert!(encoded.is_ascii() && !encoded.contains([';', '=', '&', '?']));
         prop_assert_eq!(parameters::percent_decode(&encoded), Some(text));

@@ -19,7 +19,7 @@ fn holds(path: &str, object: &str, entry: Option<&str>) -> bool {
 }
 
 #[test]
-fn keys_of_each_plane_are_built_as_the_contract_says() {
+fn keys_of_each_plane_follow_the_contract() {
     let (keys, users) = (keys(), shard(3).collection);
     let (alice, partition) = (key("alice", Some("name")), Partition(3));
     let built = |plane| keys.object(plane, &users, partition, &alice).to_string();
@@ -54,7 +54,7 @@ fn a_root_may_have_chunks_but_no_wildcards() {
 }
 
 #[test]
-fn the_owner_answers_a_partition_wildcard_and_the_others_stay_silent() {
+fn only_the_owner_replies_to_a_partition_wildcard() {
     let concrete = Some(DataQuery::Concrete(key("alice", None)));
     assert_eq!(data("users/*/alice", 3).unwrap(), concrete);
     assert_eq!(data("users/$*3/alice", 3).unwrap(), concrete);
@@ -67,7 +67,7 @@ fn the_owner_answers_a_partition_wildcard_and_the_others_stay_silent() {
 }
 
 #[test]
-fn a_wrong_concrete_partition_is_told_the_right_one() {
+fn wrong_partition_error_reports_the_correct_partition() {
     let refusal = data("users/0/alice", 0).unwrap_err();
     assert_eq!(refusal.code, Code::WrongPartition);
     assert_eq!(refusal.facts["partition"], 3);
@@ -108,7 +108,7 @@ fn a_key_that_no_object_can_have_is_invalid() {
 }
 
 #[test]
-fn a_key_that_no_object_can_have_is_refused_by_one_partition_alone() {
+fn invalid_key_is_rejected_by_exactly_one_partition() {
     let long = "x".repeat(256);
     for path in [&long, "a\u{7}", "alice/\u{7}", "alice/a/b"] {
         let asked = (0..4).map(|partition| data(&format!("users/*/{path}"), partition));
@@ -119,7 +119,7 @@ fn a_key_that_no_object_can_have_is_refused_by_one_partition_alone() {
 }
 
 #[test]
-fn a_write_takes_no_wildcard_but_the_partitions_star() {
+fn write_rejects_wildcards_except_a_star_for_the_partition() {
     let target = |path: &str| keys().command_target(Plane::Command, &format!("odgm/@cmd/{path}"), &shard(3));
     let alice = CommandTarget::Key(key("alice", None));
     assert_eq!(target("users/3/alice").unwrap(), Some(alice.clone()));
@@ -145,7 +145,7 @@ fn a_write_takes_no_wildcard_but_the_partitions_star() {
 }
 
 #[test]
-fn a_partitions_clock_is_its_own_and_not_zero() {
+fn partition_clock_id_is_unique_and_nonzero() {
     let clocks: Vec<_> = (0..4).map(|partition| partition_clock([7; 16], Partition(partition))).collect();
     assert!(clocks.iter().all(|clock| *clock != [0; 16]));
     assert_ne!(clocks[0], clocks[1]);
@@ -157,7 +157,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1024))]
 
     #[test]
-    fn a_query_holds_the_keys_that_zenoh_intersects(
+    fn query_matches_the_same_keys_as_zenoh_intersection(
         chunks in prop::collection::vec(
             prop::sample::select(vec!["odgm", "users", "3", "alice", "e", "*", "**", "$*e", "a$*", "@cmd"]), 1..7,
         ),

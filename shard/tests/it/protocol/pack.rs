@@ -1,4 +1,4 @@
-//! Packs against zenoh-ext's own serialization, and against bytes that are none.
+//! Compares packs with zenoh-ext's own serialization, and tests malformed input.
 
 use bytes::Bytes;
 use odgm_shard::object::Value;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::{key, keys, shard};
 
-/// As a binding reads it.
+/// A row as a language binding decodes it.
 type Row = (String, u64, u64, u64, u64, u64, bool, String, Vec<u8>, Vec<u8>);
 
 fn change(path: (&str, Option<&str>), kind: ChangeKind) -> Change {
@@ -56,7 +56,7 @@ fn row(change: &Change) -> Row {
 
 proptest! {
     #[test]
-    fn a_pack_is_zenoh_exts_serialization_of_its_rows(changes in prop::collection::vec(any_change(), 0..40)) {
+    fn pack_matches_zenoh_ext_serialization_of_its_rows(changes in prop::collection::vec(any_change(), 0..40)) {
         let payload = pack::encode(&changes);
         let rows: Vec<Row> = changes.iter().map(row).collect();
         let theirs = zenoh_ext::z_serialize(&(1_u8, rows));
@@ -66,7 +66,7 @@ proptest! {
     }
 
     #[test]
-    fn garbage_is_no_pack_and_no_panic(
+    fn decoding_garbage_as_a_pack_does_not_panic(
         changes in prop::collection::vec(any_change(), 1..4),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         bytes in prop::collection::vec(any::<u8>(), 0..80),
@@ -85,7 +85,7 @@ proptest! {
 }
 
 #[test]
-fn a_pack_has_these_bytes() {
+fn pack_encodes_to_the_expected_bytes() {
     let payload = pack::encode(&[put(), change(("bob", None), ChangeKind::Delete)]);
     let numbers = "05000000000000000200000000000000030000000000000004000000000000000600000000000000";
     let put = ["07616c6963652f65", numbers, "00", "03612f62", "0176", "03746167"].concat();
@@ -95,7 +95,7 @@ fn a_pack_has_these_bytes() {
 }
 
 #[test]
-fn a_cut_or_extended_pack_and_one_that_counts_more_than_it_has_are_refused() {
+fn pack_that_is_truncated_extended_or_overstates_its_count_is_rejected() {
     let whole = pack::encode(&[put(), put()]);
     for length in 0..whole.len() {
         assert_eq!(pack::decode(&whole.slice(..length)), None, "{length}");
@@ -107,14 +107,14 @@ fn a_cut_or_extended_pack_and_one_that_counts_more_than_it_has_are_refused() {
 }
 
 #[test]
-fn values_share_the_packs_memory() {
+fn decoded_values_share_memory_with_the_pack() {
     let payload = pack::encode(&[put()]);
     let ChangeKind::Put(value) = pack::decode(&payload).unwrap().remove(0).kind else { panic!() };
     assert!(payload.as_ptr_range().contains(&value.payload.as_ptr()));
 }
 
 #[test]
-fn a_pack_stands_where_its_last_change_does() {
+fn pack_has_the_key_timestamp_and_revision_of_its_last_change() {
     let encoder = ReplyEncoder::new(keys(), shard(3), [0xab; 16]);
     let mut last = change(("alice", None), ChangeKind::Delete);
     (last.revision, last.time) = (9, 10);

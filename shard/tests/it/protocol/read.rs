@@ -18,7 +18,7 @@ fn read(path: &str, parameters: &str) -> Result<ReadRequest, Refusal> {
 }
 
 #[test]
-fn every_parameter_is_read_and_written_back_the_same() {
+fn every_parameter_round_trips() {
     let after = Some(key("ü %;=", Some("e+f")));
     let all = ReadParameters {
         consistency: Some(Consistency::Local),
@@ -42,7 +42,7 @@ fn every_parameter_is_read_and_written_back_the_same() {
 }
 
 #[test]
-fn unknown_doubled_and_wrong_parameters_are_refused_with_what_is_allowed() {
+fn unknown_duplicate_and_invalid_parameters_are_rejected_with_the_allowed_values() {
     for (parameters, word) in [
         ("colour=red", "expected one of cons"),
         ("op=put", "unknown parameter \"op\" for a read"),
@@ -83,7 +83,7 @@ fn values_are_percent_encoded() {
 }
 
 #[test]
-fn an_index_is_asked_for_a_value_or_a_range_of_them() {
+fn index_query_accepts_a_value_or_a_range() {
     let find = |parameters: &str| read("3/*", parameters).unwrap().parameters.find.unwrap();
     let eq = find("index=age;eq=7").query;
     assert_eq!(
@@ -114,7 +114,7 @@ fn an_index_is_asked_for_a_value_or_a_range_of_them() {
 }
 
 #[test]
-fn a_replay_needs_a_concrete_partition_to_begin_at_a_revision() {
+fn replay_from_a_revision_requires_a_concrete_partition() {
     let replay = |key: &str, parameters| request::replay(&keys(), &shard(3), key, parameters);
     let asked = replay("odgm/@ev/users/3/**", "from=7;limit=5;pack=1;end=1").unwrap().unwrap();
     assert_eq!((asked.from, asked.limit, asked.packed, asked.end), (Some(7), Some(5), true, true));
@@ -142,7 +142,7 @@ fn cursor_and_incarnation_need_a_concrete_partition() {
 }
 
 #[test]
-fn a_near_read_is_local_and_of_one_partition() {
+fn near_read_is_local_and_targets_one_partition() {
     let near = |path: &str, parameters| {
         request::read(&keys(), Plane::Near, &shard(3), &format!("odgm/@near/users/{path}"), parameters)
     };
@@ -152,7 +152,7 @@ fn a_near_read_is_local_and_of_one_partition() {
 }
 
 #[test]
-fn a_cursor_is_safe_in_a_parameter_and_refuses_any_change() {
+fn cursor_is_safe_in_a_parameter_and_is_rejected_if_modified() {
     for key in [key("a", None), key("a", Some("b")), key("日本 %&;", Some("=+"))] {
         let cursor = cursor::encode(&key);
         assert!(cursor.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_'));

@@ -21,7 +21,7 @@ fn record() -> Record {
 }
 
 #[test]
-fn a_reply_to_a_read_is_the_stored_value_on_the_concrete_key_of_its_plane() {
+fn read_reply_has_the_stored_value_and_the_concrete_key_of_its_plane() {
     for (plane, expected) in
         [(Plane::Data, "odgm/users/3/alice/e"), (Plane::Near, "odgm/@near/users/3/alice/e")]
     {
@@ -58,7 +58,7 @@ fn an_event_is_a_put_or_a_delete_with_its_own_revision() {
 }
 
 #[test]
-fn a_commands_reply_carries_its_numbers_and_an_increments_value() {
+fn command_reply_carries_revisions_version_and_increment_result() {
     let done = Done {
         revision: 3,
         created_revision: 1,
@@ -75,7 +75,7 @@ fn a_commands_reply_carries_its_numbers_and_an_increments_value() {
 }
 
 #[test]
-fn a_transactions_reply_is_json_on_the_partitions_key() {
+fn transaction_reply_is_json_on_the_partition_key() {
     let step = Done {
         revision: 3,
         created_revision: 1,
@@ -97,7 +97,7 @@ fn a_transactions_reply_is_json_on_the_partitions_key() {
 }
 
 #[test]
-fn an_end_record_has_the_contracts_fields() {
+fn end_record_has_the_fields_of_the_contract() {
     let json = |reply: &ErrorReply| serde_json::from_slice::<serde_json::Value>(&reply.payload).unwrap();
     let last = key("alice", None);
     let page = encoder().end(17, 5, Some(cursor::encode(&last)));
@@ -116,7 +116,7 @@ fn an_end_record_has_the_contracts_fields() {
 }
 
 #[test]
-fn refusals_say_what_happened_and_whether_to_repeat() {
+fn refusals_report_their_effect_and_whether_to_retry() {
     let applied = |code: Code| (code.applied(), code.retry());
     for code in Code::ALL {
         let expected = match code.name() {
@@ -143,7 +143,7 @@ fn refusals_say_what_happened_and_whether_to_repeat() {
 }
 
 #[test]
-fn state_refusals_and_errors_have_their_codes() {
+fn state_refusals_and_errors_map_to_their_codes() {
     for (refused, expected) in [
         (Refused::NotFound { entries: 2 }, Code::NotFound),
         (Refused::Exists { revision: 1 }, Code::Exists),
@@ -170,7 +170,7 @@ fn state_refusals_and_errors_have_their_codes() {
 }
 
 #[test]
-fn another_servers_error_is_told_apart() {
+fn error_from_another_server_is_recognized_as_foreign() {
     for payload in ["Timeout", "{}", r#"{"code":"MINE","applied":"no","retry":false}"#, ""] {
         let error = ErrorReply { payload: payload.into(), encoding: String::new() };
         assert_eq!(reply::decode(Err(error.clone())), Answer::Foreign(error));

@@ -16,14 +16,14 @@ fn txn(json: &str) -> Result<Branches, Refusal> {
     }
 }
 
-// Of partition 3 of 4 are: alice, and the ids that `mine` finds.
+// Partition 3 of 4 contains alice and the ids that `mine` returns.
 fn mine(count: usize) -> Vec<String> {
     let ids = (0..).map(|n| format!("o{n}"));
     ids.filter(|id| crc32fast::hash(id.as_bytes()) % 4 == 3).take(count).collect()
 }
 
 #[test]
-fn the_contracts_example_is_read() {
+fn example_from_the_contract_is_parsed() {
     let ids = mine(4);
     let (a, b, c, n) = (&ids[0], &ids[1], &ids[2], &ids[3]);
     let json = format!(
@@ -77,7 +77,7 @@ fn a_file_is_read_as_people_save_it() {
 }
 
 #[test]
-fn wrong_json_is_an_invalid_parameter() {
+fn invalid_json_is_rejected_as_an_invalid_parameter() {
     for json in [
         "",
         "no",
@@ -114,7 +114,7 @@ fn wrong_json_is_an_invalid_parameter() {
 }
 
 #[test]
-fn a_key_touched_twice_in_a_branch_is_refused() {
+fn key_modified_twice_in_a_branch_is_rejected() {
     let put = r#"{"put":{"object":"alice","value":"x"}}"#;
     let entry = r#"{"put":{"object":"alice","entry":"e","value":"x"}}"#;
     let delete = r#"{"delete":{"object":"alice"}}"#;
@@ -139,7 +139,7 @@ fn a_key_touched_twice_in_a_branch_is_refused() {
 }
 
 #[test]
-fn objects_must_be_names_of_this_partition_and_values_within_the_limit() {
+fn objects_must_be_valid_names_in_this_partition_and_values_within_the_limit() {
     let refusal = txn(r#"{"if":[{"object":"bob","absent":true}]}"#).unwrap_err();
     assert_eq!((refusal.code, &refusal.facts["partition"]), (Code::WrongPartition, &0.into()));
     assert_eq!(refusal.facts["object"], "bob");
@@ -153,7 +153,7 @@ fn objects_must_be_names_of_this_partition_and_values_within_the_limit() {
 }
 
 #[test]
-fn a_transaction_is_no_larger_than_what_one_message_brings_to_the_other_replicas() {
+fn transaction_must_fit_in_one_replication_message() {
     let txn = |values: usize| {
         let puts: Vec<_> = mine(values)
             .iter()

@@ -1,4 +1,4 @@
-//! Snapshots on request, and the log behind them.
+//! On-demand snapshots and the log purge that follows them.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ async fn the_status_shows_a_snapshot_as_soon_as_it_is_taken() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_is_purged_behind_a_snapshot_that_ends_after_its_timeout() {
+async fn log_is_purged_after_a_snapshot_that_completes_after_its_timeout() {
     let hasty = RaftShardOptions { deadline: Duration::from_nanos(1), keep_entries: 0, ..options() };
     let grid = Grid::bootstrap(Layers::Disk, 1, hasty).await;
     fill(&grid, 1, 200).await;

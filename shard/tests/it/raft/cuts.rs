@@ -1,5 +1,5 @@
-//! A connected majority has a leader: after a node that leads hibernating groups has lost its links one after the other, and
-//! while answers are slow. Runs in virtual time.
+//! A connected majority has a leader, both after the leader of hibernating groups loses its links one by one
+//! and while responses are slow. Runs in virtual time.
 //!
 //! `ODGM_CUT_SEEDS` sets the number of schedules.
 
@@ -26,10 +26,10 @@ use tokio::time::{Instant, sleep};
 
 use super::grid::{Shard, name, put, status};
 
-/// Several, because the pulses of one group reach the nodes of all.
+/// Several groups, because the pulses of one group reach the nodes of all groups.
 const GROUPS: u64 = 3;
 const NODES: [u64; 3] = [1, 2, 3];
-/// The longest time without a leader: a few election timeouts.
+/// Maximum time without a leader: a few election timeouts.
 const LIMIT: Duration = Duration::from_secs(8);
 
 /// The replicas of a group, by node.
@@ -109,7 +109,7 @@ async fn await_write(group: &Group, among: &[u64], seed: u64) -> Duration {
     }
 }
 
-/// Returns the longest time that a group needed after the second cut.
+/// Returns the longest time that a group took to acknowledge a write after the second link was cut.
 async fn lose_both_links(seed: u64) -> Duration {
     let (cluster, mut random) = (Cluster::start(seed).await, StdRng::seed_from_u64(seed));
     for group in &cluster.groups {
@@ -122,11 +122,11 @@ async fn lose_both_links(seed: u64) -> Duration {
     let mut others: Vec<u64> = NODES.into_iter().filter(|node| *node != isolated).collect();
     others.rotate_left(random.random_range(0..2));
     for other in &others {
-        // Short pauses hit the first election, long ones the next hibernation.
+        // Short pauses coincide with the first election, long ones with the next hibernation.
         let longest = if random.random() { 3_000 } else { 14_000 };
         for _ in 0..2 {
             sleep(Duration::from_millis(random.random_range(0..longest / 2))).await;
-            // A write leaves the replica behind that was cut off first.
+            // A write makes the replica that was disconnected first fall behind.
             let group = &cluster.groups[random.random_range(0..cluster.groups.len())];
             if let Some(leader) = leader(group, &NODES).filter(|_| random.random_ratio(1, 3)).cloned() {
                 tokio::spawn(async move { leader.write(put("bob", "1")).await });
@@ -146,7 +146,7 @@ async fn lose_both_links(seed: u64) -> Duration {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_majority_elects_a_leader_after_a_hibernating_one_lost_its_links_one_by_one() {
+async fn majority_elects_a_leader_after_a_hibernating_leader_loses_its_links_one_by_one() {
     let seeds = std::env::var("ODGM_CUT_SEEDS").map_or(5, |seeds| seeds.parse().unwrap());
     let mut longest = Duration::ZERO;
     for seed in 0..seeds {
@@ -156,7 +156,7 @@ async fn the_majority_elects_a_leader_after_a_hibernating_one_lost_its_links_one
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_stays_and_reads_while_answers_take_longer_than_the_heartbeat_interval() {
+async fn leader_keeps_serving_reads_while_responses_take_longer_than_the_heartbeat_interval() {
     let cluster = Cluster::start(0).await;
     let group = &cluster.groups[0];
     await_write(group, &NODES, 0).await;

@@ -1,4 +1,4 @@
-//! The real disk, whose syncs can be held up.
+//! A wrapper around the real disk whose syncs can be blocked.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -17,14 +17,15 @@ struct Gate {
 }
 
 impl HeldDisk {
-    /// What is synced from now on waits until this is dropped.
+    /// Blocks all subsequent syncs until the returned guard is dropped.
     pub(crate) fn hold(&self) -> Held {
         *self.0.held.lock().unwrap() = true;
         Held(self.0.clone())
     }
 }
 
-/// Holds a disk up, also in a test that fails: what waits for the disk would keep the replica from closing.
+/// Guard that blocks a disk. It also releases the disk when a test fails, because a blocked sync would
+/// prevent the replica from closing.
 pub(crate) struct Held(Arc<Gate>);
 
 impl Drop for Held {

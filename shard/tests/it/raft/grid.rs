@@ -1,4 +1,4 @@
-//! Nodes on the simulated network, in real time, and the replicas of one group on them.
+//! Nodes on the simulated network, running in real time, with the replicas of one group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -33,16 +33,16 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 pub(crate) type Shard = RaftShard<TokioRuntime>;
 
-/// Where a replica keeps its things.
+/// Storage backend of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Layers {
-    /// Log and data in memory, kept over a restart of the replica.
+    /// Log and data in memory, preserved across a restart of the replica.
     Memory,
     /// The append-only log and Fjall.
     Disk,
 }
 
-/// What outlives a crash of a replica.
+/// State that survives a crash of a replica.
 struct Stores {
     dir: TempDir,
     log: Option<Arc<dyn AppendOnlyLogStorage>>,
@@ -55,7 +55,7 @@ pub(crate) struct Node {
     pub(crate) shard: Arc<Shard>,
     stores: Stores,
     pub(crate) changes: Arc<Mutex<Vec<u64>>>,
-    /// Under its log.
+    /// The disk that stores the replica's log.
     pub(crate) disk: Arc<HeldDisk>,
 }
 
@@ -89,7 +89,7 @@ impl Grid {
         Grid { network, timer, layers, options, nodes: BTreeMap::new(), epochs: AtomicU64::new(1) }
     }
 
-    /// Replicas 1..=count, on nodes of the same numbers, bootstrapped and served by one of them.
+    /// Bootstraps replicas 1..=count on nodes with the same numbers and waits until one serves.
     pub(crate) async fn bootstrap(layers: Layers, count: u64, options: RaftShardOptions) -> Self {
         let mut grid = Grid::new(layers, options);
         for id in 1..=count {
@@ -156,7 +156,7 @@ impl Grid {
         self.nodes.insert(node, Node { links, router, shard, stores, changes, disk });
     }
 
-    /// Ends a node for the others, and stops what ran on it.
+    /// Crashes a node, as seen by its peers, and stops its replica.
     async fn stop(&mut self, node: u64) -> Stores {
         self.network.crash(&name(node));
         let mut stopped = self.nodes.remove(&node).unwrap();
@@ -183,14 +183,14 @@ impl Grid {
         self.start_with(down.node, down.replica, down.stores).await;
     }
 
-    /// As after a stop of its machine that may have cost it what it acknowledged.
+    /// Restarts a replica as if its machine had crashed and may have lost acknowledged entries.
     pub(crate) async fn restart_incomplete(&mut self, down: Down) {
         self.options.incomplete = true;
         self.restart(down).await;
         self.options.incomplete = false;
     }
 
-    /// The node that serves, once one does.
+    /// Waits until a node serves, and returns that node.
     pub(crate) async fn leader(&self) -> u64 {
         let among = self.nodes.keys().copied().collect();
         self.leader_among(&among).await
@@ -212,7 +212,7 @@ impl Grid {
         &self.nodes[&node].shard
     }
 
-    /// Waits until all replicas have applied what the given one has.
+    /// Waits until all replicas have applied everything that the given node has applied.
     pub(crate) async fn settled(&self, node: u64) {
         let index = self.shard(node).applied().unwrap().index;
         for other in self.nodes.values() {
@@ -229,18 +229,18 @@ pub(crate) struct Down {
 }
 
 impl Down {
-    /// Loses the entries of its log behind this one, and their effects; in memory.
+    /// Discards the log entries after `index` and their effects. In-memory replicas only.
     pub(crate) fn lose_all_after(mut self, index: u64) -> Self {
         self.lose_log_after(index);
         let log = self.stores.log.as_ref().expect("a log in memory");
         let group = log.group(odgm_storage::log::GroupId(GROUP.0)).unwrap();
-        // What was noted behind the lost entries is lost with them.
+        // The commit index recorded after the lost entries is lost with them.
         group.save_committed(None).unwrap();
         self.stores.data = None;
         self
     }
 
-    /// Loses the entries of its log behind this one.
+    /// Discards the log entries after `index`.
     pub(crate) fn lose_log_after(&self, index: u64) {
         let cut = |log: &dyn AppendOnlyLogStorage| {
             let group = log.group(odgm_storage::log::GroupId(GROUP.0)).unwrap();
@@ -273,7 +273,7 @@ pub(crate) fn put(object: &str, payload: impl Into<Bytes>) -> Command {
     Command { rid: None, operation }
 }
 
-/// Writes, and follows whoever serves, until it is acknowledged.
+/// Writes an object to this replica and waits for the acknowledgement.
 pub(crate) async fn write(shard: &Shard, object: &str, payload: impl Into<Bytes>) -> Outcome {
     let payload = payload.into();
     let outcome: Result<Outcome, Error> = shard.write(put(object, payload)).await;

@@ -20,7 +20,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     tokio::time::timeout(PATIENCE, waiting).await.expect(what);
 }
 
-/// Three replicas that hibernate, and their leader, whose lease is over.
+/// Returns three hibernating replicas and their leader, whose lease has expired.
 async fn hibernating() -> (Grid, u64) {
     let eager = RaftShardOptions { hibernate_after: Duration::from_millis(500), ..options() };
     let grid = Grid::bootstrap(Layers::Memory, 3, eager).await;
@@ -31,7 +31,7 @@ async fn hibernating() -> (Grid, u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_write_that_wakes_a_group_is_taken() {
+async fn write_that_wakes_a_group_is_accepted() {
     let (grid, leader) = hibernating().await;
     write(grid.shard(leader), "alice", "1").await;
     assert_eq!(read(grid.shard(leader), "alice").unwrap(), "1");
@@ -44,13 +44,13 @@ async fn the_read_that_wakes_a_group_is_confirmed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_change_of_members_that_wakes_a_group_is_taken() {
+async fn membership_change_that_wakes_a_group_is_accepted() {
     let (grid, leader) = hibernating().await;
     grid.shard(leader).add_learner(ReplicaId(4), NodeId(4)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_wakes_without_its_quorum_refuses_the_write() {
+async fn leader_that_wakes_without_a_quorum_rejects_the_write() {
     let (grid, leader) = hibernating().await;
     grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
     let refused = grid.shard(leader).write(put("alice", "1")).await;
@@ -58,24 +58,24 @@ async fn a_leader_that_wakes_without_its_quorum_refuses_the_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_moves_though_a_hibernating_group_did_not_hear_of_it_at_first() {
+async fn leadership_transfer_succeeds_when_a_hibernating_group_misses_the_first_message() {
     let (grid, leader) = hibernating().await;
     let next = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
     grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
     let shard = grid.shard(leader).clone();
     let moving = tokio::spawn(async move { shard.transfer_leader(ReplicaId(next)).await });
-    // Longer than the message is tried, and shorter than the others bear silence.
+    // Longer than the message is retried, and shorter than the other replicas tolerate silence.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     grid.network.set_faults(Faults::default());
     moving.await.unwrap().unwrap();
-    // The status of the old leader follows a moment later.
+    // The status of the old leader is updated slightly later.
     let others = grid.nodes.keys().copied().filter(|node| *node != leader).collect();
     let serving = grid.leader_among(&others).await;
     write(grid.shard(serving), "alice", "1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader() {
+async fn replica_that_starts_while_its_group_enters_hibernation_discovers_the_leader() {
     let options = RaftShardOptions {
         heartbeat: Duration::from_millis(200),
         election_min: Duration::from_millis(800),
@@ -84,7 +84,7 @@ async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader(
         ..options()
     };
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options).await;
-    // About when the leader proposes to hibernate, half a second to a second after the last use.
+    // Around the time that the leader proposes hibernation, half a second to a second after the last use.
     for pause in (5..13).map(|n| Duration::from_millis(n * 80)) {
         let leader = grid.leader().await;
         let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
@@ -96,7 +96,7 @@ async fn a_replica_that_starts_while_its_group_falls_asleep_hears_of_its_leader(
     }
 }
 
-/// Ends a node that has all entries, and waits until the others hibernate without it.
+/// Crashes a node that has all entries, and waits until the others hibernate without it.
 async fn hibernate_without(grid: &mut Grid, leader: u64, node: u64) -> Down {
     until("the group hibernates", || grid.nodes.values().all(|node| node.shard.hibernates())).await;
     let down = grid.crash(node).await;
@@ -115,7 +115,7 @@ async fn a_replica_that_may_lack_entries_catches_up_with_a_group_that_hibernates
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_learner_that_comes_back_catches_up_with_a_group_that_hibernates() {
+async fn restarted_learner_catches_up_with_a_hibernating_group() {
     let (mut grid, leader) = hibernating().await;
     grid.start(4, 4).await;
     grid.shard(leader).add_learner(ReplicaId(4), NodeId(4)).await.unwrap();

@@ -1,4 +1,4 @@
-//! Replicas whose machines stopped before their logs had reached the disk.
+//! Replicas whose machines crashed before their logs were synced to disk.
 
 use std::time::{Duration, Instant};
 
@@ -24,10 +24,10 @@ async fn is_complete(shard: &Shard) {
     }
 }
 
-/// The leader, a follower that acknowledges a write together with it, and one that is cut off meanwhile. The follower
-/// and its leader are down afterwards, and the follower has lost that write.
+/// The leader and one follower acknowledge a write while the other follower is disconnected. Then both crash,
+/// and the follower loses that write.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_lost_what_it_acknowledged_elects_nobody_who_lacks_it_too() {
+async fn replica_that_lost_an_acknowledged_write_does_not_elect_a_candidate_without_it() {
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     write(grid.shard(leader), "before", "1").await;
@@ -62,7 +62,7 @@ async fn a_replica_that_lost_what_it_acknowledged_elects_nobody_who_lacks_it_too
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_that_all_lost_something_go_on_when_told_with_the_most_that_there_is() {
+async fn incomplete_replicas_resume_on_request_from_the_most_complete_log() {
     let mut grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
     write(grid.shard(leader), "alice", "kept").await;
@@ -92,7 +92,7 @@ async fn replicas_that_all_lost_something_go_on_when_told_with_the_most_that_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_is_alone_goes_on_with_what_it_has() {
+async fn single_incomplete_replica_resumes_with_its_existing_data() {
     let mut grid = Grid::bootstrap(Layers::Memory, 1, options()).await;
     write(grid.shard(1), "alice", "1").await;
     let down = grid.crash(1).await;

@@ -1,4 +1,4 @@
-//! Replicas whose disk is short of room.
+//! Replicas that are low on disk space.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use odgm_storage::snapshot::checkpoints;
 use super::grid::{GROUP, Grid, Layers, PATIENCE, key, read, write};
 use super::options;
 
-/// Leaves a node no room for values or snapshots; those `others` have some.
+/// Leaves a node no free space for values or snapshots. The nodes in `others` have free space.
 pub(super) fn take_room(grid: &Grid, node: u64, others: &[u64]) {
     let others_with_room = others.iter().copied().map(NodeId).collect();
     grid.nodes[&node].router.room().allow(Allowance { value_bytes: 0, snapshot_bytes: 0, others_with_room });
@@ -26,7 +26,7 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     tokio::time::timeout(PATIENCE, waiting).await.expect(what);
 }
 
-/// Three replicas, and their nodes: the leader's first.
+/// Starts three replicas and returns their nodes, leader first.
 async fn three() -> (Grid, [u64; 3]) {
     let grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
     let leader = grid.leader().await;
@@ -36,7 +36,7 @@ async fn three() -> (Grid, [u64; 3]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_without_room_takes_deletes_and_leaves_out_values_until_it_has_some() {
+async fn follower_out_of_space_accepts_deletes_and_defers_values_until_space_is_free() {
     let (grid, [leader, other, short]) = three().await;
     take_room(&grid, short, &[leader, other]);
     let operation = Operation::Delete { key: key("old"), if_revision: None };
@@ -55,7 +55,7 @@ async fn a_follower_without_room_takes_deletes_and_leaves_out_values_until_it_ha
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_without_room_take_the_values_that_their_group_needs_them_for() {
+async fn followers_out_of_space_accept_values_when_needed_for_a_quorum() {
     let (grid, [leader, first, second]) = three().await;
     take_room(&grid, first, &[leader]);
     take_room(&grid, second, &[leader]);
@@ -64,7 +64,7 @@ async fn followers_without_room_take_the_values_that_their_group_needs_them_for(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_room_for_a_snapshot_alone_gets_one() {
+async fn follower_with_space_only_for_a_snapshot_receives_one() {
     let (grid, [leader, other, short]) = three().await;
     let room = grid.nodes[&short].router.room();
     let others_with_room = [leader, other].map(NodeId).into();
@@ -80,7 +80,7 @@ async fn a_follower_with_room_for_a_snapshot_alone_gets_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_file_of_the_newest_snapshot_is_given_back_too() {
+async fn newest_snapshot_file_is_also_reclaimed() {
     let grid = Grid::bootstrap(Layers::Disk, 1, options()).await;
     let shard = grid.shard(1);
     write(shard, "alice", "1").await;
@@ -93,7 +93,7 @@ async fn the_file_of_the_newest_snapshot_is_given_back_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_checkpoint_of_tables_that_were_merged_is_taken_again_though_nothing_was_applied() {
+async fn checkpoint_is_retaken_after_compaction_even_if_nothing_was_applied() {
     let grid = Grid::bootstrap(Layers::Disk, 1, options()).await;
     let (node, shard) = (&grid.nodes[&1], grid.shard(1));
     for value in ["1", "2"] {
@@ -106,7 +106,7 @@ async fn a_checkpoint_of_tables_that_were_merged_is_taken_again_though_nothing_w
     node.data().storage().compact().unwrap();
     until("the old checkpoint is gone", async || {
         shard.give_back().await.unwrap();
-        // Listing them would remove the one that is being written.
+        // Listing the checkpoints would remove the one that is being written.
         !old.exists()
     })
     .await;

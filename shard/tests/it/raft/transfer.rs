@@ -1,4 +1,4 @@
-//! Transfers of leadership whose target cannot take over.
+//! Leadership transfers whose target cannot take over.
 
 use odgm_shard::Error;
 use odgm_shard::object::ReplicaId;
@@ -8,7 +8,7 @@ use super::grid::{Grid, Layers, PATIENCE, name, read, status, write};
 use super::options;
 use super::room::take_room;
 
-/// Three replicas with the same entries: the leader, then the followers.
+/// Starts three replicas with the same entries and returns their nodes, leader first.
 async fn three(layers: Layers) -> (Grid, [u64; 3]) {
     let grid = Grid::bootstrap(layers, 3, options()).await;
     let leader = grid.leader().await;
@@ -37,14 +37,14 @@ async fn leadership_goes_to_the_live_candidate_and_never_to_a_dead_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_stays_when_the_target_has_just_fallen_silent() {
+async fn leader_is_unchanged_when_the_target_has_just_stopped_responding() {
     let (grid, [leader, silent, _]) = three(Layers::Memory).await;
     grid.network.block(&name(leader), &name(silent));
     assert_refused_and_undisturbed(&grid, leader, silent).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leadership_stays_when_the_target_answers_but_does_not_catch_up() {
+async fn leader_is_unchanged_when_the_target_responds_but_does_not_catch_up() {
     let (grid, [leader, behind, other]) = three(Layers::Memory).await;
     take_room(&grid, behind, &[leader, other]);
     write(grid.shard(leader), "alice", "2").await;
@@ -52,14 +52,14 @@ async fn leadership_stays_when_the_target_answers_but_does_not_catch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_target_stalls_in_the_middle_serves_again_in_a_higher_term() {
+async fn leader_serves_again_in_a_higher_term_when_the_target_stalls_during_transfer() {
     let (grid, [leader, target, behind]) = three(Layers::Disk).await;
     let shard = grid.shard(leader);
-    // So the third replica cannot end the transfer by winning an election.
+    // Prevents the third replica from ending the transfer by winning an election.
     take_room(&grid, behind, &[leader, target]);
     write(shard, "alice", "2").await;
     let term = status(shard).term;
-    // The target answers, but cannot store its own vote.
+    // The target responds, but cannot persist its own vote.
     let stalled = grid.nodes[&target].disk.hold();
     let failed = shard.transfer_leader(ReplicaId(target)).await;
     assert!(matches!(failed, Err(Error::Unavailable(_))), "{failed:?}");
@@ -69,7 +69,7 @@ async fn a_leader_whose_target_stalls_in_the_middle_serves_again_in_a_higher_ter
     let serves = statuses.wait_for(|status| status.applied.is_some_and(|applied| applied.term > term));
     tokio::time::timeout(PATIENCE, serves).await.expect("it serves again").unwrap();
     write(shard, "alice", "3").await;
-    // The campaign of the target comes late, and changes nothing.
+    // The target's campaign arrives late and has no effect.
     drop(stalled);
     grid.settled(leader).await;
     shard.read_barrier().await.unwrap();

@@ -1,4 +1,4 @@
-//! Changes of voters that are interrupted between their two steps.
+//! Voter changes that are interrupted between their two steps.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::grid::{Grid, Layers, PATIENCE, name, status, write};
 use super::options;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_move_of_the_only_voter_can_be_taken_back() {
+async fn interrupted_move_of_the_only_voter_can_be_reverted() {
     let mut grid = Grid::bootstrap(Layers::Memory, 1, options()).await;
     grid.leader().await;
     grid.start(2, 2).await;
@@ -18,7 +18,7 @@ async fn an_interrupted_move_of_the_only_voter_can_be_taken_back() {
     shard.add_learner(ReplicaId(2), NodeId(2)).await.unwrap();
     grid.settled(1).await;
 
-    // The caller goes away after the first step, which cannot commit meanwhile.
+    // The caller is cancelled after the first step, which cannot commit while the link is blocked.
     grid.network.block(&name(2), &name(1));
     let mut known = shard.status();
     tokio::select! {

@@ -1,4 +1,4 @@
-//! zenoh-ext's stock advanced subscriber: history, then what comes, in order.
+//! zenoh-ext's stock advanced subscriber: history followed by live events, in order.
 
 use std::collections::HashMap;
 
@@ -24,12 +24,12 @@ fn fill(grid: &Grid, keys: &[&str]) {
     for key in keys {
         grid.replicas[0].state.apply(put(key, b"x"));
     }
-    // As after a change of server: nothing of it is published live.
+    // As after a change of the serving replica, none of these changes is published live.
     grid.replicas[0].state.apply(upkeep(Upkeep::Published(keys.len() as u64)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_gets_the_history_and_then_live_events_once_and_in_order() {
+async fn subscriber_receives_history_then_live_events_once_and_in_order() {
     let grid = Grid::serving(1).await;
     fill(&grid, &["alice", "bob", "alice/name", "alice"]);
     grid.one("odgm/@cmd/users/0/bob?op=delete").await;
@@ -44,7 +44,7 @@ async fn it_gets_the_history_and_then_live_events_once_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn it_is_given_the_keys_and_the_newest_that_it_asks_for() {
+async fn subscriber_receives_only_the_requested_keys_and_newest_samples() {
     let grid = Grid::serving(1).await;
     fill(&grid, &["alice", "bob", "alice/name", "alice", "bob", "alice"]);
     for (key, history, expected) in [
@@ -66,7 +66,7 @@ async fn it_is_given_the_keys_and_the_newest_that_it_asks_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_partition_is_a_source_of_its_own() {
+async fn each_partition_is_a_separate_source() {
     let grid = Grid::serving(4).await;
     for number in 0..40 {
         grid.command(&format!("odgm/@cmd/users/*/o{number}?op=put"), "x").await;

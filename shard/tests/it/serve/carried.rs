@@ -1,4 +1,4 @@
-//! Whatever is admitted can be written by zenoh, and comes back as it was.
+//! Every accepted value can be serialized by zenoh and is returned unchanged.
 
 use odgm_shard::object::{ObjectId, ObjectKey, Value};
 use odgm_shard::state::{Command, Condition, Operation};
@@ -24,10 +24,10 @@ fn encoding() -> impl Strategy<Value = String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_transaction_was_told_is_stored_is_what_readers_and_subscribers_get() {
+async fn readers_and_subscribers_receive_exactly_what_a_transaction_stored() {
     let grid = Grid::serving(1).await;
     let events = grid.client.declare_subscriber("odgm/@ev/users/**").await.unwrap();
-    // A round trip behind the subscription: the node knows it.
+    // A round trip after subscribing ensures that the node knows the subscription.
     grid.get("odgm/users/0/*").await;
     let mut runner = TestRunner::deterministic();
     let case = (encoding(), "[a-zü!]{1,8}", prop::option::of("[a-z]{1,8}"), "[a-zü]{0,20}");
@@ -55,9 +55,9 @@ async fn what_a_transaction_was_told_is_stored_is_what_readers_and_subscribers_g
     grid.close().await;
 }
 
-/// As earlier versions stored it.
+/// Earlier versions could store such an encoding.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stored_encoding_that_is_too_long_arrives_cut_and_harms_nobody() {
+async fn overlong_stored_encoding_is_delivered_truncated_without_errors() {
     let grid = Grid::serving(1).await;
     let events = grid.client.declare_subscriber("odgm/@ev/users/**").await.unwrap();
     grid.get("odgm/users/0/*").await;

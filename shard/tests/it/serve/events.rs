@@ -13,7 +13,7 @@ pub(crate) type Subscriber = zenoh::pubsub::Subscriber<zenoh::handlers::FifoChan
 
 pub(crate) async fn subscribe(grid: &Grid, key: &'static str) -> Subscriber {
     let subscriber = grid.client.declare_subscriber(key).await.unwrap();
-    // A round trip behind the declaration on the same link.
+    // A round trip on the same link ensures that the declaration has arrived.
     grid.get("odgm/@near/users/0/nobody").await;
     subscriber
 }
@@ -39,7 +39,7 @@ async fn a_change_is_published_with_value_timestamp_and_numbers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn events_come_in_revision_order_with_rising_timestamps_of_one_clock() {
+async fn events_arrive_in_revision_order_with_increasing_timestamps_from_one_clock() {
     let grid = Grid::serving(1).await;
     let events = subscribe(&grid, "odgm/@ev/users/0/**").await;
     for number in 0..200 {
@@ -60,7 +60,7 @@ async fn events_come_in_revision_order_with_rising_timestamps_of_one_clock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_objects_delete_is_an_event_of_each_of_its_keys() {
+async fn deleting_an_object_publishes_an_event_for_each_of_its_keys() {
     let grid = Grid::serving(1).await;
     let events = subscribe(&grid, "odgm/@ev/users/0/**").await;
     for key in ["alice", "alice/b", "alice/a"] {
@@ -81,14 +81,14 @@ async fn an_objects_delete_is_an_event_of_each_of_its_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_serving_replica_publishes_and_begins_with_what_nobody_may_have() {
+async fn only_a_serving_replica_publishes_and_starts_with_possibly_unpublished_changes() {
     let grid = Grid::start(Setup { role: Role::Following, ..Setup::default() }).await;
     let events = subscribe(&grid, "odgm/@ev/users/0/**").await;
     let state = grid.replicas[0].state.clone();
     for key in ["one", "two", "three"] {
         state.apply(put(key, b"x"));
     }
-    // An earlier server said that it had come so far.
+    // A previous serving replica recorded that it had published up to this revision.
     state.apply(upkeep(Upkeep::Published(1)));
     state.become_(Role::Serving, None);
     grid.alive(0, true).await;
@@ -111,7 +111,7 @@ async fn only_a_serving_replica_publishes_and_begins_with_what_nobody_may_have()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_notes_how_far_it_published() {
+async fn serving_replica_records_its_last_published_revision() {
     let grid = Grid::serving(1).await;
     for number in 0..20 {
         grid.command(&format!("odgm/@cmd/users/0/o{number}?op=put"), "x").await;
@@ -127,7 +127,7 @@ async fn a_server_notes_how_far_it_published() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_queue_had_no_room_for_is_published_from_the_history() {
+async fn changes_that_overflow_the_queue_are_published_from_the_history() {
     let setup = Setup { queue_bytes: Some(2000), ..Setup::default() };
     let grid = Grid::start(setup).await;
     let events = subscribe(&grid, "odgm/@ev/users/0/**").await;
@@ -149,7 +149,7 @@ async fn what_the_queue_had_no_room_for_is_published_from_the_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_subscriber_that_takes_nothing_slows_no_write() {
+async fn stalled_subscriber_does_not_slow_down_writes() {
     let grid = Grid::serving(1).await;
     let (stuck, release) = std::sync::mpsc::channel::<()>();
     let other = super::grid::connect(&grid.node).await;
@@ -166,7 +166,7 @@ async fn a_subscriber_that_takes_nothing_slows_no_write() {
             grid.command(&format!("odgm/@cmd/users/0/o{number}?op=put"), payload.clone()).await.numbers();
         }
     };
-    // 40 MB: far more than the queues on the way hold.
+    // 40 MB is far more than the intermediate queues can hold.
     tokio::time::timeout(Duration::from_secs(60), written).await.expect("writes go on");
     drop(stuck);
     slow.undeclare().await.unwrap();

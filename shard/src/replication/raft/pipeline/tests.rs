@@ -1,4 +1,4 @@
-//! The pipeline before a follower that answers when it is told to.
+//! Tests of the pipeline against a follower that replies on demand.
 
 use std::sync::{Arc, Mutex};
 
@@ -15,14 +15,14 @@ type Reply = oneshot::Sender<Answer<TokioRuntime>>;
 
 const NEVER: Duration = Duration::from_secs(3600);
 const LONGEST_DELAY: Duration = Duration::from_millis(30);
-/// What the other followers have.
+/// The index that the other followers have reached.
 const COMMITTED: u64 = 5;
 
 fn at(index: u64) -> LogId {
     LogId { leader_id: Term::new(1), index }
 }
 
-/// Entries behind `prev`, or none.
+/// Builds an append with `entries` entries after `prev`, possibly none.
 fn append(prev: u64, entries: u64) -> Request {
     let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
     AppendEntriesRequest {
@@ -41,10 +41,10 @@ fn index(answer: Option<Answer<TokioRuntime>>) -> u64 {
     answer.unwrap().unwrap().unwrap().unwrap().index
 }
 
-/// An append that was not answered: how many entries it has, the commit it tells of, and who waits.
+/// An unanswered append: its entry count, its commit index and its reply channel.
 type Unanswered = (usize, Option<u64>, Reply);
 
-/// A follower that answers when it is told to.
+/// A follower that replies on demand.
 #[derive(Clone, Default)]
 struct Follower(Arc<Mutex<VecDeque<Unanswered>>>);
 
@@ -58,12 +58,12 @@ impl Follower {
         Sent { bytes, answer: Box::pin(async move { answer.await.unwrap_or_else(|_| Err(gone())) }) }
     }
 
-    /// How many entries each append has that was not answered.
+    /// Returns the entry count of each unanswered append.
     fn has(&self) -> Vec<usize> {
         self.0.lock().unwrap().iter().map(|(entries, ..)| *entries).collect()
     }
 
-    /// The commit that each of them tells of.
+    /// Returns the commit index of each unanswered append.
     fn commits(&self) -> Vec<Option<u64>> {
         self.0.lock().unwrap().iter().map(|(_, commit, _)| *commit).collect()
     }
@@ -96,7 +96,7 @@ fn pipeline(follower: &Follower, hold: Duration) -> (mpsc::UnboundedSender<Reque
     )
 }
 
-/// Runs it until it waits.
+/// Polls the pipeline until it is pending.
 async fn stir(pipeline: &mut Piped) {
     let mut next = std::pin::pin!(pipeline.next());
     poll_fn(|context| {
@@ -107,7 +107,7 @@ async fn stir(pipeline: &mut Piped) {
 }
 
 #[tokio::test]
-async fn an_append_without_entries_goes_with_the_next_entries() {
+async fn empty_append_is_merged_with_the_next_entries() {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 0)).unwrap();
@@ -124,7 +124,7 @@ async fn an_append_without_entries_goes_with_the_next_entries() {
 }
 
 #[tokio::test]
-async fn an_append_without_entries_goes_alone_after_a_while_and_at_the_end() {
+async fn empty_append_is_sent_alone_after_a_delay_or_at_end_of_input() {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, Duration::from_millis(1));
     input.send(append(5, 0)).unwrap();
@@ -144,7 +144,7 @@ async fn an_append_without_entries_goes_alone_after_a_while_and_at_the_end() {
 }
 
 #[tokio::test]
-async fn entries_that_follow_each_other_tell_of_the_first_commit_and_the_last_append_of_the_last() {
+async fn consecutive_entries_carry_the_first_commit_index_and_the_final_append_the_latest() {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, NEVER);
     for prev in [5, 6, 7] {
@@ -158,7 +158,7 @@ async fn entries_that_follow_each_other_tell_of_the_first_commit_and_the_last_ap
 }
 
 #[tokio::test]
-async fn an_answer_is_handed_on_whatever_is_behind_it() {
+async fn reply_is_forwarded_regardless_of_queued_appends() {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 1)).unwrap();
@@ -170,7 +170,7 @@ async fn an_answer_is_handed_on_whatever_is_behind_it() {
 }
 
 #[tokio::test]
-async fn an_error_is_handed_on() {
+async fn error_is_forwarded() {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, NEVER);
     input.send(append(5, 1)).unwrap();
@@ -180,7 +180,8 @@ async fn an_error_is_handed_on() {
     assert!(pipeline.next().await.unwrap().is_err());
 }
 
-/// How long the next entry waits behind an append of so many entries, up to `last`, whose answer took `round_trip`.
+/// Returns how long the next entry is delayed after an append of `entries` entries, acknowledged up to
+/// `last`, whose reply took `round_trip`.
 async fn pause_after(entries: u64, last: u64, round_trip: Duration) -> Duration {
     let follower = Follower::default();
     let (input, mut pipeline) = pipeline(&follower, NEVER);
@@ -200,7 +201,7 @@ async fn pause_after(entries: u64, last: u64, round_trip: Duration) -> Duration 
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_follower_that_the_commit_did_not_need_waits_for_its_next_entries() {
+async fn entries_are_delayed_only_for_a_follower_not_needed_for_the_commit() {
     let ms = Duration::from_millis;
     assert_eq!(pause_after(1, COMMITTED, ms(1)).await, ms(8));
     assert_eq!(pause_after(1, COMMITTED, ms(100)).await, LONGEST_DELAY);
