@@ -1,5 +1,6 @@
-//! A full disk: writes are refused, nothing is half there, and all is well when there is space again.
-//! `ODGM_SMALL_DIR` for a file system on a disk instead of one in memory: small, and empty.
+//! Behaviour on a full disk: writes are rejected, no batch is partially applied, and the store recovers once
+//! space is freed. Set `ODGM_SMALL_DIR` to use a small, empty on-disk file system instead of an in-memory
+//! one.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,11 +12,11 @@ use odgm_storage::disk::{Disk, RealDisk};
 
 use crate::data::engine;
 
-/// A small file system in memory, unmounted when dropped.
+/// A small in-memory file system, unmounted when dropped.
 pub(crate) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Of a size as mount takes it.
+    /// Mounts a tmpfs at `at`. `size` uses the syntax of `mount`.
     pub(crate) fn mount(at: &Path, size: &str) -> Result<Self, String> {
         std::fs::create_dir_all(at).unwrap();
         let output = Command::new("mount")
@@ -58,7 +59,7 @@ fn batch(n: u32) -> WriteBatch {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_loses_nothing() {
+fn a_full_disk_rejects_writes_and_loses_nothing() {
     if let Some(disk) = std::env::var_os("ODGM_SMALL_DIR") {
         return fill_again_and_again(Path::new(&disk));
     }
@@ -72,7 +73,8 @@ fn a_full_disk_refuses_writes_and_loses_nothing() {
 #[allow(clippy::print_stdout, reason = "what was tried, for whoever runs it with --nocapture")]
 fn fill_again_and_again(disk: &Path) {
     let (path, ballast) = (disk.join("store"), disk.join("ballast"));
-    // As much as the data themselves: journals go when their rows are in tables.
+    // Recovery needs as much space as the data itself: journals are deleted only once their rows are in
+    // tables.
     let half = RealDisk.free_bytes(disk).unwrap() as usize / 2;
     let mut acknowledged = 0;
     for round in 0..3 {
@@ -93,7 +95,7 @@ fn fill_again_and_again(disk: &Path) {
         assert!(!target.exists() && !disk.join("checkpoint.partial").exists());
         check(&*store, acknowledged, acknowledged);
         drop(store);
-        // On the disk that is still full it may open or not; it must not lose anything by that.
+        // Opening may fail while the disk is still full, but the attempt must not lose data.
         if let Ok(store) = engine().open(&path) {
             check(&*store, acknowledged, acknowledged + 1);
         }
@@ -103,7 +105,7 @@ fn fill_again_and_again(disk: &Path) {
         println!("round {round}: {acknowledged} batches, {refused}");
         store.write(batch(acknowledged), Durability::Now).unwrap();
         acknowledged += 1;
-        // Room for the next round.
+        // Free space for the next round.
         let mut rest = WriteBatch::default();
         for n in 0..acknowledged {
             for keyspace in Keyspace::ALL {
@@ -116,7 +118,8 @@ fn fill_again_and_again(disk: &Path) {
     }
 }
 
-/// The batches that are there: the first ones, all whole.
+/// Checks that the stored batches are a prefix of those written and that each is complete. Returns their
+/// count.
 fn check(store: &dyn ApplicationDataStorage, least: u32, most: u32) -> u32 {
     let view = store.view();
     let found = Keyspace::ALL.map(|keyspace| rows(&*view, keyspace));

@@ -1,5 +1,5 @@
-//! A process that is killed while it writes, flushes and takes checkpoints: nothing that was acknowledged
-//! is lost, nothing is half there. `ODGM_KILL_ROUNDS=200` for the long form.
+//! Kills a process while it writes, flushes and takes checkpoints. No acknowledged batch may be lost and none
+//! may be partially applied. Set `ODGM_KILL_ROUNDS=200` for a long run.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -26,7 +26,7 @@ fn key(n: u64) -> String {
     format!("{:05}", slot(n) % SLOTS)
 }
 
-/// Batch number n, the same in every keyspace.
+/// Writes batch `n`, with the same rows in every keyspace.
 fn write(store: &dyn ApplicationDataStorage, n: u64, durability: Durability) {
     let mut writes = Transaction::begin(store);
     for keyspace in [Keyspace::Data, Keyspace::History, Keyspace::Meta] {
@@ -42,7 +42,7 @@ fn last(view: &dyn DataView) -> u64 {
     n.map_or(0, |n| std::str::from_utf8(&n).unwrap().parse().unwrap())
 }
 
-/// Every row, deadline and index entry is what batches 1 to n left.
+/// Checks that every row, deadline and index entry matches the result of batches 1 to n. Returns n.
 fn check(view: &dyn DataView) -> u64 {
     let n = last(view);
     let mut expected = BTreeMap::new();
@@ -64,7 +64,7 @@ fn check(view: &dyn DataView) -> u64 {
     assert_eq!(queue.len(), 3 * expected.len());
     let select = IndexSelect::range(std::ops::Bound::Unbounded, std::ops::Bound::Unbounded).limit(5000);
     let hits = index::query(view, "n", &select).unwrap().hits;
-    // The row "n" is JSON too, a number without a field.
+    // The row "n" is also JSON, but it is a bare number without the indexed field.
     assert_eq!(hits.len(), expected.len());
     assert!(
         hits.iter()
@@ -78,7 +78,7 @@ fn check(view: &dyn DataView) -> u64 {
     n
 }
 
-/// In the child: write until killed.
+/// Runs in the child process and writes until it is killed.
 #[test]
 fn child() {
     let Ok(dir) = std::env::var(DIR) else { return };
@@ -103,7 +103,7 @@ fn child() {
 }
 
 #[test]
-fn killed_at_any_moment_nothing_is_lost_or_half_there() {
+fn a_kill_at_any_moment_leaves_no_lost_or_partial_batch() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = dir.path().join("store");
     let rounds = child::number("ODGM_KILL_ROUNDS", 5);
@@ -148,7 +148,7 @@ fn killed_at_any_moment_nothing_is_lost_or_half_there() {
     assert!(checkpoints > 0);
 }
 
-/// One that was taken before the first batch has nothing.
+/// Like `check`, but accepts an empty checkpoint, which was taken before the first batch.
 fn check_or_empty(view: &dyn DataView) -> u64 {
     if last(view) == 0 { 0 } else { check(view) }
 }

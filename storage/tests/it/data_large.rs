@@ -1,4 +1,4 @@
-//! A Fjall store with so many rows that the index and the filter of a table have many blocks.
+//! Tests of a Fjall store large enough that a table's index and filter span many blocks.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -39,7 +39,7 @@ fn a_get_that_misses_the_cache_reads_a_few_blocks() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     fill(&store, ROWS, 1);
-    // Fjall keeps the filter and the index of a table that it has just written.
+    // Reopen the store, because Fjall keeps the filter and index of a newly written table in memory.
     store.close().unwrap();
     let store = engine().open(dir.path()).unwrap();
     let view = store.view();
@@ -47,13 +47,13 @@ fn a_get_that_misses_the_cache_reads_a_few_blocks() {
         let before = bytes_read();
         assert_eq!(view.get(Keyspace::Data, &key(number)).unwrap(), Some(value(number, 1)));
         let read = bytes_read() - before;
-        // A block each of the filter, the index and the rows.
+        // One block each of the filter, the index and the rows.
         assert!((1_000..16_000).contains(&read), "{read} bytes for row {number}");
     }
 }
 
 #[test]
-fn each_version_of_each_row_is_found_across_the_borders_of_blocks() {
+fn every_row_version_is_found_across_block_boundaries() {
     let rows = ROWS / 2;
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();

@@ -1,4 +1,5 @@
-//! Any sequence of transactions, indexes, expiries, scans and installs leaves what a plain ordered map does.
+//! Model test: any sequence of transactions, index operations, expirations, scans and installs gives the same
+//! result as a plain ordered map.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -77,12 +78,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     )
 }
 
-/// Keys of one and of many bytes, so that prefixes meet.
+/// Returns a one-byte or a long key, so that some keys are prefixes of others.
 fn key(n: u8) -> Bytes {
     Bytes::from(vec![n / 2 + 1; 1 + usize::from(n % 2) * 30])
 }
 
-/// Values that an index holds, values that it does not, and counters.
+/// Returns an indexable value, a non-indexable value or a counter.
 fn value(n: u8) -> Bytes {
     match n {
         0 => Bytes::new(),
@@ -98,7 +99,7 @@ fn value(n: u8) -> Bytes {
 struct Model {
     /// Values with their deadlines.
     rows: BTreeMap<(usize, Bytes), (Bytes, Option<u64>)>,
-    /// Name to keyspace.
+    /// Keyspace of each index, by index name.
     indexes: BTreeMap<usize, usize>,
 }
 
@@ -113,7 +114,7 @@ impl Model {
         due
     }
 
-    /// Does the same to the model as to the transaction, and compares what both answer.
+    /// Applies `write` to both the model and the transaction, and compares the results.
     fn write(&mut self, writes: &mut Transaction<'_>, write: &Write) {
         match *write {
             Write::Put(space, k, v) => {
@@ -318,7 +319,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(32) })]
 
     #[test]
-    fn memory_is_a_map_with_transactions(steps in steps()) {
+    fn memory_store_behaves_like_a_transactional_map(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let disk = std::sync::Arc::new(odgm_storage::disk::SimDisk::new(7));
         play(&MemoryData::with_disk(512 << 20, disk), dir.path(), &steps);
@@ -329,7 +330,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(6) })]
 
     #[test]
-    fn fjall_is_a_map_with_transactions(steps in steps()) {
+    fn fjall_store_behaves_like_a_transactional_map(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let store = engine().open(&dir.path().join("store")).unwrap();
         play(&*store, dir.path(), &steps);

@@ -1,4 +1,4 @@
-//! Small Fjall stores share their workers; one that grows gets its own, and keeps all it has.
+//! Small Fjall stores share worker threads. A store that grows gets dedicated workers without losing data.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::data::engine;
 use crate::data_fjall::{get, put, wait_until};
 
 const DIR: &str = "ODGM_WORKERS_DIR";
-/// After so many batches a store is no longer small.
+/// Number of batches after which a store no longer counts as small.
 const GROWN: u32 = 32;
 
 fn value(number: u32) -> Vec<u8> {
@@ -33,7 +33,7 @@ fn write(store: &FjallData, number: u32) {
     store.write(batch, Durability::Later).unwrap();
 }
 
-/// How many batches a view has; each of them whole.
+/// Returns the number of batches in `view` and checks that each is complete.
 fn count(view: &dyn DataView) -> u32 {
     let count =
         u32::from_be_bytes(view.get(Keyspace::Meta, b"count").unwrap().unwrap()[..].try_into().unwrap());
@@ -63,7 +63,7 @@ fn table_bytes(store: &Path) -> u64 {
 #[test]
 fn only_a_store_that_has_grown_has_threads_of_its_own() {
     let Ok(dir) = std::env::var(DIR) else {
-        // In a process without the threads of other tests.
+        // Run in a separate process, so that the threads of other tests are not counted.
         let dir = tempfile::tempdir().unwrap();
         let mut alone = child::command(
             "data_workers::only_a_store_that_has_grown_has_threads_of_its_own",
@@ -96,7 +96,7 @@ fn the_tables_of_a_small_store_are_merged() {
 }
 
 #[test]
-fn a_compaction_removes_the_tables_of_what_was_deleted() {
+fn compaction_removes_tables_of_deleted_rows() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     write(&store, 0);

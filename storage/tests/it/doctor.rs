@@ -1,4 +1,4 @@
-//! A stopped node's directory is looked at, mended, and its log moved.
+//! Tests that check and repair the directory of a stopped node and migrate its log.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub(crate) fn open(dir: &Path, log: LogBackend) -> odgm_storage::Result<Arc<Comp
     open_at(Arc::new(RealDisk), dir, options(log))
 }
 
-/// A copy of the directory of a node that was stopped: every kind of file is in it.
+/// Returns a copy of a stopped node's directory that contains every kind of file.
 pub(crate) fn stopped(log: LogBackend) -> tempfile::TempDir {
     static MADE: [OnceLock<tempfile::TempDir>; 2] = [const { OnceLock::new() }; 2];
     let made = MADE[usize::from(log == LogBackend::Fjall)].get_or_init(|| made(log));
@@ -49,7 +49,7 @@ fn made(log: LogBackend) -> tempfile::TempDir {
         shard.log().save_committed(Some(LogPosition { term: 3, index: 12 })).unwrap();
         put(&shard, "old");
         snapshot(&shard, 6).unwrap();
-        // What nobody waits for travels with what comes next: that is to be of the same group.
+        // Non-urgent records are written together with the next write, which must belong to the same group.
         append(&shard, 13..20).unwrap();
         shard.data().flush().unwrap();
         put(&shard, "kept");
@@ -60,7 +60,7 @@ fn made(log: LogBackend) -> tempfile::TempDir {
     }
     storage.close().unwrap();
     drop(storage);
-    // Journals are holes of 64 MiB: without them everything here is quick.
+    // Journals are sparse 64 MiB files. Truncating them keeps these tests fast.
     let short = |path: &&PathBuf| {
         path.extension().is_some_and(|end| end == "jnl") && !path.to_string_lossy().contains("checkpoints")
     };
@@ -72,12 +72,12 @@ fn made(log: LogBackend) -> tempfile::TempDir {
     dir
 }
 
-/// The bytes of a file up to the zeroes at its end.
+/// Returns the length of a file without its trailing zeroes.
 fn used(path: &Path) -> usize {
     std::fs::read(path).unwrap().iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }
 
-/// All files below a directory with their content, by path below it.
+/// Returns the contents of all files under `dir`, keyed by relative path.
 pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     fn walk(root: &Path, dir: &Path, into: &mut BTreeMap<PathBuf, Vec<u8>>) {
         for entry in std::fs::read_dir(dir).unwrap() {
@@ -101,7 +101,7 @@ pub(crate) fn doctor<T>(dir: &Path, ask: impl FnOnce(&Doctor) -> T) -> T {
     answer
 }
 
-/// Checks, and holds every byte of the directory against what it was.
+/// Runs a check and asserts that it left every byte of the directory unchanged.
 pub(crate) fn check(dir: &Path) -> Report {
     let before = files(dir);
     let report = doctor(dir, |doctor| doctor.check().unwrap());
@@ -113,7 +113,8 @@ pub(crate) fn small() -> LogLayer {
     own().log
 }
 
-/// The last file whose path, below the directory, holds all parts: of versions, the one that serves.
+/// Returns the last file whose relative path contains all `parts`. Among several versions, this is the
+/// current one.
 pub(crate) fn file(dir: &Path, parts: &[&str]) -> PathBuf {
     let all = files(dir);
     let fits = |path: &&PathBuf| parts.iter().all(|part| path.to_string_lossy().contains(part));
@@ -123,18 +124,18 @@ pub(crate) fn file(dir: &Path, parts: &[&str]) -> PathBuf {
 pub(crate) fn flip(path: &Path, at: usize) {
     let mut bytes = std::fs::read(path).unwrap();
     bytes[at] ^= 0x10;
-    // Written anew: a checkpoint may hold the same file by another name.
+    // Replace the file instead of overwriting it, because a checkpoint may hold a hard link to it.
     std::fs::remove_file(path).unwrap();
     std::fs::write(path, bytes).unwrap();
 }
 
-/// The worst thing that was found.
+/// Returns the most severe finding.
 fn worst(report: &Report) -> &Finding {
     report.findings.first().expect("something was found")
 }
 
 #[test]
-fn a_directory_without_fault_is_healthy_and_all_of_it_was_read() {
+fn an_intact_directory_is_fully_read_and_reported_healthy() {
     for log in [LogBackend::AppendLog, LogBackend::Fjall] {
         let dir = stopped(log);
         let report = check(dir.path());
@@ -147,7 +148,7 @@ fn a_directory_without_fault_is_healthy_and_all_of_it_was_read() {
 }
 
 #[test]
-fn a_flipped_bit_in_every_kind_of_file_is_named_with_what_helps() {
+fn a_flipped_bit_in_any_kind_of_file_is_reported_with_a_remedy() {
     type Case = (LogBackend, &'static [&'static str], fn(&Path) -> usize, Part, Severity, Remedy);
     use LogBackend::{AppendLog, Fjall};
     use Remedy::{Refill, ReplaceNode, SetAside, WriteLayers};
@@ -196,7 +197,7 @@ fn a_flipped_bit_in_every_kind_of_file_is_named_with_what_helps() {
 }
 
 #[test]
-fn a_running_node_and_a_directory_of_somebody_else_are_left_alone() {
+fn a_running_node_and_a_foreign_directory_are_not_touched() {
     let dir = tempfile::tempdir().unwrap();
     let scratch = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("notes"), "mine").unwrap();
@@ -210,7 +211,7 @@ fn a_running_node_and_a_directory_of_somebody_else_are_left_alone() {
 }
 
 #[test]
-fn what_a_crash_left_is_no_damage_and_a_repair_removes_it() {
+fn crash_leftovers_are_not_damage_and_repair_removes_them() {
     let dir = stopped(LogBackend::AppendLog);
     let left = [
         "storage.partial",
@@ -236,14 +237,14 @@ fn what_a_crash_left_is_no_damage_and_a_repair_removes_it() {
 }
 
 #[test]
-fn a_torn_tail_is_told_and_cut_by_a_repair() {
+fn a_torn_tail_is_reported_and_truncated_by_repair() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), LogBackend::AppendLog).unwrap();
     let shard = storage.shard(HIT, 1).unwrap();
     append(&shard, 0..3).unwrap();
     let log = file(dir.path(), &["log/0000000000000001.log"]);
     drop((shard, storage));
-    // The last frame with records, or a mark behind it.
+    // Find the last frame with records, and check that no marker follows it.
     let bytes = std::fs::read(&log).unwrap();
     let at = bytes.windows(7).rposition(|window| window == b"payload").unwrap();
     let marks = bytes[at..].windows(8).any(|window| window == b"odgmfrm2");
@@ -260,7 +261,7 @@ fn a_torn_tail_is_told_and_cut_by_a_repair() {
 }
 
 #[test]
-fn a_repair_gives_a_damaged_replica_up_and_the_others_go_on() {
+fn repair_abandons_a_damaged_replica_and_keeps_the_others() {
     for hit in ["log/0000000000000001.log", "shards/7-1/data/current"] {
         let dir = stopped(LogBackend::AppendLog);
         let path = file(dir.path(), &[hit]);
@@ -268,7 +269,7 @@ fn a_repair_gives_a_damaged_replica_up_and_the_others_go_on() {
         let vote = bytes.windows(6).position(|window| window == b"vote 7");
         flip(&path, vote.unwrap_or(5));
         if vote.is_none() {
-            // One wrong byte of a pointer is put right.
+            // A single corrupt byte in a pointer file would be corrected, so corrupt a second one.
             flip(&path, 7);
         }
         let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
@@ -287,7 +288,7 @@ fn a_repair_gives_a_damaged_replica_up_and_the_others_go_on() {
             "{refused}"
         );
         assert_eq!(value(&storage.shard(GroupId(8), 1).unwrap()).as_deref(), Some("newest"));
-        // Its successor begins empty, with an id of its own.
+        // The replacement replica starts empty and has a new id.
         storage.remove_shard(HIT, 1).unwrap();
         let next = storage.shard(HIT, 2).unwrap();
         assert_eq!((next.log().state(), next.log().vote(), value(&next)), (LogState::default(), None, None));
@@ -295,9 +296,9 @@ fn a_repair_gives_a_damaged_replica_up_and_the_others_go_on() {
 }
 
 #[test]
-fn an_interrupted_repair_goes_on() {
+fn an_interrupted_repair_resumes() {
     let dir = stopped(LogBackend::AppendLog);
-    // All that was done is the mark, which comes first.
+    // The repair completed only its first step, writing the marker.
     std::fs::write(dir.path().join("shards/7-1/lost"), "").unwrap();
     let report = check(dir.path());
     assert_eq!((worst(&report).severity, worst(&report).remedy), (Severity::Lost, Remedy::Refill));
@@ -308,7 +309,7 @@ fn an_interrupted_repair_goes_on() {
 }
 
 #[test]
-fn a_repair_sets_aside_what_the_next_snapshot_replaces_and_writes_the_list_again() {
+fn repair_sets_aside_damaged_snapshots_and_rewrites_the_layer_list() {
     let dir = stopped(LogBackend::AppendLog);
     let [list, manifest, file] = [
         file(dir.path(), &["storage"]),

@@ -1,4 +1,4 @@
-//! The layers of a stopped node move to other backends, and an interrupted move loses nothing.
+//! Migration of a stopped node's layers to other backends. An interrupted migration must lose nothing.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::composite::{append, open_at, value};
 use crate::data_fjall::copy_tree;
 use crate::doctor::{HIT, check, doctor, file, files, flip, open, options, small, stopped};
 
-/// All that a log says of its groups.
+/// The complete contents of a log, by group.
 type Held = BTreeMap<u64, (LogState, Option<bytes::Bytes>, Option<LogPosition>, Vec<LogEntry>)>;
 
 fn held(dir: &Path, backend: LogBackend) -> Held {
@@ -35,7 +35,7 @@ fn held(dir: &Path, backend: LogBackend) -> Held {
 }
 
 #[test]
-fn a_log_moves_there_and_back_with_all_it_holds() {
+fn log_migration_round_trip_preserves_all_contents() {
     let dir = stopped(LogBackend::AppendLog);
     let before = held(dir.path(), LogBackend::AppendLog);
     assert_eq!(before.len(), 3);
@@ -56,7 +56,7 @@ fn a_log_moves_there_and_back_with_all_it_holds() {
 }
 
 #[test]
-fn an_interrupted_move_leaves_the_log_that_was_and_can_be_run_again() {
+fn an_interrupted_migration_keeps_the_old_log_and_can_be_retried() {
     let dir = stopped(LogBackend::AppendLog);
     let before = held(dir.path(), LogBackend::AppendLog);
     let (list, log) = (dir.path().join("storage"), dir.path().join("log"));
@@ -65,7 +65,7 @@ fn an_interrupted_move_leaves_the_log_that_was_and_can_be_run_again() {
     doctor(dir.path(), |doctor| doctor.migrate_log(LogBackend::Fjall, &small()).unwrap());
     let moved = std::fs::read(&list).unwrap();
 
-    // Just after the list was replaced.
+    // Interrupted just after the layer list was replaced.
     for (path, bytes) in &segments {
         std::fs::write(log.join(path), bytes).unwrap();
     }
@@ -75,7 +75,8 @@ fn an_interrupted_move_leaves_the_log_that_was_and_can_be_run_again() {
     assert_eq!(check(dir.path()).findings, []);
     assert_eq!(held(dir.path(), LogBackend::Fjall), before);
 
-    // Just before: the list still names the old log, and half of a new one lies beside it.
+    // Interrupted just before: the layer list still names the old log, and a partial new log is stored next
+    // to it.
     for (path, bytes) in &segments {
         std::fs::write(log.join(path), bytes).unwrap();
     }
@@ -89,7 +90,7 @@ fn an_interrupted_move_leaves_the_log_that_was_and_can_be_run_again() {
 }
 
 #[test]
-fn a_log_that_is_damaged_or_was_not_closed_is_not_moved() {
+fn a_damaged_or_uncleanly_closed_log_is_not_migrated() {
     let dir = stopped(LogBackend::AppendLog);
     let refuse = |dir: &Path, to| {
         let before = files(dir);
@@ -117,7 +118,7 @@ fn a_log_that_is_damaged_or_was_not_closed_is_not_moved() {
     assert!(refuse(dir.path(), LogBackend::Fjall).contains("not closed cleanly"));
 }
 
-/// Rows that a log was applied to up to index 12; `None` for those without a key.
+/// Describes data as applied up to log index 12. Returns `None` if the data does not contain the test key.
 fn describe(data: Arc<dyn ApplicationDataStorage>) -> odgm_storage::Result<Option<SnapshotMeta>> {
     let held = data.view().get(Keyspace::Data, b"key")?;
     Ok(held.map(|_| SnapshotMeta { id: Uuid::new_v4(), ..meta(12) }))
@@ -131,7 +132,7 @@ fn move_snapshots(dir: &Path, to: SnapshotBackend) -> odgm_storage::Result<Repli
     doctor(dir, |doctor| doctor.migrate_snapshots(to, &describe))
 }
 
-/// What each replica has when it began as one does: from the newest of its data and its snapshots.
+/// Returns each replica's value after a normal start, which uses the newer of its data and its snapshots.
 fn begun(dir: &Path, data: DataBackend, snapshot: SnapshotBackend) -> Vec<Option<String>> {
     let mut options = options(LogBackend::AppendLog);
     (options.data.backend, options.snapshot.backend) = (data, snapshot);
@@ -149,7 +150,7 @@ fn begun(dir: &Path, data: DataBackend, snapshot: SnapshotBackend) -> Vec<Option
 }
 
 #[test]
-fn data_go_into_memory_and_back_whatever_interrupts_the_move() {
+fn data_migrates_to_memory_and_back_despite_interruptions() {
     let dir = stopped(LogBackend::AppendLog);
     let newest = vec![Some("newest".to_owned()); 3];
     let list = dir.path().join("storage");
@@ -161,7 +162,8 @@ fn data_go_into_memory_and_back_whatever_interrupts_the_move() {
     assert_eq!(check(dir.path()).findings, [], "nothing of the old data is left");
     assert!(open(dir.path(), LogBackend::AppendLog).is_err());
 
-    // Just before the list was replaced: the node goes on with its data, and the move can be run again.
+    // Interrupted just before the layer list was replaced: the node keeps its data, and the migration can be
+    // retried.
     copy_tree(&before.path().join("shards"), &dir.path().join("shards"));
     let moved = std::fs::read(&list).unwrap();
     std::fs::write(&list, &named).unwrap();
@@ -169,7 +171,7 @@ fn data_go_into_memory_and_back_whatever_interrupts_the_move() {
     assert_eq!(begun(dir.path(), DataBackend::Fjall, SnapshotBackend::CompressedFile), newest);
     move_data(dir.path(), DataBackend::Memory).unwrap();
 
-    // Just after: what is left of the data is told, and goes.
+    // Interrupted just after: the leftover data is reported, then removed.
     copy_tree(&before.path().join("shards"), &dir.path().join("shards"));
     let report = check(dir.path());
     assert!(report.is_healthy() && report.findings.len() == 6, "{report:?}");
@@ -180,14 +182,14 @@ fn data_go_into_memory_and_back_whatever_interrupts_the_move() {
 
     move_data(dir.path(), DataBackend::Fjall).unwrap();
     assert_eq!(std::fs::read(&list).unwrap(), named);
-    // Before the node was started there is nothing but the snapshots, and that is enough to go back.
+    // Until the node is started only the snapshots exist, and they are sufficient to migrate back.
     move_data(dir.path(), DataBackend::Memory).unwrap();
     move_data(dir.path(), DataBackend::Fjall).unwrap();
     assert_eq!(begun(dir.path(), DataBackend::Fjall, SnapshotBackend::CompressedFile), newest);
 }
 
 #[test]
-fn snapshots_go_into_memory_when_the_data_are_on_disk_and_hold_as_much() {
+fn snapshots_migrate_to_memory_only_if_the_data_is_on_disk_and_up_to_date() {
     let dir = stopped(LogBackend::AppendLog);
     let refuse = |refused: odgm_storage::Result<ReplicaMigration>, reason: &str| {
         let before = files(dir.path());
@@ -209,7 +211,7 @@ fn snapshots_go_into_memory_when_the_data_are_on_disk_and_hold_as_much() {
 }
 
 #[test]
-fn damaged_data_and_those_without_a_log_do_not_go_into_memory() {
+fn damaged_data_or_data_without_a_log_is_not_migrated_to_memory() {
     let dir = stopped(LogBackend::AppendLog);
     let no_log = doctor(dir.path(), |doctor| doctor.migrate_data(DataBackend::Memory, &|_| Ok(None), 1));
     assert!(no_log.unwrap_err().to_string().contains("has no log"));

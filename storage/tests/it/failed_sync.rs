@@ -1,5 +1,5 @@
-//! A sync that fails on a real disk: the system then counts the bytes as written, and reads them out of memory. What an
-//! open finds there must reach the disk. Needs the right to mount.
+//! Failed syncs on a real disk. After the failure the kernel treats the bytes as written and serves them from
+//! the page cache, so opening a store must persist what it finds there. Requires permission to mount.
 
 use std::fmt::Debug;
 use std::io::Write;
@@ -21,8 +21,8 @@ use odgm_storage::log::{
 
 use crate::data_full::SmallDisk;
 
-/// An ext4 file system in an image whose blocks are missing until they are written: without room for them its disk
-/// answers with an error.
+/// An ext4 file system in a sparse image. When there is no space to allocate the image's blocks, its device
+/// returns I/O errors.
 struct Ext4 {
     image: PathBuf,
     at: PathBuf,
@@ -37,7 +37,7 @@ fn run(program: &str, arguments: &[&Path]) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(format!("{program}: {said}")) }
 }
 
-/// Writes until there is no room, to the last byte.
+/// Writes to `path` until the file system is completely full.
 fn fill(path: &Path) {
     let mut file = std::fs::File::create(path).unwrap();
     for piece in [1 << 20, 4096, 512, 1] {
@@ -46,14 +46,14 @@ fn fill(path: &Path) {
 }
 
 impl Ext4 {
-    /// `None` where nothing can be mounted.
+    /// Returns `None` if mounting is not possible.
     #[allow(clippy::print_stdout, reason = "a test that could not run must not look as if it had")]
     fn create() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let made = SmallDisk::mount(&dir.path().join("below"), "96m").and_then(|below| {
             let (image, at) = (below.path().join("image"), dir.path().join("disk"));
             std::fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
-            // Without a journal of its own, which would end it with the first error.
+            // Disable the ext4 journal, which would abort the file system at the first error.
             run("mkfs.ext4", &[Path::new("-qF"), Path::new("-O"), Path::new("^has_journal"), &image])?;
             std::fs::create_dir(&at).unwrap();
             let disk = Ext4 { image, at, below, _dir: dir };
@@ -66,7 +66,7 @@ impl Ext4 {
         run("mount", &[Path::new("-o"), Path::new("loop"), &self.image, &self.at])
     }
 
-    /// From now on the disk fails where nothing but zeroes was written.
+    /// Makes the disk fail writes to blocks that so far contain only zeroes.
     fn fail(&self) {
         run("sync", &[Path::new("-f"), &self.at]).unwrap();
         run("fallocate", &[Path::new("--dig-holes"), &self.image]).unwrap();
@@ -77,7 +77,7 @@ impl Ext4 {
         std::fs::remove_file(self.below.path().join("filler")).unwrap();
     }
 
-    /// Only what is on the disk is there afterwards.
+    /// Remounts the file system, so that only data that reached the disk remains.
     fn forget_memory(&self) {
         run("umount", &[&self.at]).unwrap();
         self.mount().unwrap();
@@ -90,8 +90,8 @@ impl Drop for Ext4 {
     }
 }
 
-/// What does not compress. It is more than the system hands to a disk at once: a loop device takes a part that was stored
-/// up to a place for one that was stored whole.
+/// Returns incompressible data, larger than a single kernel I/O request: a loop device reports a partially
+/// stored request as complete.
 fn noise(number: u64) -> Vec<u8> {
     let mut noise = number + 1;
     let next = std::iter::repeat_with(|| {
@@ -109,7 +109,7 @@ fn batch(number: u8) -> WriteBatch {
     batch
 }
 
-/// With buffers that hold all that the test writes: no table is written beside the journal.
+/// Opens a store whose buffers hold all the test data, so that it writes only the journal and no tables.
 fn open_data(path: &Path) -> Arc<FjallData> {
     FjallEngine::new(&DataStoreOptions::default()).unwrap().open(path).unwrap()
 }
@@ -118,8 +118,8 @@ fn stored(path: &Path) -> Vec<(Bytes, Bytes)> {
     rows(&*open_data(path).view(), Keyspace::Data)
 }
 
-/// What a store holds whose last batch was written and never synced. The next open finds the file system full when it is
-/// `full`.
+/// Checks the contents of a store whose last batch was written but never synced. If `full` is set, the file
+/// system is full at the next open.
 fn data_after_a_failed_sync(full: bool) {
     let Some(disk) = Ext4::create() else { return };
     let path = disk.at.join("store");
@@ -141,16 +141,16 @@ fn data_after_a_failed_sync(full: bool) {
 }
 
 #[test]
-fn data_that_a_failed_sync_left_in_memory_are_on_the_disk_after_the_next_open() {
+fn data_cached_after_a_failed_sync_is_persisted_by_the_next_open() {
     data_after_a_failed_sync(false);
 }
 
 #[test]
-fn data_that_a_failed_sync_left_in_memory_need_no_room_to_reach_the_disk() {
+fn data_cached_after_a_failed_sync_is_persisted_on_a_full_disk() {
     data_after_a_failed_sync(true);
 }
 
-/// Appends until a sync fails, opens the log, and compares what it holds with what it holds after the next mount.
+/// Appends until a sync fails, reopens the log, and compares its contents before and after a remount.
 fn log_after_a_failed_sync<L: AppendOnlyLogStorage + ?Sized>(open: impl Fn(&Path) -> Arc<L>)
 where
     Arc<L>: Debug,
@@ -181,15 +181,15 @@ where
 }
 
 #[test]
-fn entries_that_a_failed_sync_left_in_memory_are_on_the_disk_after_the_next_open_of_append_log() {
-    // Written through the cache.
+fn append_log_persists_entries_cached_after_a_failed_sync_on_open() {
+    // With this policy, writes go through the page cache.
     let options =
         AppendLogOptions { segment_bytes: 8 << 20, sync: SyncPolicy::None, ..AppendLogOptions::default() };
     log_after_a_failed_sync(|path| AppendLog::open(Arc::new(RealDisk), path, options.clone()).unwrap());
 }
 
 #[test]
-fn entries_that_a_failed_sync_left_in_memory_are_on_the_disk_after_the_next_open_of_fjall_log() {
+fn fjall_log_persists_entries_cached_after_a_failed_sync_on_open() {
     let open = |path: &Path| FjallLog::open(Arc::new(RealDisk), path, FjallLogOptions::default()).unwrap();
     log_after_a_failed_sync(open);
 }

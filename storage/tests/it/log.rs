@@ -1,4 +1,4 @@
-//! The promises of the logs, on every backend.
+//! Runs the log conformance suite on every backend.
 
 use std::sync::Arc;
 use std::sync::Mutex;
@@ -25,27 +25,27 @@ fn on_real_disk(options: AppendLogOptions) {
 }
 
 #[test]
-fn append_log_keeps_every_promise_with_shared_syncs() {
+fn append_log_conforms_with_batched_syncs() {
     on_real_disk(small(SyncPolicy::Batch));
 }
 
 #[test]
-fn append_log_keeps_every_promise_with_a_sync_for_each_append() {
+fn append_log_conforms_with_a_sync_per_append() {
     on_real_disk(small(SyncPolicy::Always));
 }
 
 #[test]
-fn append_log_keeps_every_promise_without_syncs() {
+fn append_log_conforms_without_syncs() {
     on_real_disk(small(SyncPolicy::None));
 }
 
 #[test]
-fn append_log_keeps_every_promise_without_a_cache() {
+fn append_log_conforms_without_a_cache() {
     on_real_disk(AppendLogOptions { cache_bytes: 0, ..small(SyncPolicy::Batch) });
 }
 
 #[test]
-fn append_log_keeps_every_promise_on_a_simulated_disk() {
+fn append_log_conforms_on_a_simulated_disk() {
     suite::run(&|| {
         let disk = Arc::new(SimDisk::new(1));
         AppendLog::open(disk, "/log".as_ref(), small(SyncPolicy::Batch)).unwrap()
@@ -63,27 +63,27 @@ fn fjall(options: FjallLogOptions) {
 }
 
 #[test]
-fn fjall_log_keeps_every_promise_with_shared_syncs() {
+fn fjall_log_conforms_with_batched_syncs() {
     fjall(FjallLogOptions::default());
 }
 
 #[test]
-fn fjall_log_keeps_every_promise_with_a_sync_for_each_append() {
+fn fjall_log_conforms_with_a_sync_per_append() {
     fjall(FjallLogOptions { sync: SyncPolicy::Always, ..FjallLogOptions::default() });
 }
 
 #[test]
-fn fjall_log_keeps_every_promise_without_syncs_and_without_a_cache() {
+fn fjall_log_conforms_without_syncs_or_a_cache() {
     fjall(FjallLogOptions { sync: SyncPolicy::None, cache_bytes: 0, ..FjallLogOptions::default() });
 }
 
 #[test]
-fn memory_log_keeps_every_promise() {
+fn memory_log_conforms() {
     suite::run(&|| MemoryLog::new(10_000));
 }
 
 #[test]
-fn a_full_memory_log_refuses_until_something_is_purged_and_drops_nothing_itself() {
+fn a_full_memory_log_rejects_appends_until_purged_and_never_evicts() {
     let log = MemoryLog::new(3);
     let group = log.group(GroupId(1)).unwrap();
     let append = |from: u64, to: u64| {

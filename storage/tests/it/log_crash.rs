@@ -1,4 +1,4 @@
-//! Power is lost, or a call fails, at every point of a run at which the disk is written or synced.
+//! Injects a power loss or an I/O failure at every disk write and sync of a run.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use odgm_storage::log::{
 
 use crate::log_script::{Call, DIR, Run, State, call, held, history, listed, open, run, script, settle};
 
-/// Opens what a crash left and holds it against the history: exactly the first so many calls happened,
-/// at least those that were acknowledged.
+/// Opens the log after a crash and checks that its state matches a prefix of the history that includes every
+/// acknowledged call.
 fn assert_is_a_prefix(
     disk: &SimDisk,
     sync: SyncPolicy,
@@ -36,16 +36,16 @@ fn assert_is_a_prefix(
     found
 }
 
-/// Calls in a script.
+/// Number of calls in a script.
 const CALLS: usize = 2000;
 
-/// How many points are left out between two that are tried: none with `ODGM_TEST_FULL` set.
+/// Returns the distance between tested fault points. If `ODGM_TEST_FULL` is set, every point is tested.
 fn stride(sampled: usize) -> usize {
     if std::env::var_os("ODGM_TEST_FULL").is_some() { 1 } else { sampled }
 }
 
-/// Each call of the disk at which something can go wrong in a run, or a sample of them, from an offset
-/// that differs between seeds.
+/// Returns the disk calls of a run at which a fault can be injected, or a sample of them starting at a
+/// seed-dependent offset.
 #[allow(clippy::print_stdout, reason = "what was tried, for whoever runs it with --nocapture")]
 fn points(seed: u64, sync: SyncPolicy, sampled: usize, calls: &[Call]) -> Vec<u64> {
     let disk = SimDisk::new(seed);
@@ -73,11 +73,11 @@ fn strike_everywhere(seed: u64, sync: SyncPolicy, fault: Fault, sampled: usize, 
         };
         disk.crash();
         let found = assert_is_a_prefix(&disk, sync, &history, &ran, &context);
-        // Opening acknowledged it: a second crash, now, changes nothing.
+        // Opening made the recovered state durable, so a second crash changes nothing.
         disk.crash();
         let log = open(&disk, sync).unwrap();
         assert_eq!(held(&*log), found, "{context}: what an open served is lost by the next crash");
-        // And the log goes on: also what is written now survives, with all before it.
+        // The log remains usable: new writes also survive a crash, along with all earlier ones.
         let group = log.group(GroupId(9)).unwrap();
         let (tx, rx) = std::sync::mpsc::channel();
         for index in 0..3 {
@@ -96,35 +96,35 @@ fn strike_everywhere(seed: u64, sync: SyncPolicy, fault: Fault, sampled: usize, 
 }
 
 #[test]
-fn acknowledged_calls_survive_a_loss_of_power_at_every_write_and_sync() {
+fn acknowledged_calls_survive_power_loss_at_every_write_and_sync() {
     strike_everywhere(1, SyncPolicy::Batch, Fault::PowerLoss, 29, |_| true);
 }
 
 #[test]
-fn acknowledged_calls_survive_a_loss_of_power_when_each_append_is_synced_alone() {
+fn acknowledged_calls_survive_power_loss_with_a_sync_per_append() {
     strike_everywhere(2, SyncPolicy::Always, Fault::PowerLoss, 97, |_| true);
 }
 
 #[test]
-fn votes_survive_a_loss_of_power_even_when_appends_are_not_synced() {
+fn votes_survive_power_loss_even_when_appends_are_not_synced() {
     strike_everywhere(3, SyncPolicy::None, Fault::PowerLoss, 41, |call| {
         matches!(call, Call::Vote { .. } | Call::Truncate { .. } | Call::Remove { .. })
     });
 }
 
 #[test]
-fn nothing_is_acknowledged_that_a_failed_call_loses() {
+fn an_io_error_loses_no_acknowledged_call() {
     strike_everywhere(4, SyncPolicy::Batch, Fault::Io, 41, |_| true);
 }
 
 #[test]
-fn nothing_is_acknowledged_that_a_full_disk_loses() {
+fn a_full_disk_loses_no_acknowledged_call() {
     strike_everywhere(5, SyncPolicy::Batch, Fault::Full, 41, |_| true);
 }
 
-/// The log goes on from its reserve, then refuses, and forgets nothing that it took.
+/// The log continues from its reserve, then rejects appends, and loses nothing that it accepted.
 #[test]
-fn a_disk_that_fills_up_at_any_call_stops_nothing_that_was_taken() {
+fn accepted_calls_complete_when_the_disk_fills_up_at_any_point() {
     let (seed, sync) = (6, SyncPolicy::Batch);
     let calls = script(seed, CALLS);
     let (mut refused, mut went_on) = (0, 0);
@@ -133,7 +133,7 @@ fn a_disk_that_fills_up_at_any_call_stops_nothing_that_was_taken() {
         let disk = SimDisk::new(seed ^ at << 8);
         disk.fail_at(at, Fault::FullFromNow);
         let Ok(log) = open(&disk, sync) else {
-            // Full before there was a log: it opens when there is room.
+            // The disk filled up before the log was created. The log opens once there is free space.
             disk.set_capacity(u64::MAX);
             drop(open(&disk, sync).unwrap());
             continue;
@@ -188,7 +188,7 @@ fn after_a_failed_sync_all_pending_and_later_calls_fail() {
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     let group = log.group(GroupId(1)).unwrap();
     settle(&log);
-    // The write, then the sync that fails.
+    // The write succeeds and the following sync fails.
     disk.fail_at(disk.calls() + 2, Fault::Io);
     let (tx, rx) = std::sync::mpsc::channel();
     for index in 0..3 {
@@ -211,7 +211,7 @@ fn after_a_failed_sync_all_pending_and_later_calls_fail() {
 }
 
 #[test]
-fn a_sync_makes_durable_what_the_policy_leaves_to_the_operating_system() {
+fn an_explicit_sync_persists_appends_that_the_policy_does_not_sync() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open(&disk, SyncPolicy::None).unwrap();
@@ -226,7 +226,7 @@ fn a_sync_makes_durable_what_the_policy_leaves_to_the_operating_system() {
                 count.fetch_add(usize::from(outcome.is_ok()), Ordering::SeqCst);
             }))
             .unwrap();
-        // One step: no idle mark, which would sync too.
+        // Run only one step, to avoid an idle marker, which would also sync.
         log.step();
         assert_eq!(durable.load(Ordering::SeqCst), 1);
         disk.crash();
@@ -237,7 +237,7 @@ fn a_sync_makes_durable_what_the_policy_leaves_to_the_operating_system() {
 }
 
 #[test]
-fn a_log_without_syncs_knows_whether_it_may_have_lost_what_it_acknowledged() {
+fn an_unsynced_log_detects_possible_loss_of_acknowledged_writes() {
     let disk = SimDisk::new(8);
     let dir = Path::new(DIR);
     let reopened = |boot: &str| {
@@ -276,7 +276,7 @@ fn a_log_without_syncs_knows_whether_it_may_have_lost_what_it_acknowledged() {
 }
 
 #[test]
-fn what_an_open_serves_after_a_killed_process_survives_the_next_loss_of_power() {
+fn state_recovered_after_a_kill_survives_the_next_power_loss() {
     for seed in 0..20 {
         let disk = SimDisk::new(seed);
         let log = open(&disk, SyncPolicy::None).unwrap();
@@ -285,7 +285,7 @@ fn what_an_open_serves_after_a_killed_process_survives_the_next_loss_of_power() 
             group.append(vec![entry(1, index, &[3; 700])], Box::new(|_| ())).unwrap();
             log.step();
         }
-        // Killed: the operating system still has what was not synced.
+        // Simulate a kill: unsynced data is still in the page cache.
         drop(log);
         let log = open(&disk, SyncPolicy::None).unwrap();
         let served = held(&*log);
@@ -295,7 +295,8 @@ fn what_an_open_serves_after_a_killed_process_survives_the_next_loss_of_power() 
     }
 }
 
-/// The process that met a failed sync ends, and the next one reads from the page cache what is on no disk.
+/// The process exits after a failed sync, and its successor reads data from the page cache that never reached
+/// the disk.
 fn what_an_open_serves_after_a_failed_sync_survives_a_loss_of_power(seed: u64, sampled: usize) {
     let calls = script(seed, CALLS);
     for at in points(seed, SyncPolicy::Batch, sampled, &calls) {
@@ -305,7 +306,7 @@ fn what_an_open_serves_after_a_failed_sync_survives_a_loss_of_power(seed: u64, s
         if let Ok(log) = open(&disk, SyncPolicy::Batch) {
             run(&log, &calls, |_| true);
         }
-        // The same machine goes on: cached pages stay, open files and locks do not.
+        // Restart on the same machine: cached pages remain, but open files and locks do not.
         let disk = disk.fork();
         let log = open(&disk, SyncPolicy::Batch)
             .unwrap_or_else(|error| panic!("{context}: does not open: {error}"));
@@ -319,6 +320,6 @@ fn what_an_open_serves_after_a_failed_sync_survives_a_loss_of_power(seed: u64, s
 }
 
 #[test]
-fn what_an_open_serves_after_a_failed_sync_survives_a_loss_of_power_1() {
+fn state_recovered_after_a_failed_sync_survives_power_loss() {
     what_an_open_serves_after_a_failed_sync_survives_a_loss_of_power(41, 37);
 }

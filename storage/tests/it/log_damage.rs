@@ -1,4 +1,5 @@
-//! One flipped bit anywhere in the files: it is found, it names what it hit, and it is never served.
+//! Flips single bits throughout the log files. Damage must be detected and located, and corrupt data must
+//! never be served.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use odgm_storage::log::{AppendLog, AppendOnlyLogStorage, GroupId, SyncPolicy, wa
 
 use crate::log_script::{DIR, Model, State, held, listed, open, options, run, script, settle};
 
-/// A log whose last frame is a durability mark, and what it holds.
+/// Returns a disk with a log whose last frame is a durability marker, and the log's contents.
 fn written() -> (SimDisk, State) {
     let disk = SimDisk::new(11);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
@@ -27,7 +28,7 @@ fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     logs.map(|name| Path::new(DIR).join(name)).collect()
 }
 
-/// What a byte of a segment is for.
+/// Purpose of a byte in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Class {
     SegmentHeader,
@@ -39,15 +40,15 @@ enum Class {
     Removal,
     Padding,
     Mark,
-    /// The durability mark behind which nothing was written.
+    /// The final durability marker, with nothing written after it.
     LastMark,
     Unused,
 }
 
-/// A stretch of a segment: its class, where it begins and ends, and the groups of its frame.
+/// A region of a segment: its class, its byte range, and the groups of its frame.
 type Stretch = (Class, std::ops::Range<u64>, Vec<u64>);
 
-/// Walks a segment as docs/formats/log.md draws it.
+/// Splits a segment into regions according to docs/formats/log.md.
 fn stretches(bytes: &[u8], last: bool) -> Vec<Stretch> {
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
@@ -87,7 +88,7 @@ fn stretches(bytes: &[u8], last: bool) -> Vec<Stretch> {
     found
 }
 
-/// How a flipped bit was found.
+/// How a flipped bit was detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Found {
     Refused,
@@ -96,7 +97,7 @@ enum Found {
     Harmless,
 }
 
-/// Opens a fork with one flipped bit, and holds what it serves against what was written.
+/// Opens a fork of the disk with one flipped bit, and compares the log's contents with what was written.
 fn flipped(disk: &SimDisk, state: &State, path: &Path, offset: u64) -> Found {
     let fork = disk.fork();
     fork.flip(path, offset, 1 << (offset % 8));
@@ -140,7 +141,7 @@ fn flipped(disk: &SimDisk, state: &State, path: &Path, offset: u64) -> Found {
 }
 
 #[test]
-fn a_flipped_bit_in_any_class_of_bytes_is_found_and_named_and_never_served() {
+fn a_flipped_bit_in_any_byte_class_is_located_and_never_served() {
     let (disk, state) = written();
     let every = if std::env::var_os("ODGM_TEST_FULL").is_some() { 1 } else { 61 };
     let mut seen: BTreeMap<(Class, Found), usize> = BTreeMap::new();
@@ -150,15 +151,15 @@ fn a_flipped_bit_in_any_class_of_bytes_is_found_and_named_and_never_served() {
     for (n, path) in all.iter().enumerate() {
         for (class, range, groups) in stretches(&disk.bytes(path).unwrap(), n == last) {
             let len = range.end - range.start;
-            // At least two of each stretch, more of the long ones.
+            // Test at least two offsets per region, and more in long regions.
             let offsets = range.step_by(every.min(len.div_ceil(2)).max(1) as usize);
             for offset in offsets {
                 let found = flipped(&disk, &state, path, offset);
                 let expected: &[Found] = match class {
                     Class::FrameHeader | Class::Slots | Class::Mark => &[Found::Refused],
-                    // One wrong byte is put right.
+                    // A single corrupt byte is corrected.
                     Class::SegmentHeader => &[Found::Blemish, Found::Harmless],
-                    // The script removes group 3: what was damaged of it before is forgotten with it.
+                    // The script removes group 3, which also discards earlier damage to that group.
                     Class::Entry | Class::Vote | Class::Position | Class::Removal if groups == [3] => {
                         &[Found::Damaged, Found::Harmless]
                     }
@@ -178,14 +179,14 @@ fn a_flipped_bit_in_any_class_of_bytes_is_found_and_named_and_never_served() {
 }
 
 #[test]
-fn damage_that_only_a_torn_frame_behind_the_end_proves_is_told_at_every_open() {
+fn damage_proven_only_by_a_later_torn_frame_is_reported_at_every_open() {
     let disk = SimDisk::new(5);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     let group = log.group(GroupId(1)).unwrap();
-    // More than a segment and less than two.
+    // Write between one and two segments of data.
     for index in 0..15 {
         group.append(vec![entry(1, index, &[7; 400])], Box::new(|outcome| outcome.unwrap())).unwrap();
-        // One frame, and no mark.
+        // Writes one frame and no marker.
         log.step();
     }
     drop((group, log));
@@ -195,7 +196,8 @@ fn damage_that_only_a_torn_frame_behind_the_end_proves_is_told_at_every_open() {
         let heads = frames.into_iter().filter(|(class, ..)| *class == Class::FrameHeader);
         heads.map(|(_, range, _)| range.start).collect::<Vec<u64>>()
     };
-    // The next segment ends within its first frame, which says that the last one of this segment was durable.
+    // The next segment is torn within its first frame, which attests that the last frame of this segment was
+    // durable.
     let (torn, behind) = (heads(next)[0], heads(next)[1]);
     let file = disk.open(next, OpenMode::Write).unwrap();
     file.write_at(&vec![0; disk.bytes(next).unwrap().len() - behind as usize], behind).unwrap();
@@ -211,7 +213,7 @@ fn damage_that_only_a_torn_frame_behind_the_end_proves_is_told_at_every_open() {
 }
 
 #[test]
-fn damage_of_the_first_frame_of_all_is_found_though_another_segment_follows() {
+fn damage_to_the_very_first_frame_is_detected_when_another_segment_follows() {
     let disk = SimDisk::new(6);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     for id in [1, 2] {
@@ -261,7 +263,7 @@ fn a_damaged_group_can_be_removed_and_written_again() {
 }
 
 #[test]
-fn a_read_verifies_what_comes_from_the_file() {
+fn a_read_verifies_data_from_the_file() {
     let disk = SimDisk::new(3);
     let mut no_cache = options(SyncPolicy::Batch);
     no_cache.cache_bytes = 0;
@@ -278,7 +280,7 @@ fn a_read_verifies_what_comes_from_the_file() {
 }
 
 #[test]
-fn a_missing_segment_is_found() {
+fn a_missing_segment_is_detected() {
     let (disk, _) = written();
     let all = segments(&disk);
     let used = all.len() - 1;
@@ -292,7 +294,7 @@ fn a_missing_segment_is_found() {
 }
 
 #[test]
-fn a_second_process_is_refused_and_a_closed_log_opens_where_it_ended() {
+fn a_second_open_is_rejected_and_a_closed_log_reopens_where_it_stopped() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Arc::new(RealDisk);
     let log = AppendLog::open(disk.clone(), dir.path(), options(SyncPolicy::Batch)).unwrap();

@@ -1,4 +1,5 @@
-//! What only the Fjall log promises: damage that Fjall does not tell of is found, and what it finds is named.
+//! Guarantees specific to the Fjall log: damage that Fjall does not report is detected, and damage that Fjall
+//! detects is located.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +23,7 @@ fn open(dir: &Path) -> odgm_storage::Result<Arc<FjallLog>> {
     FjallLog::open(Arc::new(RealDisk), dir, options)
 }
 
-/// A closed log with rows in tables and in the journal, and what it holds.
+/// Creates a closed log with rows in both tables and the journal, and returns its contents.
 fn written(dir: &Path) -> State {
     let log = open(dir).unwrap();
     let mut state = State::new();
@@ -52,7 +53,7 @@ fn files(dir: &Path, into: &mut Vec<PathBuf>) {
     }
 }
 
-/// Bytes of a file without the zeroes at its end, which Fjall allocates ahead.
+/// Returns the bytes of a file without the trailing zeroes that Fjall preallocates.
 fn content(path: &Path) -> Vec<u8> {
     let mut bytes = Vec::new();
     fs::File::open(path).unwrap().read_to_end(&mut bytes).unwrap();
@@ -61,7 +62,7 @@ fn content(path: &Path) -> Vec<u8> {
     bytes
 }
 
-/// A directory that can be made as it was.
+/// The saved contents of a directory, from which copies can be created.
 struct Original(BTreeMap<PathBuf, (Vec<u8>, u64)>);
 
 impl Original {
@@ -98,8 +99,8 @@ impl Original {
     }
 }
 
-/// Opens what was damaged: refused, one group damaged, or nothing is missing. Else acknowledged bytes are
-/// gone silently, or others are served.
+/// Opens a damaged log and classifies the outcome: the open is rejected, a group is damaged, or nothing is
+/// missing. Panics if acknowledged data was silently lost or incorrect data is served.
 fn outcome(dir: &Path, state: &State, context: &str) -> &'static str {
     let log = match open(dir) {
         Ok(log) => log,
@@ -129,10 +130,10 @@ fn outcome(dir: &Path, state: &State, context: &str) -> &'static str {
     }
 }
 
-/// Set in a child: the directory that is damaged, and which of the flips to begin with.
+/// Set in the child process: the index of the first flip to try and the directory to damage.
 const FLIP: &str = "ODGM_FLIP";
 
-/// Flips spread over the files of each kind.
+/// Returns flip positions spread over the files of each kind.
 fn flips(original: &Original) -> Vec<(PathBuf, usize)> {
     let samples = if std::env::var_os("ODGM_TEST_FULL").is_some() { 400 } else { 8 };
     let mut kinds: BTreeMap<String, Vec<(&PathBuf, usize)>> = BTreeMap::new();
@@ -146,7 +147,8 @@ fn flips(original: &Original) -> Vec<(PathBuf, usize)> {
     kinds.values().flat_map(|files| (0..samples).map(|n| spread(n, files))).collect()
 }
 
-/// Fjall may end the process on a damaged length, so a child tries the flips, and another goes on after it.
+/// Tries the flips in a child process, because Fjall may abort on a corrupt length. A new child then
+/// continues with the next flip.
 fn try_flips(dir: &Path, from: usize) {
     let original = Original::of(dir);
     let state = held(&*open(original.copy().path()).unwrap());
@@ -186,7 +188,7 @@ fn a_flipped_bit_in_any_file_is_found_or_changes_nothing() {
         let mut outcomes: Vec<&str> = said.lines().filter_map(|line| line.strip_prefix('#')).collect();
         if outcomes.len() < flips.len() - next {
             let complaint = String::from_utf8_lossy(&child.stderr).into_owned();
-            // An assertion of ours is a failure, an end that Fjall brings about is damage that was found.
+            // A failed test assertion is a failure. An abort caused by Fjall counts as detected damage.
             let (path, offset) = &flips[next + outcomes.len()];
             assert!(!complaint.contains("storage/tests"), "{} at {offset}: {complaint}", path.display());
             outcomes.push("process ended");
@@ -202,7 +204,7 @@ fn a_flipped_bit_in_any_file_is_found_or_changes_nothing() {
     assert!(seen["mark"].keys().all(|outcome| outcome == "harmless"), "the other slot serves: {seen:?}");
 }
 
-/// A directory with a hundred entries, closed.
+/// Returns a directory with a closed log of 100 entries.
 fn hundred() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).unwrap();
@@ -215,13 +217,13 @@ fn hundred() -> tempfile::TempDir {
 }
 
 #[test]
-fn a_journal_that_lost_its_end_is_refused_and_stays_refused() {
+fn a_truncated_journal_is_rejected_at_every_open() {
     let dir = hundred();
     let mut all = Vec::new();
     files(dir.path(), &mut all);
     let journal = all.iter().find(|path| path.extension().is_some_and(|e| e == "jnl")).unwrap();
     let len = content(journal).len() as u64;
-    // A whole number of batches is no matter: what is left is whole.
+    // The cut need not fall on a batch boundary: the remaining batches are intact.
     fs::File::options().write(true).open(journal).unwrap().set_len(len / 2).unwrap();
     for _ in 0..2 {
         let refused = open(dir.path());
@@ -231,13 +233,13 @@ fn a_journal_that_lost_its_end_is_refused_and_stays_refused() {
 }
 
 #[test]
-fn damage_at_which_fjall_cuts_its_journal_without_a_word_is_found_by_the_mark() {
+fn silent_journal_truncation_by_fjall_is_detected_by_the_marker() {
     let dir = hundred();
     let original = Original::of(dir.path());
     let is_journal = |path: &&PathBuf| path.extension().is_some_and(|extension| extension == "jnl");
     let journal = original.0.keys().find(is_journal).unwrap();
     let bytes = &original.0[journal].0;
-    // Behind each trailer begins a batch, with a tag that no checksum covers.
+    // Each trailer is followed by a batch that starts with a tag that no checksum covers.
     let trailers = bytes.windows(4).enumerate().filter(|(_, window)| *window == b"FJL\x03");
     let tags: Vec<usize> = trailers.map(|(at, _)| at + 4).filter(|at| *at < bytes.len()).collect();
     assert!(tags.len() >= 99, "{}", tags.len());
@@ -254,7 +256,7 @@ fn damage_at_which_fjall_cuts_its_journal_without_a_word_is_found_by_the_mark() 
 }
 
 #[test]
-fn a_group_whose_rows_are_not_what_its_own_row_says_is_damaged_and_can_be_removed() {
+fn a_group_whose_rows_contradict_its_metadata_is_damaged_and_removable() {
     let key = |index: u64| [2u64.to_be_bytes(), index.to_be_bytes()].concat();
     for (index, insert) in [(0, false), (4, false), (9, false), (10, true)] {
         let dir = tempfile::tempdir().unwrap();
@@ -300,7 +302,7 @@ fn a_group_whose_rows_are_not_what_its_own_row_says_is_damaged_and_can_be_remove
 }
 
 #[test]
-fn a_log_without_its_database_or_without_its_mark_is_refused() {
+fn a_log_without_its_database_or_marker_is_rejected() {
     let dir = hundred();
     fs::rename(dir.path().join("mark"), dir.path().join("elsewhere")).unwrap();
     let refused = open(dir.path());
@@ -315,7 +317,7 @@ fn a_log_without_its_database_or_without_its_mark_is_refused() {
 }
 
 #[test]
-fn a_second_process_is_refused_and_a_clean_close_is_known_until_something_is_written() {
+fn a_second_open_is_rejected_and_a_clean_close_is_reported_until_the_next_write() {
     let dir = tempfile::tempdir().unwrap();
     let log = open(dir.path()).unwrap();
     assert_eq!(log.was_closed_cleanly(), None);
@@ -338,13 +340,13 @@ fn a_second_process_is_refused_and_a_clean_close_is_known_until_something_is_wri
 }
 
 #[test]
-fn a_clean_close_is_forgotten_before_the_first_write_that_may_be_lost() {
+fn the_clean_close_flag_is_cleared_before_the_first_unsynced_write() {
     let dir = tempfile::tempdir().unwrap();
     let options = FjallLogOptions { sync: SyncPolicy::None, ..FjallLogOptions::default() };
     let open = || FjallLog::open(Arc::new(RealDisk), dir.path(), options.clone()).unwrap();
     let append = |log: &FjallLog, index: u64| {
         let group = log.group(GroupId(1)).unwrap();
-        // A change of membership would be synced all the same.
+        // A membership change would be synced regardless of the policy.
         let entry = LogEntry { kind: EntryKind::Normal, ..entry(1, index, b"x") };
         wait_durable(|durable| group.append(vec![entry], durable)).unwrap();
     };
@@ -354,7 +356,7 @@ fn a_clean_close_is_forgotten_before_the_first_write_that_may_be_lost() {
     drop(log);
     let closed = Original::of(dir.path());
     append(&open(), 1);
-    // The power is lost: the database is what it was, the mark was synced.
+    // Simulate a power loss: the database reverts to its earlier state, but the marker was synced.
     let mark = fs::read(dir.path().join("mark")).unwrap();
     fs::remove_dir_all(dir.path().join("db")).unwrap();
     let before = closed.copy();
@@ -366,8 +368,8 @@ fn a_clean_close_is_forgotten_before_the_first_write_that_may_be_lost() {
 }
 
 #[test]
-fn a_failed_mark_poisons_the_log_and_loses_nothing_that_was_acknowledged() {
-    // The mark is on a disk that fails, the database is a real one of the same path.
+fn a_failed_marker_write_poisons_the_log_and_loses_no_acknowledged_entry() {
+    // The marker is on a failing simulated disk. The database is on the real disk at the same path.
     let dir = tempfile::tempdir().unwrap();
     for at in 1..12 {
         let disk = SimDisk::new(at);

@@ -1,4 +1,4 @@
-//! The logs on a real file system that is full: a small one, mounted in a name space of its own.
+//! Tests of the logs on a small, full, real file system that is mounted in its own namespace.
 
 use std::fs;
 use std::path::Path;
@@ -15,11 +15,11 @@ use odgm_storage::log::{
     RaftLogStorage, wait_durable,
 };
 
-/// Set in the child: where the small file system is.
+/// Set in the child process: the path of the small file system.
 const DIR: &str = "ODGM_SMALL_DIR";
 const FILLER: &str = "filler";
 
-/// Runs `test` again on a file system of 96 MiB. Where none can be mounted it says so.
+/// Reruns `test` in a child process on a 96 MiB file system. Prints a notice if mounting is not possible.
 #[allow(clippy::print_stdout, reason = "a test that could not run must not look as if it had")]
 fn on_a_small_disk(test: &str, child: fn(&Path)) {
     if let Some(dir) = std::env::var_os(DIR) {
@@ -42,7 +42,7 @@ fn on_a_small_disk(test: &str, child: fn(&Path)) {
     }
 }
 
-/// Fills what is free but for `rest` bytes, so that a later removal makes room.
+/// Fills all but `rest` bytes of the free space with a file that can be removed later.
 fn fill(dir: &Path, rest: u64) {
     let chunk = vec![1; 64 << 10];
     let mut file = fs::File::create(dir.join(FILLER)).unwrap();
@@ -63,7 +63,8 @@ fn payload(index: u64) -> Vec<u8> {
     (0..3000u64).map(|n| (n.wrapping_mul(index + 77) >> 3) as u8).collect()
 }
 
-/// Appends until the log refuses or nothing is acknowledged any more; says how many were.
+/// Appends until the log rejects an entry. Returns the number of acknowledged entries, the number of accepted
+/// entries, and the error.
 fn append_until_full(log: &dyn AppendOnlyLogStorage, group: &dyn RaftLogStorage) -> (u64, u64, Error) {
     let durable = Arc::new(AtomicU64::new(0));
     let mut index = group.state().last.map_or(0, |last| last.index + 1);
@@ -79,7 +80,7 @@ fn append_until_full(log: &dyn AppendOnlyLogStorage, group: &dyn RaftLogStorage)
         }
         assert!(index < 100_000, "the disk is never full: {:?}", log.space());
         if index.is_multiple_of(16) && log.space() == LogSpace::Ample {
-            // At the pace of the disk, as long as it has one.
+            // Throttle to the speed of the disk while it has free space.
             let _ = wait_durable(|durable| group.sync(durable));
         }
     };
@@ -98,7 +99,7 @@ fn append_log_on(dir: &Path) {
     assert_eq!((log.space(), log.poisoned().is_none()), (LogSpace::Exhausted, true));
     assert!(durable > 1 && durable < taken, "the reserve was used: {durable} of {taken}");
     fs::remove_file(dir.join(FILLER)).unwrap();
-    // What was taken becomes durable, and the log goes on.
+    // The accepted entries become durable, and the log continues.
     wait_durable(|durable| group.sync(durable)).unwrap();
     let deadline = Instant::now() + Duration::from_secs(20);
     while log.space() != LogSpace::Ample {
@@ -119,7 +120,7 @@ fn fjall_log_on(dir: &Path) {
     let log = open().unwrap();
     let group = log.group(GroupId(1)).unwrap();
     wait_durable(|durable| group.append(vec![entry(1, 0, &payload(0))], durable)).unwrap();
-    // Some for the log, which writes tables meanwhile.
+    // Leave some space for the log, which writes tables during the test.
     fill(dir, 16 << 20);
     let (durable, _, refused) = append_until_full(&*log, &*group);
     assert!(durable > 1000, "{durable}");

@@ -1,5 +1,5 @@
-//! A process that writes a log is killed under load, again and again: what it was told to be durable is
-//! there. On a real disk; each round goes on in the directory of the one before.
+//! Repeatedly kills a process that writes a log under load, and checks that every write acknowledged as
+//! durable survives. Runs on a real disk, and each round reuses the directory of the previous one.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -17,13 +17,13 @@ use odgm_storage::log::{
 use crate::log_script::options;
 
 const GROUPS: u64 = 4;
-/// Set in the child: where its log is.
+/// Set in the child process: the path of its log.
 const DIR: &str = "ODGM_KILL_DIR";
 
 type Open = fn(&Path) -> odgm_storage::Result<Arc<dyn AppendOnlyLogStorage>>;
 
 fn fjall(dir: &Path) -> odgm_storage::Result<Arc<dyn AppendOnlyLogStorage>> {
-    // Small memtables: tables are written and compacted while it is killed.
+    // Use small memtables, so that kills occur during table writes and compactions.
     let options = FjallLogOptions { memtable_bytes: 1 << 20, cache_bytes: 64 << 10, sync: SyncPolicy::Batch };
     Ok(FjallLog::open(Arc::new(RealDisk), dir, options)?)
 }
@@ -33,17 +33,17 @@ fn append(dir: &Path) -> odgm_storage::Result<Arc<dyn AppendOnlyLogStorage>> {
 }
 
 fn payload(group: u64, term: u64, index: u64) -> Vec<u8> {
-    // Some beyond a page, where Fjall compresses.
+    // Some payloads exceed a page, so that Fjall compresses them.
     let bytes = if index.is_multiple_of(17) { 9000 } else { 300 };
     (0..bytes).map(|n| (group * 7 + term * 31 + index * 13 + n) as u8).collect()
 }
 
-/// Writes until it is killed, and says on standard output what it begins and what is durable.
+/// Writes until killed, reporting started and durable operations on standard output.
 fn child(dir: &Path, open: Open) {
     let log = open(dir).unwrap();
     let say = |line: String| {
         let mut out = std::io::stdout().lock();
-        // One write for a line, so that a kill leaves at most one half.
+        // Write each line in one call, so that a kill leaves at most one partial line.
         out.write_all(format!("#{line}\n").as_bytes()).unwrap();
         out.flush().unwrap();
     };
@@ -83,7 +83,7 @@ fn child(dir: &Path, open: Open) {
     });
 }
 
-/// What must be there.
+/// The state that must survive a kill.
 #[derive(Debug, Default)]
 struct Acknowledged {
     /// Term by index.
@@ -93,7 +93,7 @@ struct Acknowledged {
 }
 
 fn note(known: &mut BTreeMap<u64, Acknowledged>, line: &str) -> Option<()> {
-    // The first line follows what the test harness says.
+    // The first line is prefixed with output of the test harness.
     let mut words = line.trim().split_once('#')?.1.split(' ');
     let kind = words.next()?;
     let numbers: Vec<u64> = words.map(|word| word.parse().expect("the child says numbers")).collect();
@@ -108,7 +108,7 @@ fn note(known: &mut BTreeMap<u64, Acknowledged>, line: &str) -> Option<()> {
     Some(())
 }
 
-/// Holds a log against what was acknowledged; says how many entries were.
+/// Checks the log against the acknowledged state, and returns the number of acknowledged entries.
 fn check(log: &dyn AppendOnlyLogStorage, known: &mut BTreeMap<u64, Acknowledged>, context: &str) -> usize {
     assert_eq!(log.damaged().len(), 0, "{context}: {:?}", log.damaged());
     let mut seen = 0;
@@ -132,7 +132,7 @@ fn check(log: &dyn AppendOnlyLogStorage, known: &mut BTreeMap<u64, Acknowledged>
         seen += known.entries.len();
         let vote = group.vote().map_or(0, |vote| u64::from_be_bytes(vote[..].try_into().unwrap()));
         assert!(vote >= known.vote, "{context}: vote {vote} of group {id} after {}", known.vote);
-        // Also what was there without an acknowledgement must stay from now on.
+        // Recovered data that was never acknowledged must also survive from now on.
         (known.entries, known.vote) = (terms, vote);
     }
     seen
@@ -157,7 +157,7 @@ fn kill_rounds(test: &str, open: Open) {
         let mut out = BufReader::new(process.stdout.take().unwrap());
         let mut said = 0;
         let mut line = String::new();
-        // Killed in full flight after so many lines; the rest was said before it died.
+        // Kill the child in mid-run after this many lines. Any further lines were written before it died.
         let until = 100 + round * 37 % 400;
         while out.read_line(&mut line).unwrap() > 0 {
             if line.ends_with('\n') && note(&mut known, &line).is_some() {

@@ -1,4 +1,4 @@
-//! Any script, with crashes and clean closes in between, leaves what the plain model says.
+//! Model test: after any script, interleaved with crashes and clean closes, the log matches a simple model.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn any_call() -> impl Strategy<Value = Call> {
     ]
 }
 
-/// Calls, and whether the log is closed after them or dropped.
+/// A sequence of calls, and whether the log is then closed rather than dropped.
 type Life = (Vec<Call>, bool);
 
 fn lives() -> impl Strategy<Value = Vec<Life>> {
@@ -35,7 +35,7 @@ fn cases(cases: u32) -> ProptestConfig {
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
 }
 
-/// Makes the calls of a life, on a log that holds `state` at first.
+/// Executes the calls of one `Life` on a log that initially contains `state`.
 fn live(
     log: &dyn AppendOnlyLogStorage,
     step: impl Fn(),
@@ -70,7 +70,7 @@ proptest! {
     #![proptest_config(cases(48))]
 
     #[test]
-    fn append_log_holds_what_a_plain_model_holds(lives in lives(), seed in any::<u64>()) {
+    fn append_log_matches_the_model(lives in lives(), seed in any::<u64>()) {
         let disk = SimDisk::new(seed);
         let mut state = State::new();
         for (calls, closes) in lives {
@@ -88,7 +88,7 @@ proptest! {
     }
 
     #[test]
-    fn memory_log_holds_what_a_plain_model_holds(lives in lives()) {
+    fn memory_log_matches_the_model(lives in lives()) {
         let mut state = State::new();
         let log = MemoryLog::new(1 << 20);
         for (calls, _) in lives {
@@ -101,15 +101,15 @@ proptest! {
     #![proptest_config(cases(8))]
 
     #[test]
-    fn fjall_log_holds_what_a_plain_model_holds(lives in lives()) {
+    fn fjall_log_matches_the_model(lives in lives()) {
         let dir = tempfile::tempdir().unwrap();
-        // No cache and tiny memtables: rows are read back, and from tables.
+        // No cache and tiny memtables, so that rows are read back from tables.
         let options = FjallLogOptions { cache_bytes: 0, memtable_bytes: 1 << 20, sync: SyncPolicy::None };
         let mut state = State::new();
         for (calls, closes) in lives {
             let log = FjallLog::open(Arc::new(RealDisk), dir.path(), options.clone()).unwrap();
             live(&*log, || (), &calls, &mut state)?;
-            // Purges and committed positions have no callback: what follows them waits for them.
+            // Purges and committed positions have no callback, so wait for them with a subsequent sync.
             let group = log.group(GroupId(0)).unwrap();
             wait_durable(|durable| group.sync(durable)).unwrap();
             prop_assert_eq!(held(&*log), listed(&state));

@@ -1,4 +1,4 @@
-//! A script of calls for a log, and the plain model of what the log must hold after each of them.
+//! Scripts of log calls, and a simple model of the expected log contents after each call.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub(crate) fn open(disk: &SimDisk, sync: SyncPolicy) -> odgm_storage::Result<Arc
     AppendLog::open_stepped(Arc::new(disk.clone()), Path::new(DIR), options(sync))
 }
 
-/// One call. Indexes follow from the model, so that every call is valid.
+/// A log call. Indexes are derived from the model, so that every call is valid.
 #[derive(Debug, Clone)]
 pub(crate) enum Call {
     Append {
@@ -62,7 +62,7 @@ pub(crate) enum Call {
     Step,
 }
 
-/// What a group must hold.
+/// Expected contents of a group.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Model {
     pub purged: Option<LogPosition>,
@@ -79,7 +79,7 @@ impl Model {
     }
 }
 
-/// A random script.
+/// Returns a random script.
 pub(crate) fn script(seed: u64, calls: usize) -> Vec<Call> {
     let mut rng = StdRng::seed_from_u64(seed);
     (0..calls)
@@ -87,7 +87,7 @@ pub(crate) fn script(seed: u64, calls: usize) -> Vec<Call> {
             let group = rng.random_range(0..4);
             match rng.random_range(0..100) {
                 0..45 => Call::Append {
-                    // Group 0 is written rarely: it pins old segments.
+                    // Group 0 is rarely written, so it pins old segments.
                     group: if rng.random_ratio(1, 20) { 0 } else { rng.random_range(1..4) },
                     count: rng.random_range(1..6),
                     bytes: rng.random_range(0..300),
@@ -104,7 +104,8 @@ pub(crate) fn script(seed: u64, calls: usize) -> Vec<Call> {
         .collect()
 }
 
-/// Makes the call on a log and in the model, which stays as it was when the log refuses. The callback goes to `durable`.
+/// Applies the call to the log and the model, with `durable` as its callback. The model is unchanged if the
+/// log rejects the call.
 pub(crate) fn call(
     log: &dyn AppendOnlyLogStorage,
     state: &mut State,
@@ -154,21 +155,21 @@ pub(crate) fn call(
             log.remove_group(GroupId(id), durable);
             state.remove(&id);
         }
-        // Whoever has a log that is stepped does it.
+        // The caller performs the step if its log is stepped manually.
         Call::Step => {}
     }
     Ok(())
 }
 
-/// What came of a run.
+/// Outcome of a run.
 pub(crate) struct Run {
-    /// Calls that were made, the failing one included.
+    /// Number of calls made, including the failed one.
     pub made: usize,
-    /// Calls up to here are durable.
+    /// Number of leading calls that are durable.
     pub acknowledged: usize,
 }
 
-/// Runs a script until its end or the first failure. Acknowledgements count when `counts` says so.
+/// Runs a script to its end or its first failure. `counts` selects the calls whose acknowledgements count.
 pub(crate) fn run(log: &AppendLog, calls: &[Call], counts: fn(&Call) -> bool) -> Run {
     let mut state = State::new();
     let acknowledged = Arc::new(AtomicUsize::new(0));
@@ -195,7 +196,7 @@ pub(crate) fn run(log: &AppendLog, calls: &[Call], counts: fn(&Call) -> bool) ->
     Run { made, acknowledged: acknowledged.load(Ordering::SeqCst) }
 }
 
-/// What is held after each number of calls, nothing first.
+/// Returns the expected state after each prefix of `calls`, starting with the empty state.
 pub(crate) fn history(calls: &[Call]) -> Vec<State> {
     let disk = SimDisk::new(0);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
@@ -214,7 +215,7 @@ pub(crate) fn history(calls: &[Call]) -> Vec<State> {
     history
 }
 
-/// What a log holds, read back through its interface.
+/// Returns the contents of a log, read through its interface.
 pub(crate) fn held(log: &dyn AppendOnlyLogStorage) -> State {
     let mut state = State::new();
     for id in log.groups() {
@@ -228,12 +229,12 @@ pub(crate) fn held(log: &dyn AppendOnlyLogStorage) -> State {
     listed(&state)
 }
 
-/// Without the groups that hold nothing.
+/// Returns `state` without its empty groups.
 pub(crate) fn listed(state: &State) -> State {
     state.iter().filter(|(_, m)| **m != Model::default()).map(|(id, m)| (*id, m.clone())).collect()
 }
 
-/// Steps until nothing is left to do.
+/// Steps the log until it is idle.
 pub(crate) fn settle(log: &AppendLog) {
     assert!((0..10_000).any(|_| !log.step()), "the log never comes to rest");
 }

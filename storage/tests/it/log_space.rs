@@ -1,4 +1,5 @@
-//! Segments come and go: what is dead is freed, what is cold does not pin, and a full disk only stalls.
+//! Segment lifecycle: dead segments are freed, cold groups do not pin segments, and a full disk only stalls
+//! the log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use odgm_storage::log::{
 use crate::log_script::{DIR, held, open, options, settle};
 
 #[test]
-fn a_hot_log_that_is_purged_keeps_its_size_though_a_cold_group_never_writes() {
+fn a_purged_hot_log_stays_bounded_despite_an_idle_cold_group() {
     let disk = SimDisk::new(1);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     let cold = log.group(GroupId(1)).unwrap();
@@ -40,7 +41,7 @@ fn a_hot_log_that_is_purged_keeps_its_size_though_a_cold_group_never_writes() {
 }
 
 #[test]
-fn a_full_disk_leaves_the_reserve_then_refuses_and_goes_on_when_there_is_room() {
+fn on_a_full_disk_the_log_uses_its_reserve_then_rejects_appends_until_space_is_freed() {
     let disk = SimDisk::new(2);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     settle(&log);
@@ -73,7 +74,7 @@ fn a_full_disk_leaves_the_reserve_then_refuses_and_goes_on_when_there_is_room() 
     let on_reserve = durable.load(Ordering::SeqCst);
     assert!(on_reserve > 8 && on_reserve < taken, "two segments were used: {on_reserve} of {taken}");
     assert_eq!(group.state().last.map(|last| last.index), Some(taken - 1));
-    // What is small and never proposed by a client is still taken.
+    // Small records that never originate from a client are still accepted.
     group.save_vote(b"v".as_slice().into(), Box::new(|outcome| outcome.unwrap())).unwrap();
     assert!(log.poisoned().is_none());
     disk.set_capacity(u64::MAX);
@@ -88,7 +89,7 @@ fn a_full_disk_leaves_the_reserve_then_refuses_and_goes_on_when_there_is_room() 
 }
 
 #[test]
-fn on_a_full_disk_what_is_purged_makes_room() {
+fn purging_frees_space_on_a_full_disk() {
     let disk = SimDisk::new(9);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     let group = log.group(GroupId(1)).unwrap();
@@ -109,7 +110,7 @@ fn on_a_full_disk_what_is_purged_makes_room() {
     group.purge(LogPosition { term: 1, index: last - 2 }).unwrap();
     settle(&log);
     assert_eq!(log.space(), LogSpace::Ample, "of {} bytes", log.disk_bytes());
-    // And so on for ever, on the same bytes.
+    // The log can continue indefinitely within the same disk space.
     for _ in 0..200 {
         let last = append();
         group.purge(LogPosition { term: 1, index: last - 2 }).unwrap();
@@ -119,7 +120,7 @@ fn on_a_full_disk_what_is_purged_makes_room() {
 }
 
 #[test]
-fn freed_segments_are_used_again_and_no_new_file_is_filled() {
+fn freed_segments_are_reused_instead_of_allocating_new_files() {
     let disk = SimDisk::new(4);
     let log = open(&disk, SyncPolicy::Batch).unwrap();
     let group = log.group(GroupId(1)).unwrap();
@@ -131,7 +132,7 @@ fn freed_segments_are_used_again_and_no_new_file_is_filled() {
         }
         settle(&log);
         if index == 100 {
-            // From here on no file may grow or appear.
+            // From here on, no file may grow or be created.
             settled = Some(log.disk_bytes());
             disk.set_capacity(log.disk_bytes());
         }
@@ -142,7 +143,7 @@ fn freed_segments_are_used_again_and_no_new_file_is_filled() {
 }
 
 #[test]
-fn threads_that_append_at_once_find_everything_again() {
+fn concurrent_appends_are_all_present_after_reopening() {
     let dir = tempfile::tempdir().unwrap();
     let log = AppendLog::open(Arc::new(RealDisk), dir.path(), options(SyncPolicy::Batch)).unwrap();
     std::thread::scope(|scope| {
@@ -167,7 +168,7 @@ fn threads_that_append_at_once_find_everything_again() {
 }
 
 #[test]
-fn entries_beyond_the_cache_are_read_from_the_file_and_the_newest_from_memory() {
+fn old_entries_are_read_from_the_file_and_recent_ones_from_the_cache() {
     let disk = SimDisk::new(5);
     let log = AppendLog::open_stepped(Arc::new(disk), Path::new(DIR), options(SyncPolicy::Batch)).unwrap();
     let (a, b) = (log.group(GroupId(1)).unwrap(), log.group(GroupId(2)).unwrap());

@@ -1,4 +1,5 @@
-//! A disk that fills: by the data of a node, and by others. Needs the right to mount a file system in memory.
+//! Behaviour on a disk that is filled by the node's own data or by other programs. Requires permission to
+//! mount an in-memory file system.
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -30,7 +31,7 @@ fn open(dir: &Path) -> Result<Arc<CompositeStorage>> {
     CompositeStorage::open(Arc::new(RealDisk), dir, options, Arc::new(move || start.elapsed()))
 }
 
-/// An object of a megabyte, and its history.
+/// Returns a batch that writes a 1 MiB object and its history.
 fn object(number: u32) -> WriteBatch {
     let mut value = vec![0; 1 << 20];
     rand::rngs::StdRng::seed_from_u64(number.into()).fill_bytes(&mut value);
@@ -49,7 +50,7 @@ fn deletion(number: u32) -> WriteBatch {
     batch
 }
 
-/// Takes every byte that is free, as another program does.
+/// Consumes all free space, as another program might.
 fn fill(path: &Path) {
     let mut file = std::fs::File::create(path).unwrap();
     for chunk in [1 << 20, 4096, 1] {
@@ -57,7 +58,8 @@ fn fill(path: &Path) {
     }
 }
 
-/// Files are removed in the background: writes may be taken again before all room is back.
+/// Waits until more than `free_bytes` are free. Files are removed in the background, so writes may be
+/// accepted again before all space is reclaimed.
 fn await_room(storage: &CompositeStorage, free_bytes: u64) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
@@ -71,7 +73,7 @@ fn await_room(storage: &CompositeStorage, free_bytes: u64) {
 }
 
 #[test]
-fn a_disk_that_fills_by_data_takes_deletes_and_gets_its_room_back() {
+fn a_disk_filled_with_data_accepts_deletes_and_reclaims_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "400m") {
         Ok(disk) => disk,
@@ -116,7 +118,7 @@ fn a_disk_that_fills_by_data_takes_deletes_and_gets_its_room_back() {
 }
 
 #[test]
-fn a_write_without_room_waits_and_goes_on() {
+fn a_write_on_a_full_disk_waits_until_space_is_freed() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "100m") {
         Ok(disk) => disk,
@@ -151,7 +153,7 @@ fn a_file_system_without_fallocate_allocates_by_writing() {
     assert!(blocks.unwrap() * 512 >= 3 << 20);
 }
 
-/// Takes every inode that is free, as another program does.
+/// Consumes all free inodes, as another program might.
 fn take_inodes(dir: &Path) {
     std::fs::create_dir_all(dir).unwrap();
     let first = std::fs::read_dir(dir).unwrap().count();
@@ -159,7 +161,7 @@ fn take_inodes(dir: &Path) {
 }
 
 #[test]
-fn without_inodes_nothing_new_is_begun_and_the_store_survives() {
+fn inode_exhaustion_rejects_new_files_and_the_store_survives() {
     let dir = tempfile::tempdir().unwrap();
     let disk = match SmallDisk::mount(&dir.path().join("disk"), "400m,nr_inodes=2000") {
         Ok(disk) => disk,
@@ -177,7 +179,7 @@ fn without_inodes_nothing_new_is_begun_and_the_store_survives() {
     assert!(matches!(storage.shard(GroupId(8), 1), Err(Error::Full { .. })));
     shard.data().flush().unwrap();
 
-    // Now the ballast is gone too.
+    // This also consumes the inode freed by the ballast file.
     take_inodes(&filler);
     assert_eq!(storage.measure_disk(0).unwrap().state(), DiskSpaceState::Full);
     shard.data().write(deletion(1), Durability::Now).unwrap();
@@ -189,7 +191,7 @@ fn without_inodes_nothing_new_is_begun_and_the_store_survives() {
     assert_eq!(storage.check(Duration::ZERO).overall(), &Status::Healthy);
 }
 
-/// A disk that reports a size of 1 GiB, whatever it lets its user allocate.
+/// A disk that reports a size of 1 GiB, regardless of how much can actually be allocated.
 #[derive(Debug)]
 struct UnderQuota(SimDisk);
 
@@ -232,7 +234,7 @@ impl Disk for UnderQuota {
 }
 
 #[test]
-fn a_quota_that_the_file_system_does_not_report_is_found_and_named() {
+fn a_quota_hidden_by_the_file_system_is_detected_and_reported() {
     let (disk, seconds) = (SimDisk::new(1), Arc::new(AtomicU64::new(0)));
     let mut options = CompositeOptions::default();
     (options.log.backend, options.data.backend) = (LogBackend::MemoryLog, DataBackend::Memory);
@@ -242,7 +244,7 @@ fn a_quota_that_the_file_system_does_not_report_is_found_and_named() {
             .unwrap();
     assert_eq!(storage.measure_disk(0).unwrap().shortage(), None);
 
-    // Of the ballast of 32 MiB, 12 are within the quota.
+    // Only 12 MiB of the 32 MiB ballast fit within the quota.
     disk.set_capacity(disk.used_bytes() - (20 << 20));
     let measured = storage.measure_disk(0).unwrap();
     assert!(!disk.list(Path::new("/data")).unwrap().contains(&"ballast".into()));

@@ -1,4 +1,4 @@
-//! Every snapshot store keeps the promises of the suite; files keep theirs through damage and crashes.
+//! Runs the conformance suite on every snapshot store, and tests the file store under damage and crashes.
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -42,7 +42,7 @@ fn memory() -> Arc<dyn RaftSnapshotStorage> {
     MemorySnapshots::new(SnapshotStoreOptions::default()).unwrap()
 }
 
-/// Keeps a real directory for as long as its store.
+/// A store together with its real directory, which lives as long as the store.
 #[derive(Debug)]
 struct InDirectory(Arc<FileSnapshots>, #[allow(dead_code, reason = "removed on drop")] tempfile::TempDir);
 
@@ -91,7 +91,7 @@ fn on_real_disk() -> InDirectory {
 }
 
 #[test]
-fn a_real_disk_holds_a_snapshot_in_half_of_its_bytes_and_gives_it_back() {
+fn a_snapshot_on_a_real_disk_is_compressed_to_about_half_and_read_back() {
     let store = on_real_disk();
     let bytes = content(4 * FRAME_BYTES);
     let info = write(&*store.0, meta(1), &bytes);
@@ -100,7 +100,7 @@ fn a_real_disk_holds_a_snapshot_in_half_of_its_bytes_and_gives_it_back() {
 }
 
 #[test]
-fn a_flipped_byte_of_any_kind_is_found_and_named() {
+fn a_flipped_byte_in_any_section_is_detected_and_located() {
     let disk = SimDisk::new(7);
     let store = open(&disk);
     let info = write(&*store, meta(1), &content(2 * FRAME_BYTES + 100));
@@ -142,7 +142,7 @@ fn a_flipped_byte_of_any_kind_is_found_and_named() {
 }
 
 #[test]
-fn a_file_that_is_cut_or_renamed_is_no_snapshot() {
+fn a_truncated_or_renamed_file_is_not_a_valid_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let reopen =
         || FileSnapshots::open(Arc::new(RealDisk), dir.path(), SnapshotStoreOptions::default()).unwrap();
@@ -161,7 +161,7 @@ fn a_file_that_is_cut_or_renamed_is_no_snapshot() {
 }
 
 #[test]
-fn another_version_is_refused_as_such() {
+fn an_unknown_version_is_rejected_with_a_format_error() {
     let disk = SimDisk::new(7);
     write(&*open(&disk), meta(1), b"content");
     let path = Path::new(DIR).join(format!("{}.snapshot", meta(1).id));
@@ -175,7 +175,7 @@ fn another_version_is_refused_as_such() {
 }
 
 #[test]
-fn what_was_finished_survives_a_crash_and_what_was_not_is_gone() {
+fn finished_snapshots_survive_a_crash_and_unfinished_ones_are_removed() {
     for seed in 0..8 {
         let disk = SimDisk::new(seed);
         let store = open(&disk);
@@ -183,7 +183,7 @@ fn what_was_finished_survives_a_crash_and_what_was_not_is_gone() {
         let info = write(&*store, meta(1), &bytes);
         let mut writer = store.create(meta(2), 1).unwrap();
         writer.write_all(&bytes).unwrap();
-        // The process dies with the machine: nothing of it is dropped in order.
+        // The process dies with the machine, so no destructor runs.
         std::mem::forget(writer);
         disk.crash();
         let store = open(&disk);
@@ -195,7 +195,7 @@ fn what_was_finished_survives_a_crash_and_what_was_not_is_gone() {
 }
 
 #[test]
-fn a_transfer_broken_by_a_crash_goes_on_with_sound_bytes() {
+fn a_transfer_interrupted_by_a_crash_resumes_from_intact_bytes() {
     let here = simulated();
     let bytes = content(3 * FRAME_BYTES);
     let info = write(&*here, meta(1), &bytes);
@@ -217,7 +217,7 @@ fn a_transfer_broken_by_a_crash_goes_on_with_sound_bytes() {
 }
 
 #[test]
-fn a_received_part_outlives_a_restart_until_another_transfer_begins() {
+fn a_partial_transfer_survives_a_restart_until_another_transfer_starts() {
     let here = simulated();
     let info = write(&*here, meta(1), &content(3 * FRAME_BYTES));
     let stored = here.read_stored(meta(1).id, 0, usize::MAX).unwrap();
@@ -232,7 +232,7 @@ fn a_received_part_outlives_a_restart_until_another_transfer_begins() {
 }
 
 #[test]
-fn a_disk_that_fails_at_any_call_yields_an_error_and_no_snapshot() {
+fn a_disk_failure_at_any_call_yields_an_error_and_no_snapshot() {
     let bytes = content(FRAME_BYTES * 2);
     let calls = {
         let disk = SimDisk::new(5);
@@ -252,7 +252,7 @@ fn a_disk_that_fails_at_any_call_yields_an_error_and_no_snapshot() {
         });
         match finished {
             Err(_) => assert!(store.list().unwrap().is_empty(), "call {call}"),
-            // The one call that only cleans up.
+            // The failure hit the one call that only cleans up.
             Ok(info) => assert_eq!(store.list().unwrap(), [info], "call {call}"),
         }
         let store = open(&disk);
@@ -267,7 +267,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn a_snapshot_of_version_2_keeps_its_bytes() {
+fn snapshot_format_version_2_is_stable() {
     let store = uncompressed();
     let mut writer = store.create(meta(1), 1_700_000_000_000).unwrap();
     writer.write_all(b"content").unwrap();
@@ -277,7 +277,7 @@ fn a_snapshot_of_version_2_keeps_its_bytes() {
 }
 
 #[test]
-fn a_snapshot_of_version_1_is_read() {
+fn snapshot_format_version_1_is_readable() {
     let bytes: Vec<u8> = (0..GOLDEN.len() / 2)
         .map(|at| u8::from_str_radix(&GOLDEN[2 * at..2 * at + 2], 16).unwrap())
         .collect();
@@ -301,7 +301,7 @@ const GOLDEN: &str = "6f64676d736e61700100000000000000000000000000000000000000ab
     b8000000000000005400915a7e2a0fd16f64676d2d656e64";
 
 #[test]
-fn options_that_this_build_cannot_keep_are_refused() {
+fn options_unsupported_by_this_build_are_rejected() {
     let options = |compression, level| SnapshotStoreOptions { compression, level };
     for (bad, field) in [
         (options(Compression::Gzip, 0), "level"),
@@ -318,7 +318,7 @@ fn options_that_this_build_cannot_keep_are_refused() {
 }
 
 #[test]
-fn a_snapshot_leaves_the_last_bytes_of_a_disk_to_the_data() {
+fn snapshots_leave_the_last_free_space_for_data() {
     let (disk, elsewhere) = (SimDisk::new(1), open(&SimDisk::new(2)));
     let store = open(&disk);
     let sent = write(&*elsewhere, meta(1), &content(3000));

@@ -1,4 +1,5 @@
-//! Power is lost, or a call fails, at every write and sync of a run: a snapshot is whole or absent.
+//! Injects a power loss or an I/O failure at every write and sync of a run. A snapshot must be either
+//! complete or absent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,8 +15,8 @@ fn open(disk: &SimDisk) -> Arc<FileSnapshots> {
     FileSnapshots::open(Arc::new(disk.clone()), Path::new(DIR), SnapshotStoreOptions::default()).unwrap()
 }
 
-/// Runs a script; each call of each operation is a point at which `fault` strikes a copy of the disk.
-/// Says how many points there were.
+/// Runs a script and injects `fault` into a copy of the disk at each disk call of each operation. Returns the
+/// number of fault points.
 fn strike_everywhere(seed: u64, operations: usize, fault: Fault) -> u64 {
     let disk = SimDisk::new(seed);
     let mut model = Model::new();
@@ -35,7 +36,7 @@ fn strike_everywhere(seed: u64, operations: usize, fault: Fault) -> u64 {
             strike(&disk.fork(), at, fault, op, [&model, &next], &context);
         }
         run(&*open(&disk), &model, op).unwrap();
-        // Also moves the disk's own chance on.
+        // This also advances the disk's random number generator.
         disk.crash();
         model = next;
         assert_eq!(held(&*open(&disk), "acknowledged"), model, "operation {n}, {op:?}");
@@ -51,7 +52,7 @@ fn strike(disk: &SimDisk, at: u64, fault: Fault, op: Op, [before, after]: [&Mode
         let listed = held(&*store, context);
         assert_is_between(&listed, before, after, context);
         if outcome.is_err() {
-            // The disk works again, and so does the store: the same operation succeeds.
+            // The disk has recovered, so retrying the operation must succeed.
             run(&*store, before, op).unwrap_or_else(|error| panic!("{context}: again: {error}"));
         }
         assert_eq!(&held(&*store, context), after, "{context}");
@@ -68,14 +69,15 @@ fn strike(disk: &SimDisk, at: u64, fault: Fault, op: Op, [before, after]: [&Mode
         let name = name.into_string().unwrap();
         assert!(name.ends_with(".snapshot") || name.ends_with(".received"), "{context}: {name} is left");
     }
-    // What an open showed, the next loss of power does not take.
+    // State that was visible after an open must survive the next power loss.
     disk.crash();
     if outcome.is_ok() {
         assert_eq!(held(&*open(disk), context), found, "{context}: a second crash");
     }
 }
 
-/// What an operation does not touch is there; what it makes or removes is there or not.
+/// Asserts that snapshots unaffected by the operation exist. Those that it creates or removes may or may not
+/// exist.
 fn assert_is_between(found: &Model, before: &Model, after: &Model, context: &str) {
     for index in before.keys().filter(|index| after.contains_key(index)) {
         assert!(found.contains_key(index), "{context}: {index} is gone, found {found:?}");
@@ -86,17 +88,17 @@ fn assert_is_between(found: &Model, before: &Model, after: &Model, context: &str
 }
 
 #[test]
-fn a_loss_of_power_at_any_call_of_2000_operations_leaves_whole_snapshots_or_none() {
+fn power_loss_at_any_call_of_2000_operations_leaves_no_partial_snapshot() {
     let points = strike_everywhere(1, 2000, Fault::PowerLoss);
     assert!(points > 5000, "{points}");
 }
 
 #[test]
-fn an_error_of_the_disk_at_any_call_is_reported_and_the_store_goes_on() {
+fn a_disk_error_at_any_call_is_reported_and_the_store_recovers() {
     assert!(strike_everywhere(2, 500, Fault::Io) > 1000);
 }
 
 #[test]
-fn a_full_disk_at_any_call_is_reported_and_the_store_goes_on() {
+fn a_full_disk_at_any_call_is_reported_and_the_store_recovers() {
     assert!(strike_everywhere(3, 500, Fault::Full) > 1000);
 }

@@ -1,4 +1,5 @@
-//! One flipped bit anywhere in a small snapshot, of any codec: found, named, and never served.
+//! Flips every bit of a small snapshot, for every codec. Damage must be detected and located, and corrupt
+//! data must never be served.
 
 use std::io::Read;
 use std::path::Path;
@@ -17,7 +18,7 @@ fn open(disk: &SimDisk, compression: Compression) -> Arc<FileSnapshots> {
 }
 
 #[test]
-fn every_flipped_bit_is_found_by_verify_and_by_every_read() {
+fn every_flipped_bit_is_detected_by_verify_and_by_every_read() {
     for compression in [Compression::Zstd, Compression::Lz4, Compression::Gzip, Compression::None] {
         let disk = SimDisk::new(1);
         let info = write(&*open(&disk, compression), meta(1), &[7; 100]);
@@ -26,7 +27,7 @@ fn every_flipped_bit_is_found_by_verify_and_by_every_read() {
         let word = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
         let manifest = word(bytes.len() - 32);
         for offset in 0..bytes.len() as u64 {
-            // Header, frame, manifest, trailer: where each begins.
+            // Start offsets of the header, frame, manifest and trailer.
             let trailer = bytes.len() as u64 - 32;
             let place = *[0, 40, manifest, trailer].iter().rfind(|place| offset >= **place).unwrap();
             for bit in 0..8 {
@@ -40,7 +41,7 @@ fn every_flipped_bit_is_found_by_verify_and_by_every_read() {
                     };
                     assert_eq!((named.as_path(), at), (path.as_path(), place), "{context}");
                 }
-                // At open, unless it is in the content: that is only known when it is read.
+                // Damage is detected at open, except in the content, where only a read detects it.
                 let listed = store.list().unwrap();
                 if place == 40 {
                     assert_eq!(listed, std::slice::from_ref(&info), "{context}");

@@ -1,4 +1,4 @@
-//! Every store of snapshots behaves as a map of contents, whatever the script and the codec.
+//! Model test: every snapshot store behaves like a map of contents, for any script and codec.
 
 use std::io::Read;
 use std::path::Path;
@@ -52,7 +52,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(10))]
 
     #[test]
-    fn files_behave_as_a_map_of_contents(seed: u64, options in any_options()) {
+    fn file_store_behaves_like_a_map_of_contents(seed: u64, options in any_options()) {
         let disk = SimDisk::new(seed);
         let open = || {
             FileSnapshots::open(Arc::new(disk.clone()), Path::new(DIR), options.clone()).unwrap()
@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn memory_behaves_as_a_map_of_contents(seed: u64, options in any_options()) {
+    fn memory_store_behaves_like_a_map_of_contents(seed: u64, options in any_options()) {
         follows_the_model(&*MemorySnapshots::new(options).unwrap(), seed, &|| None);
     }
 }

@@ -1,4 +1,4 @@
-//! Scripts of operations on a store of snapshots, and the plain model of what it must hold.
+//! Scripts of snapshot store operations, and a simple model of the expected contents.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -13,23 +13,23 @@ use odgm_storage::{Error, Result};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// One operation. A snapshot is known by its index, which also says its content.
+/// A store operation. A snapshot is identified by its index, which also determines its content.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Op {
     Create(u64),
-    /// Written, but dropped before its end.
+    /// Writes a snapshot but drops it before it is finished.
     Abandon(u64),
-    /// Received up to so many hundredths, and finished with all of them.
+    /// Receives a snapshot up to the given percentage, and finishes it at 100.
     Receive(u64, usize),
-    /// The one that lies so many back from the newest.
+    /// Deletes the snapshot this many positions before the newest.
     Delete(u64),
     Retain(RetainPolicy),
 }
 
-/// What a store must hold: when each was created, by index.
+/// Expected contents of a store: the creation time of each snapshot, by index.
 pub(crate) type Model = BTreeMap<u64, u64>;
 
-/// The time of an index, in milliseconds: they are created in order.
+/// Returns the creation time for an index, in milliseconds. Snapshots are created in index order.
 pub(crate) fn created(index: u64) -> u64 {
     index * 1000
 }
@@ -39,7 +39,7 @@ pub(crate) fn content_of(index: u64) -> Vec<u8> {
     (0..bytes).map(|at| if at < bytes / 2 { index as u8 } else { ((at as u64 * index) >> 3) as u8 }).collect()
 }
 
-/// A random script; no index is used for two snapshots.
+/// Returns a random script in which each snapshot has a unique index.
 pub(crate) fn script(seed: u64, operations: usize) -> Vec<Op> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut next = 0;
@@ -71,17 +71,17 @@ pub(crate) fn script(seed: u64, operations: usize) -> Vec<Op> {
         .collect()
 }
 
-/// The time at which a script lets go: that of its newest snapshot.
+/// Returns the time at which retention is applied: the creation time of the newest snapshot.
 fn now(model: &Model) -> u64 {
     model.values().next_back().copied().unwrap_or(0)
 }
 
-/// Which one a deletion means.
+/// Returns the index of the snapshot that a deletion refers to.
 fn target(model: &Model, back: u64) -> u64 {
     model.keys().rev().nth(back as usize).copied().unwrap_or(u64::MAX)
 }
 
-/// What a model becomes.
+/// Returns the model after applying `op`.
 pub(crate) fn after(model: &Model, op: Op) -> Model {
     let mut next = model.clone();
     match op {
@@ -110,7 +110,7 @@ pub(crate) fn after(model: &Model, op: Op) -> Model {
     next
 }
 
-/// Makes one operation.
+/// Executes one operation.
 pub(crate) fn run(store: &dyn RaftSnapshotStorage, model: &Model, op: Op) -> Result<()> {
     match op {
         Op::Create(index) => write(store, index)?.finish().map(drop),
@@ -140,7 +140,7 @@ fn write(
     Ok(writer)
 }
 
-/// The stored form of a snapshot that is made elsewhere, once.
+/// Returns the stored form of a snapshot created in another store. The result is cached.
 fn sent(index: u64) -> Arc<Vec<u8>> {
     static SENT: Mutex<BTreeMap<u64, Arc<Vec<u8>>>> = Mutex::new(BTreeMap::new());
     let mut sent = SENT.lock().unwrap_or_else(PoisonError::into_inner);
@@ -154,7 +154,7 @@ fn make_elsewhere(index: u64) -> Vec<u8> {
     stored(&*elsewhere, &info)
 }
 
-/// Asserts that everything listed is whole, and says the indexes.
+/// Asserts that every listed snapshot is intact, and returns them as a model.
 pub(crate) fn held(store: &dyn RaftSnapshotStorage, context: &str) -> Model {
     assert!(store.damaged().is_empty(), "{context}: {:?}", store.damaged());
     let mut found = Model::new();

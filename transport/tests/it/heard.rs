@@ -1,4 +1,4 @@
-//! Whether a publisher on zenoh knows that somebody subscribes.
+//! Tests that a zenoh publisher detects whether it has subscribers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ async fn has_subscribers(publisher: &dyn Publisher, wanted: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_publisher_is_heard_while_somebody_subscribes() {
+async fn a_publisher_detects_a_matching_subscriber() {
     let own = SessionOptions::cluster(vec!["tcp/127.0.0.1:0".to_owned()], Vec::new());
     let own = ZenohSession::open(&own, "own").await.expect("a session opens");
     let other = SessionOptions::cluster(vec!["tcp/127.0.0.1:0".to_owned()], own.locators());

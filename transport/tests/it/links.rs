@@ -1,4 +1,4 @@
-//! Two zenoh sessions that dial each other, over wires that break on one end only.
+//! Two zenoh sessions that dial each other over connections that break at one end only.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,7 +11,8 @@ use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 use serde_json::json;
 
-/// A peer that dials over a wire and finds nobody in any other way. It would wait long for a silent link.
+/// Opens a peer that dials through a proxy and has no other means of discovery. Its long lease keeps a silent
+/// link open.
 async fn peer(port: &HeldPort, connect: &TcpProxy) -> Arc<ZenohSession> {
     let mut options =
         SessionOptions::cluster(vec![port.endpoint().to_owned()], vec![connect.endpoint().to_owned()]);
@@ -28,7 +29,7 @@ fn key(name: &str) -> KeyExpr<'static> {
     KeyExpr::try_from(format!("links/{name}")).expect("a key")
 }
 
-/// Answers with its own name.
+/// Declares a queryable that replies with its own name.
 fn serve(session: &ZenohSession, name: &'static str) -> Box<dyn Declaration> {
     let handler = move |query: Query| {
         query.respond(Ok(Sample {
@@ -42,14 +43,14 @@ fn serve(session: &ZenohSession, name: &'static str) -> Box<dyn Declaration> {
     session.serve(&key(name), true, Arc::new(handler)).expect("it is served")
 }
 
-/// Who answers.
+/// Sends a query and returns the name of the queryable that replies.
 async fn ask(session: &ZenohSession, name: &str) -> Option<String> {
     let mut replies = session.call(Call::new(key(name), Duration::from_millis(500))).expect("it is asked");
     let payload = replies.next().await?.expect("no error").payload.expect("a value");
     Some(String::from_utf8_lossy(&payload).into_owned())
 }
 
-/// Asks until the right one answers; a wrong one never may.
+/// Queries until the expected queryable replies. A reply from any other fails the test.
 async fn answers(session: &ZenohSession, name: &str) {
     let asking = async {
         loop {
@@ -68,7 +69,7 @@ async fn answers(session: &ZenohSession, name: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_dials_again_finds_no_old_numbers() {
+async fn a_reconnecting_peer_sees_no_stale_ids() {
     let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
     let forth = TcpProxy::to(port_two.endpoint());
     let back = TcpProxy::to(port_one.endpoint());
@@ -76,18 +77,19 @@ async fn a_peer_that_dials_again_finds_no_old_numbers() {
     let two = peer(&port_two, &back).await;
     let one = peer(&port_one, &forth).await;
 
-    // The numbers of these are the first.
+    // These declarations get the first ids.
     let mut served = Vec::new();
     for name in ["a", "b", "c", "d"] {
         served.push(serve(&two, name));
         answers(&one, name).await;
     }
-    // The next transport will number what is left from the start.
+    // The next transport will number the remaining declarations from the start.
     drop(served.drain(..2));
     tokio::time::sleep(Duration::from_secs(2)).await;
 
     let _one = serve(&one, "one");
-    // Asked all the time, whatever way there is: no answer is no fault, a wrong one is.
+    // Query continuously over any available route. A missing reply is acceptable, but a wrong reply is a
+    // failure.
     let asking: Vec<_> = ["c", "d"]
         .repeat(8)
         .into_iter()
@@ -104,7 +106,7 @@ async fn a_peer_that_dials_again_finds_no_old_numbers() {
         .collect();
     forth.there().half_close();
     back.there().restore();
-    // By the new way: there is no other.
+    // This must use the new connection, because no other exists.
     answers(&two, "one").await;
     forth.there().restore();
     for task in asking {
@@ -118,14 +120,14 @@ async fn a_peer_that_dials_again_finds_no_old_numbers() {
     forth.there().close();
 }
 
-/// What a session dials when a link is lost.
+/// Returns the endpoints that a session dials when a link is lost.
 fn dialed(session: &ZenohSession) -> Vec<String> {
     let endpoints = session.zenoh().config().get("connect/endpoints").expect("a list");
     serde_json::from_str(&endpoints).expect("of endpoints")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_peers_that_have_dialed_each_other_one_does_from_then_on() {
+async fn only_one_of_two_mutually_dialing_peers_keeps_dialing() {
     let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
     let forth = TcpProxy::to(port_two.endpoint());
     let back = TcpProxy::to(port_one.endpoint());
@@ -142,7 +144,7 @@ async fn of_two_peers_that_have_dialed_each_other_one_does_from_then_on() {
     panic!("both dial: {:?} {:?}", dialed(&lower), dialed(&higher));
 }
 
-/// A session of a node with an endpoint of its own, that dials another one.
+/// Opens a node session that listens on its own endpoint and optionally dials another.
 async fn session(id: &str, listen: &HeldPort, connect: Option<&HeldPort>) -> Arc<ZenohSession> {
     let connect = connect.map(|port| port.endpoint().to_owned());
     let listen = vec![listen.endpoint().to_owned()];
@@ -152,9 +154,9 @@ async fn session(id: &str, listen: &HeldPort, connect: Option<&HeldPort>) -> Arc
     ZenohSession::open(&options, "test").await.expect("a session opens")
 }
 
-/// A node that is started anew may have another list, and others may have left the dialing to it.
+/// A restarted node may have a different endpoint list, while its peers still rely on it to dial.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_used_to_dial_and_does_not_any_more_is_dialed() {
+async fn a_peer_that_stops_dialing_is_dialed() {
     let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
     let (lower, higher) =
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
@@ -173,18 +175,18 @@ async fn a_peer_that_used_to_dial_and_does_not_any_more_is_dialed() {
     higher.close().expect("it closes");
     let higher = session("b0", &port_two, None).await;
     answers(&higher, "lower").await;
-    // On the list again, beside nothing that was meant for the moment.
+    // The endpoint is listed again, and no temporary entry remains.
     assert_eq!(dialed(&lower), [port_two.endpoint()]);
     let listens = lower.zenoh().config().get("listen/endpoints").expect("a list");
     assert!(listens.contains(port_one.endpoint()), "{listens}");
-    // As after any loss.
+    // The peer is dialed again after any later loss.
     higher.close().expect("it closes");
     let higher = session("b0", &port_two, None).await;
     answers(&higher, "lower").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peer_that_was_started_anew_and_dials_is_left_to_do_so() {
+async fn a_restarted_peer_that_dials_is_not_dialed() {
     let (port_one, port_two) = (HeldPort::any(), HeldPort::any());
     let (lower, higher) =
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
@@ -201,15 +203,15 @@ async fn a_peer_that_was_started_anew_and_dials_is_left_to_do_so() {
     let note = move |_, alive| sink.lock().expect("no holder panics").push(alive);
     let _watch = lower.watch(&key("alive"), Arc::new(note)).expect("it is watched");
     let _alive = higher.announce(&key("alive")).expect("it is announced");
-    // Longer than an absent peer is waited for. Another link would end the connection.
+    // Wait longer than the timeout for an absent peer. A second link would close the connection.
     tokio::time::sleep(Duration::from_secs(14)).await;
     assert_eq!(*seen.lock().expect("no holder panics"), [true]);
     assert!(dialed(&lower).is_empty());
 }
 
-/// Nodes that found each other by gossip have each other on no list.
+/// Nodes that discovered each other by gossip do not have each other in their endpoint lists.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nodes_that_found_each_other_by_gossip_do_so_again_after_a_cut() {
+async fn nodes_discovered_by_gossip_reconnect_after_a_network_cut() {
     let (nodes, seed) = (HeldPort::any(), HeldPort::any());
     let ports = [HeldPort::any(), HeldPort::any()];
     let wire = TcpProxy::to(nodes.endpoint());
@@ -235,7 +237,7 @@ async fn nodes_that_found_each_other_by_gossip_do_so_again_after_a_cut() {
     two.lead(&clients_two);
     let _one = serve(&clients_one, "one");
     answers(&clients_two, "one").await;
-    // A transport that has just begun would outlive a short cut.
+    // A newly established transport would survive a short cut.
     tokio::time::sleep(Duration::from_secs(2)).await;
 
     wire.there().half_close();
@@ -245,10 +247,11 @@ async fn nodes_that_found_each_other_by_gossip_do_so_again_after_a_cut() {
     answers(&clients_two, "one").await;
 }
 
-/// Each node has two sessions: who is lost to the first is lost to the second. But not who is back at once, as a node is
-/// whose connections were cut: what is ended and begun again within a moment may be joined by an old link.
+/// Each node has two sessions, and a peer lost by the first is also dropped by the second. The exception is a
+/// peer that returns immediately, as a node does after its connections were cut: an old link could join a
+/// transport that is closed and reopened in quick succession.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_connection_outlives_a_short_loss_of_the_one_that_leads_it() {
+async fn a_new_follower_connection_survives_a_brief_loss_of_the_leading_one() {
     let (nodes, clients, other) = (HeldPort::any(), HeldPort::any(), HeldPort::any());
     let peer_port = HeldPort::any();
     let own = session("a0", &nodes, None).await;

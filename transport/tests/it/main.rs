@@ -1,4 +1,4 @@
-//! The transport through its boundary: zenoh and the simulated network.
+//! Tests of the transport through its public interface, on zenoh and on the simulated network.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 

@@ -1,4 +1,4 @@
-//! What the simulated network does to its messages.
+//! Message delivery and fault injection in the simulated network.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -40,7 +40,7 @@ fn put(session: &SimSession, number: u8, congestion: Congestion) {
     session.publish(sample, Priority::Data, congestion).expect("it is sent");
 }
 
-/// Runs on a virtual clock of its own.
+/// Runs `future` on its own virtual clock.
 fn simulate<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -64,7 +64,7 @@ fn two(seed: u64) -> Two {
 }
 
 impl Two {
-    /// Lets virtual time pass: everything that is due happens.
+    /// Advances virtual time, running everything that becomes due.
     async fn pass(&self, duration: Duration) {
         self.timer.sleep(duration).await;
     }
@@ -102,7 +102,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
-fn loss_takes_only_what_its_scope_says() {
+fn loss_affects_only_messages_in_its_scope() {
     simulate(async {
         let net = two(1);
         net.network.set_faults(Faults { loss: 1.0, scope: Scope::Droppable, ..Faults::default() });
@@ -117,7 +117,7 @@ fn loss_takes_only_what_its_scope_says() {
 }
 
 #[test]
-fn a_lost_query_ends_at_its_deadline_without_an_answer() {
+fn a_lost_query_times_out_without_a_reply() {
     simulate(async {
         let net = two(1);
         let _server =
@@ -153,7 +153,7 @@ fn a_duplicate_arrives_twice_and_a_reordered_message_is_not_lost() {
 }
 
 #[test]
-fn what_waits_behind_a_short_block_arrives_in_order() {
+fn messages_queued_during_a_short_block_arrive_in_order() {
     simulate(async {
         let net = two(1);
         let trace = Trace::default();
@@ -170,7 +170,7 @@ fn what_waits_behind_a_short_block_arrives_in_order() {
 }
 
 #[test]
-fn one_way_blocked_leaves_the_other_open_for_a_lease() {
+fn blocking_one_direction_leaves_the_other_open_until_the_lease_expires() {
     simulate(async {
         let net = two(1);
         let trace = Trace::default();
@@ -187,7 +187,7 @@ fn one_way_blocked_leaves_the_other_open_for_a_lease() {
 }
 
 #[test]
-fn a_link_blocked_for_a_lease_closes_and_opens_again() {
+fn a_link_blocked_beyond_its_lease_closes_and_reopens() {
     simulate(async {
         let net = two(1);
         let changes = Arc::new(Mutex::new(Vec::new()));
@@ -219,7 +219,7 @@ fn a_link_blocked_for_a_lease_closes_and_opens_again() {
 }
 
 #[test]
-fn a_crashed_node_fails_the_requests_that_wait_for_it() {
+fn pending_requests_fail_when_the_target_node_crashes() {
     simulate(async {
         let net = two(1);
         let open = |session: &Arc<SimSession>, id| {
@@ -238,7 +238,7 @@ fn a_crashed_node_fails_the_requests_that_wait_for_it() {
         net.network.crash("two");
         assert_eq!(answer.await, Err(Error::Unreachable(2)));
         assert!(net.timer.now() - start < SECOND);
-        // A restart under the same id is another presence.
+        // A node restarted with the same id counts as a new presence.
         let again = net.network.session("two");
         let options = LinkOptions::new("test", PeerId(2), "n2", 777);
         let again = Links::open(again, net.timer.clone(), options).expect("the links open");

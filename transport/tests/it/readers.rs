@@ -14,11 +14,11 @@ use odgm_transport::{KeyExpr, Session};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 const MIB: usize = 1 << 20;
-/// Names the node to the process that stands still.
+/// Environment variable that passes the node's endpoint to the stalled process.
 const ENDPOINT: &str = "ODGM_STANDS_STILL_AT";
-/// What it asks for.
+/// Number of queries that the stalled process sends.
 const QUERIES: usize = 8;
-/// Whatever a test waits for comes sooner.
+/// Upper bound on any wait in these tests.
 const SOON: Duration = Duration::from_secs(60);
 
 fn key(key: &str) -> KeyExpr<'static> {
@@ -35,11 +35,11 @@ async fn node() -> Arc<ZenohSession> {
     ZenohSession::open(&options, "node").await.unwrap()
 }
 
-/// Sizes of what comes on `event/**`, once something does.
+/// Subscribes to `event/**`, waits for the first event, and returns a channel of event sizes.
 async fn subscribed(node: &ZenohSession, client: &ZenohSession) -> UnboundedReceiver<usize> {
     let (sender, mut sizes) = unbounded_channel();
     let handler = move |sample: Sample| {
-        // Nobody may be there any more.
+        // The receiver may already have been dropped.
         let _ = sender.send(sample.size());
     };
     std::mem::forget(client.subscribe(&key("event/**"), Arc::new(handler)).unwrap());
@@ -69,7 +69,7 @@ async fn receive(events: &mut UnboundedReceiver<usize>, sizes: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_subscriber_on_a_slow_link_gets_large_events_in_order() {
+async fn a_subscriber_on_a_slow_link_receives_large_events_in_order() {
     const SIZES: [usize; 5] = [100, 2 * MIB, 200, 300, MIB];
     let node = node().await;
     let link = TcpProxy::slow(&node.locators()[0], 12_500_000);
@@ -83,7 +83,7 @@ async fn a_subscriber_on_a_slow_link_gets_large_events_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_request_that_is_far_too_large_is_read_so_that_it_can_be_refused() {
+async fn an_oversized_request_is_read_so_that_it_can_be_rejected() {
     let node = node().await;
     let refuse = |query: odgm_transport::session::Query| {
         let found = query.payload.as_ref().map_or(0, Bytes::len).to_string();
@@ -107,7 +107,8 @@ impl Drop for Process {
     }
 }
 
-/// Not a test by itself: the process that the one below starts. It asks, subscribes, and takes one reply or event.
+/// Not a test itself, but the child process of the test below. It subscribes, sends queries, and stalls on
+/// the first reply or event.
 #[test]
 fn stands_still_where_it_is_told_to() {
     let Ok(endpoint) = std::env::var(ENDPOINT) else { return };
@@ -130,7 +131,7 @@ fn stands_still_where_it_is_told_to() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_takes_nothing_holds_up_nobody() {
+async fn a_stalled_client_does_not_block_other_clients() {
     const SIZES: [usize; 5] = [100, 2 * MIB, 200, 2 * MIB, 300];
     let node = node().await;
     let asked = Arc::new(AtomicUsize::new(0));
@@ -155,7 +156,7 @@ async fn a_client_that_takes_nothing_holds_up_nobody() {
     receive(&mut events, &SIZES).await;
     let mut replies = client.call(Call::new(key("answer/other"), SOON)).unwrap();
     assert_eq!(replies.next().await.unwrap().unwrap().size(), 8 * MIB);
-    // The node waits for what is on its way to it.
+    // Kill the stalled client first, because the node waits for the messages in flight to it.
     drop(still);
     client.close().unwrap();
     node.close().unwrap();

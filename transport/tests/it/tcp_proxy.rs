@@ -1,4 +1,4 @@
-//! What the proxy and the ports of tests do to a connection.
+//! Effects of the test proxy and held ports on a connection.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ async fn is_over(stream: &mut TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn a_way_that_is_blocked_holds_back_while_the_other_passes() {
+async fn a_blocked_direction_buffers_data_while_the_other_stays_open() {
     let Wire { proxy, mut dialer, mut dialed, .. } = wire().await;
     proxy.there().block();
     dialer.write_all(b"held").await.unwrap();
@@ -55,7 +55,7 @@ async fn a_way_that_is_blocked_holds_back_while_the_other_passes() {
 }
 
 #[tokio::test]
-async fn a_delayed_way_delivers_later_and_in_order() {
+async fn a_delayed_direction_delivers_later_and_in_order() {
     let Wire { proxy, mut dialer, mut dialed, .. } = wire().await;
     proxy.there().delay(Duration::from_millis(40));
     let sent = Instant::now();
@@ -65,7 +65,7 @@ async fn a_delayed_way_delivers_later_and_in_order() {
 }
 
 #[tokio::test]
-async fn a_limited_way_carries_no_more_than_its_rate() {
+async fn a_rate_limited_direction_does_not_exceed_its_rate() {
     let Wire { proxy, mut dialer, mut dialed, .. } = wire().await;
     proxy.there().limit(100);
     let sent = Instant::now();
@@ -75,7 +75,7 @@ async fn a_limited_way_carries_no_more_than_its_rate() {
 }
 
 #[tokio::test]
-async fn a_cut_ends_both_ends() {
+async fn breaking_a_connection_closes_both_ends() {
     let Wire { proxy, mut dialer, mut dialed, listener } = wire().await;
     dialer.write_all(b"here").await.unwrap();
     assert_eq!(&read(&mut dialed).await, b"here");
@@ -88,7 +88,7 @@ async fn a_cut_ends_both_ends() {
 }
 
 #[tokio::test]
-async fn a_half_closed_way_ends_for_who_dialed_when_it_is_closed() {
+async fn a_half_closed_connection_stays_open_for_the_dialer_until_closed() {
     let Wire { proxy, mut dialer, mut dialed, .. } = wire().await;
     proxy.there().half_close();
     assert!(is_over(&mut dialed).await);
@@ -100,7 +100,7 @@ async fn a_half_closed_way_ends_for_who_dialed_when_it_is_closed() {
 }
 
 #[tokio::test]
-async fn a_held_port_can_be_listened_on_again_and_again_and_refuses_meanwhile() {
+async fn a_held_port_can_be_bound_repeatedly_and_refuses_connections_in_between() {
     let port = HeldPort::any();
     for _ in 0..3 {
         let refused = TcpStream::connect(port.address()).await.unwrap_err();

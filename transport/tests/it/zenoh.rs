@@ -1,4 +1,4 @@
-//! Real zenoh sessions on the loopback.
+//! Real zenoh sessions on the loopback interface.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ async fn open(connect: Vec<String>) -> Arc<ZenohSession> {
     ZenohSession::open(&SessionOptions::cluster(any_port(), connect), "test").await.expect("a session opens")
 }
 
-/// A full mesh of three nodes.
+/// Returns a full mesh of three nodes.
 async fn mesh() -> Mesh {
     let one = open(Vec::new()).await;
     let two = open(one.locators()).await;
@@ -38,7 +38,7 @@ async fn a_port_in_use_is_an_error_at_open() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_that_reaches_nobody_fails_in_time() {
+async fn a_client_with_no_reachable_endpoint_fails_within_its_timeout() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let mut options = SessionOptions::client(vec![format!("tcp/{closed}")]);
     options.connect_timeout = Some(std::time::Duration::from_millis(300));
@@ -50,7 +50,7 @@ async fn a_client_that_reaches_nobody_fails_in_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_tries_its_endpoints_in_order() {
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    // Bound, but it speaks no zenoh and never answers.
+    // This port is bound, but does not speak zenoh and never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let node = open(Vec::new()).await;
     let dead = [closed, silent.local_addr().unwrap()].map(|address| format!("tcp/{address}"));
@@ -60,7 +60,7 @@ async fn a_client_tries_its_endpoints_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_error_names_no_place_in_the_source_of_zenoh() {
+async fn errors_contain_no_zenoh_source_locations() {
     let one = open(Vec::new()).await;
     let error = ZenohSession::open(&SessionOptions::cluster(one.locators(), Vec::new()), "test").await;
     let error = error.unwrap_err().to_string();

@@ -1,4 +1,4 @@
-//! The races at the end of a transport, each forced on real sessions.
+//! Races during the closing of a transport, each forced on real sessions.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ async fn dialer(listener: &ZenohSession) -> (Arc<ZenohSession>, TransportUnicast
     (dialer, listener.links.transports().remove(0).1)
 }
 
-/// Repeats a query until it gets exactly these replies.
+/// Repeats a query until it returns exactly the expected replies.
 async fn until_replies(session: &ZenohSession, key: &str, expected: &[&str]) {
     let start = Instant::now();
     loop {
@@ -124,7 +124,7 @@ impl TransportPeerEventHandler for Doomed {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queries_end_after_a_late_deletion_has_unregistered_the_next_transport() {
+async fn queries_complete_after_a_late_deletion_unregisters_the_next_transport() {
     let listener = listener().await;
     let (runtime, has_happened) =
         (DynamicRuntime::from(listener.runtime.clone()), Arc::<AtomicBool>::default());
@@ -144,7 +144,7 @@ async fn queries_end_after_a_late_deletion_has_unregistered_the_next_transport()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queries_end_after_a_declaration_was_received_from_a_closed_transport() {
+async fn queries_complete_after_a_declaration_arrives_from_a_closed_transport() {
     const LATE: &str = "succession/late";
     let listener = listener().await;
     let (_dialer, transport) = dialer(&listener).await;
