@@ -1,4 +1,4 @@
-//! The object table and its views, against the contract and against a plain model.
+//! Tests of the object table and its views against the contract and against a simple model.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod commands;
@@ -23,9 +23,9 @@ use odgm_shard::state::{
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::data::memory::MemoryData;
 
-/// A second of NTP64.
+/// One second in NTP64 format.
 const SECOND: u64 = 1 << 32;
-/// A wall clock to begin with.
+/// Initial wall clock time.
 const NOW: u64 = 1_800_000_000 * SECOND;
 
 fn storage() -> Arc<dyn ApplicationDataStorage> {
@@ -75,7 +75,7 @@ fn batch(time: u64, commands: Vec<Command>) -> Input {
     Input::Batch(Batch { time, rid_window_ms: 60_000, commands })
 }
 
-/// A table with the position that comes next.
+/// A table that tracks the log position for the next batch.
 struct Fixture {
     table: ObjectTable,
     index: u64,
@@ -109,7 +109,7 @@ impl Fixture {
         Some(String::from_utf8(record.value.payload.to_vec()).unwrap())
     }
 
-    /// Revision, created revision, version.
+    /// Returns the revision, created revision and version of an object.
     fn numbers(&self, object: &str) -> Option<(u64, u64, u64)> {
         let head = self.table.view().head(&ObjectId::parse(object).unwrap()).unwrap()?;
         Some((head.revision, head.created_revision, head.version))

@@ -1,9 +1,9 @@
-//! The checker of linearizability, on histories known good and bad.
+//! Tests of the linearizability checker on known good and known bad histories.
 
 use odgm_shard::sim::history::{self, Action, Answer, Operation, Wanted};
 use odgm_shard::sim::linearize::{Verdict, check};
 
-/// An operation of a client from one moment to another.
+/// Builds a client operation with the given call and reply times.
 fn operation(client: u64, span: (u64, u64), action: Action, answer: Answer) -> Operation {
     Operation { client, object: "alice".to_owned(), action, called: span.0, answered: span.1, answer }
 }
@@ -57,22 +57,22 @@ fn a_read_sees_the_last_write_before_it() {
 }
 
 #[test]
-fn a_stale_read_is_found() {
+fn a_stale_read_is_detected() {
     bad(&[put(1, (0, 1), "a", done(1)), put(1, (2, 3), "b", done(2)), read(2, (4, 5), value("a", 1))]);
 }
 
 #[test]
-fn a_read_beside_a_write_may_see_either() {
+fn a_read_concurrent_with_a_write_may_see_either_value() {
     let write = put(1, (10, 20), "b", done(2));
     let first = put(1, (0, 1), "a", done(1));
     good(&[first.clone(), write.clone(), read(2, (11, 12), value("a", 1))]);
     good(&[first.clone(), write.clone(), read(2, (11, 12), value("b", 2))]);
-    // But not the new one and then the old one.
+    // But not the new value followed by the old one.
     bad(&[first, write, read(2, (11, 12), value("b", 2)), read(2, (13, 14), value("a", 1))]);
 }
 
 #[test]
-fn a_lost_write_is_found() {
+fn a_lost_write_is_detected() {
     bad(&[put(1, (0, 1), "a", done(1)), read(2, (2, 3), Answer::Absent)]);
 }
 
@@ -89,25 +89,25 @@ fn a_write_of_unknown_outcome_may_take_effect_late_or_never() {
     good(&history(value("b", 2)));
     good(&history(value("a", 1)));
     bad(&history(value("c", 2)));
-    // Once seen it stays.
+    // Once observed, the write must remain visible.
     let mut gone = history(value("b", 2)).to_vec();
     gone.push(read(3, (102, 103), value("a", 1)));
     bad(&gone);
 }
 
 #[test]
-fn a_write_takes_no_effect_before_its_call() {
+fn a_write_cannot_take_effect_before_its_call() {
     bad(&[read(1, (0, 1), value("a", 1)), put(2, (2, 3), "a", done(1))]);
 }
 
 #[test]
-fn what_was_refused_is_left_out() {
+fn a_rejected_write_has_no_effect() {
     good(&[put(1, (0, 1), "a", Answer::Refused), read(2, (2, 3), Answer::Absent)]);
     bad(&[put(1, (0, 1), "a", Answer::Refused), read(2, (2, 3), value("a", 1))]);
 }
 
 #[test]
-fn conditions_hold_when_they_are_said_to() {
+fn the_outcome_of_a_conditional_put_must_match_its_condition() {
     let first = put(1, (0, 1), "a", done(1));
     let next = |condition, answer| [first.clone(), put_if(2, (2, 3), "b", condition, answer)];
     good(&next(Wanted::Revision(1), done(2)));
@@ -122,7 +122,7 @@ fn conditions_hold_when_they_are_said_to() {
 }
 
 #[test]
-fn two_winners_of_one_condition_are_found() {
+fn two_winners_of_one_condition_are_detected() {
     let race = |second| {
         [
             put(1, (0, 1), "a", done(1)),
@@ -147,10 +147,10 @@ fn a_deleted_object_is_absent_until_it_is_put_again() {
 }
 
 #[test]
-fn an_increment_that_ran_twice_is_found() {
+fn an_increment_that_ran_twice_is_detected() {
     good(&[increment(1, (0, 1), 2, sum(1, "2")), increment(2, (2, 3), 3, sum(2, "5"))]);
     bad(&[increment(1, (0, 1), 2, sum(1, "2")), increment(2, (2, 3), 3, sum(3, "7"))]);
-    // One that nobody knows of may be in between.
+    // An increment with an unknown outcome may have run in between.
     good(&[
         increment(1, (0, 1), 2, sum(1, "2")),
         increment(3, (0, 1), 2, Answer::Unknown),
@@ -159,12 +159,12 @@ fn an_increment_that_ran_twice_is_found() {
 }
 
 #[test]
-fn revisions_rise_with_the_order() {
+fn revisions_must_increase_in_linearization_order() {
     bad(&[put(1, (0, 1), "a", done(2)), put(1, (2, 3), "b", done(1))]);
 }
 
 #[test]
-fn a_history_outlives_its_file() {
+fn a_history_round_trips_through_a_file() {
     let history = [put(1, (0, 1), "a", done(1)), read(2, (2, 3), Answer::Absent)];
     let mut file = Vec::new();
     history::write(&history, &mut file).unwrap();
@@ -173,7 +173,8 @@ fn a_history_outlives_its_file() {
     assert!(broken.to_string().contains("line 1"), "{broken}");
 }
 
-/// Clients that overlap, over a register that is atomic in the middle of each call.
+/// Generates a history of overlapping clients on a register that applies each call atomically between its
+/// start and end.
 fn atomic(seed: u64, operations: u64, unknown: bool) -> Vec<Operation> {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
@@ -219,7 +220,7 @@ fn histories_of_an_atomic_register_are_linearizable() {
 }
 
 #[test]
-fn a_read_of_the_past_in_a_long_history_is_found() {
+fn a_stale_read_in_a_long_history_is_detected() {
     for seed in 0..50 {
         let mut history = atomic(seed, 80, false);
         let put_at = history.iter().position(|op| matches!(op.answer, Answer::Done { .. })).unwrap();

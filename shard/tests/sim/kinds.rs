@@ -1,9 +1,9 @@
-//! Clusters of divergent and single-copy shards from seeds.
+//! Seeded simulations of clusters with divergent and single-copy shards.
 
 use odgm_shard::cluster::Replication;
 use odgm_shard::sim::{Kind, Plan, Totals, run};
 
-/// What these kinds can meet, and must have met.
+/// The faults that these replication kinds can encounter. Each must have been injected.
 const FAULTS: [Kind; 13] = [
     Kind::Latency,
     Kind::Loss,
@@ -36,24 +36,24 @@ fn run_all(kind: Replication, seeds: u64) -> Totals {
 }
 
 #[test]
-fn replicas_that_merge_come_to_what_the_last_writers_left() {
+fn mst_replicas_converge_to_the_last_writes() {
     let totals = run_all(Replication::Mst, 40);
     let silent: Vec<_> = FAULTS.into_iter().filter(|kind| !totals.fired.contains_key(kind)).collect();
     assert_eq!(silent, [], "kinds of faults that never struck");
 }
 
 #[test]
-fn replicas_that_send_once_and_meet_come_to_what_the_last_writers_left() {
+fn eventual_replicas_converge_to_the_last_writes() {
     run_all(Replication::Eventual, 20);
 }
 
 #[test]
-fn a_single_copy_keeps_what_it_acknowledged_and_is_linearizable() {
+fn a_single_copy_keeps_acknowledged_writes_and_is_linearizable() {
     run_all(Replication::None, 20);
 }
 
 #[test]
-fn a_seed_of_another_kind_gives_the_same_run_again() {
+fn the_same_seed_gives_the_same_run_for_non_raft_kinds() {
     for kind in [Replication::Mst, Replication::Eventual, Replication::None] {
         let plan = Plan::of_kind(kind, 5);
         let (first, second) = (run(&plan, false), run(&plan, true));

@@ -1,4 +1,4 @@
-//! The simulation: clean seeds, planted bugs, and its own parts.
+//! Simulation tests: clean seeds, planted bugs, and the simulator's own components.
 
 mod checker;
 mod kinds;

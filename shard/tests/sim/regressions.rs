@@ -1,4 +1,4 @@
-//! Seeds in which something did not hold once. Each names what it was.
+//! Seeds that once violated an invariant. Each test describes the failure.
 
 use odgm_shard::cluster::Replication;
 use odgm_shard::sim::{Plan, run};
@@ -9,75 +9,76 @@ fn holds(seed: u64) {
     assert_eq!(violation, None, "seed {seed}");
 }
 
-/// The leader's clock went two minutes ahead, log time with it, and the answers remembered by request id were
-/// forgotten while their clients still repeated.
+/// The leader's clock jumped two minutes ahead and log time followed, so the replies remembered by request id
+/// were discarded while their clients were still retrying.
 #[test]
-fn a_wall_clock_that_jumps_does_not_let_a_command_run_twice() {
+fn a_wall_clock_jump_does_not_let_a_command_run_twice() {
     holds(4);
     holds(6);
 }
 
-/// A process ended at a failed sync; the next one read from the page cache what was on no disk, synced it to
-/// no effect, acknowledged what came after it, and lost it with the power.
+/// A process exited after a failed sync. The next process read data from the page cache that was not on disk,
+/// synced it with no effect, acknowledged later writes, and lost the data in a power failure.
 #[test]
-fn what_a_failed_sync_left_in_memory_is_written_again_at_the_next_start() {
+fn data_left_in_the_page_cache_by_a_failed_sync_is_rewritten_at_the_next_start() {
     holds(26);
     holds(60);
 }
 
-/// The clocks of a majority agreed on a wrong time for a while: log time stepped a minute ahead when it ended, and
-/// commands that were repeated across the step ran twice.
+/// The clocks of a majority agreed on a wrong time for a while. When that ended, log time stepped a minute
+/// ahead, and commands that were retried across the step ran twice.
 #[test]
-fn log_time_that_steps_ahead_does_not_let_a_command_run_twice() {
+fn a_forward_step_of_log_time_does_not_let_a_command_run_twice() {
     for seed in [458, 504, 1413, 2886, 3958, 4739, 5041, 5617, 5757, 6434] {
         holds(seed);
     }
 }
 
-/// A leader that had heard no other clock stamped the first command of its group with 1970: its event was too old to
-/// be kept, and a ttl would have been over before it began.
+/// A leader that had no clock reading from another node stamped the first command of its group with 1970. The
+/// event was too old to be retained, and a ttl would have expired immediately.
 #[test]
-fn the_first_command_of_a_group_has_a_time() {
+fn the_first_command_of_a_group_has_a_valid_timestamp() {
     holds(1663);
 }
 
-/// A follower was offered the same snapshot in two terms of one leader. Installing it in the first failed, which the
-/// second took for done: it sent what comes behind the snapshot for ever.
+/// One leader offered a follower the same snapshot in two terms. The installation failed in the first term
+/// but was treated as complete in the second, so the leader kept sending the entries after the snapshot
+/// forever.
 #[test]
 fn a_snapshot_offered_in_two_terms_is_installed() {
     holds(6486);
 }
 
-/// A replica that saw another one again asked it for an exchange by a message that was lost, and nobody noticed:
-/// without a next meeting they stayed different.
+/// A replica that reconnected to another replica requested an exchange, and the request was lost unnoticed.
+/// Without another reconnection, the replicas stayed divergent.
 #[test]
-fn replicas_that_meet_again_exchange_though_the_first_word_is_lost() {
+fn reconnected_replicas_synchronize_even_if_the_first_message_is_lost() {
     for seed in [131, 558, 1568, 1717, 9293] {
         let violation = run(&Plan::of_kind(Replication::Eventual, seed), false).violation;
         assert_eq!(violation, None, "seed {seed}");
     }
 }
 
-/// A deletion was lost on a link that was not seen to end. Nothing was written to that object any more, and the
-/// replicas, which saw each other all the time, never compared.
+/// A deletion was lost on a link whose failure went undetected. The object was never written again, and the
+/// replicas, which appeared connected throughout, never compared their state.
 #[test]
-fn what_is_lost_between_replicas_that_see_each_other_is_found_once_it_is_quiet() {
+fn a_change_lost_between_connected_replicas_is_detected_once_they_are_idle() {
     for seed in [1421, 1761] {
         let violation = run(&Plan::of_kind(Replication::Eventual, seed), false).violation;
         assert_eq!(violation, None, "seed {seed}");
     }
 }
 
-/// Before it installed a snapshot, a former leader dropped an entry that the others had committed without it. The invariant
-/// took that for a loss.
+/// Before installing a snapshot, a former leader dropped an entry that the other replicas had committed
+/// without it. The invariant mistook that for data loss.
 #[test]
-fn a_snapshot_replaces_a_log_that_differs_from_it() {
+fn a_snapshot_replaces_a_conflicting_log() {
     holds(5455);
 }
 
-/// The network delivered pulses with its own clock. To nodes with slow clocks they came from the future, so that a leader
-/// that was gone never fell silent.
+/// The network timestamped pulses with its own clock. On nodes with slow clocks the pulses appeared to come
+/// from the future, so a lost leader never timed out.
 #[test]
-fn hibernating_replicas_with_slow_clocks_notice_that_their_leader_is_gone() {
+fn hibernating_replicas_with_slow_clocks_detect_the_loss_of_their_leader() {
     holds(1275);
 }

@@ -1,7 +1,8 @@
-//! Whole clusters from seeds.
+//! Seeded simulations of complete clusters.
 //!
-//! `ODGM_SIM_SEED` (the first), `ODGM_SIM_SEEDS` (how many) and `ODGM_SIM_BUG` (a planted bug to look for) choose
-//! other ones than the default; `ODGM_SIM_KINDS=Kill,Pause` leaves out those whose plan has not all of these faults.
+//! `ODGM_SIM_SEED` (the first seed), `ODGM_SIM_SEEDS` (the number of seeds) and `ODGM_SIM_BUG` (a planted bug
+//! to search for) override the defaults. `ODGM_SIM_KINDS=Kill,Pause` skips seeds whose plan does not include
+//! all of these faults.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +15,7 @@ fn env(name: &str) -> Option<u64> {
 }
 
 #[test]
-fn every_invariant_holds_over_the_seeds() {
+fn every_invariant_holds_for_all_seeds() {
     let first = env("ODGM_SIM_SEED").unwrap_or(1);
     let count = env("ODGM_SIM_SEEDS").unwrap_or(200);
     let bug = std::env::var("ODGM_SIM_BUG").ok().map(|name| Bug::parse(&name).expect("a planted bug"));

@@ -1,4 +1,5 @@
-//! The three layers of a node opened together: what is on disk decides, snapshots are coordinated, faults show.
+//! The three storage layers of a node opened together: the on-disk state is authoritative, snapshots are
+//! coordinated, and faults are reported.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use odgm_storage::snapshot::{RaftSnapshotStorage, RetainPolicy, SnapshotMeta};
 pub(crate) const DIR: &str = "/data";
 pub(crate) const GROUP: GroupId = GroupId(7);
 
-/// The layers whose files we write ourselves, small.
+/// Returns options with small sizes for the backends whose files odgm writes itself.
 pub(crate) fn own() -> CompositeOptions {
     let mut options = CompositeOptions::default();
     options.log.options.segment_bytes = 64 << 10;
@@ -29,7 +30,7 @@ pub(crate) fn own() -> CompositeOptions {
     options
 }
 
-/// As the node has them.
+/// Returns options with the backends that a node uses by default.
 fn default_backends() -> CompositeOptions {
     let mut options = own();
     options.data.backend = DataBackend::Fjall;
@@ -73,7 +74,7 @@ pub(crate) fn snapshot(shard: &ShardStorage, index: u64) -> odgm_storage::Result
 }
 
 #[test]
-fn a_snapshot_purges_the_log_and_its_restore_brings_the_data_back() {
+fn a_snapshot_purges_the_log_and_restoring_it_recovers_the_data() {
     for options in [own(), default_backends()] {
         let dir = tempfile::tempdir().unwrap();
         let storage = open_at(Arc::new(RealDisk), dir.path(), options).unwrap();
@@ -103,7 +104,7 @@ fn a_snapshot_purges_the_log_and_its_restore_brings_the_data_back() {
 }
 
 #[test]
-fn a_snapshot_without_a_position_purges_nothing_and_old_ones_are_let_go() {
+fn a_snapshot_without_a_position_purges_nothing_and_old_snapshots_are_deleted() {
     let storage = open(&SimDisk::new(1)).unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
     append(&shard, 0..3).unwrap();
@@ -119,7 +120,7 @@ fn a_snapshot_without_a_position_purges_nothing_and_old_ones_are_let_go() {
 }
 
 #[test]
-fn a_restart_finds_everything_and_a_replica_is_opened_once() {
+fn a_restart_recovers_everything_and_a_replica_is_opened_only_once() {
     let disk = SimDisk::new(1);
     let storage = open(&disk).unwrap();
     assert!(matches!(open(&disk), Err(Error::Locked { .. })));
@@ -140,7 +141,7 @@ fn a_restart_finds_everything_and_a_replica_is_opened_once() {
 }
 
 #[test]
-fn threads_that_open_the_same_replicas_at_once_share_them() {
+fn threads_that_open_the_same_replicas_concurrently_share_them() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open_at(Arc::new(RealDisk), dir.path(), default_backends()).unwrap();
     let opened: Vec<Vec<ShardStorage>> = std::thread::scope(|scope| {
@@ -156,7 +157,7 @@ fn threads_that_open_the_same_replicas_at_once_share_them() {
 }
 
 #[test]
-fn a_removed_replica_is_gone_from_log_and_disk_and_others_stay() {
+fn removing_a_replica_deletes_its_log_and_files_and_keeps_other_replicas() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open_at(Arc::new(RealDisk), dir.path(), default_backends()).unwrap();
     let (shard, other) = (storage.shard(GROUP, 1).unwrap(), storage.shard(GroupId(8), 1).unwrap());
@@ -176,14 +177,14 @@ fn a_removed_replica_is_gone_from_log_and_disk_and_others_stay() {
 }
 
 #[test]
-fn a_removal_that_a_crash_ended_goes_on_at_the_next_open() {
+fn a_removal_interrupted_by_a_crash_resumes_at_the_next_open() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open_at(Arc::new(RealDisk), dir.path(), default_backends()).unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
     append(&shard, 0..2).unwrap();
     put(&shard, "value");
     drop((shard, storage));
-    // All that was done is the first step.
+    // Only the first step was completed.
     let removed = dir.path().join("shards/7-1.removed");
     std::fs::rename(dir.path().join("shards/7-1"), &removed).unwrap();
     let storage = open_at(Arc::new(RealDisk), dir.path(), default_backends()).unwrap();
@@ -192,7 +193,7 @@ fn a_removal_that_a_crash_ended_goes_on_at_the_next_open() {
 }
 
 #[test]
-fn a_loss_of_power_during_a_snapshot_never_leaves_a_log_that_begins_behind_it() {
+fn power_loss_during_a_snapshot_never_leaves_a_gap_between_snapshot_and_log() {
     let mut struck = 0;
     for at in 1.. {
         let disk = SimDisk::new(at);
@@ -239,7 +240,7 @@ mod watched_layers_keep {
         odgm_storage::log::suite::run(&|| {
             let storage = open(&SimDisk::new(1)).unwrap();
             let log: Arc<dyn AppendOnlyLogStorage> = storage.log().clone();
-            // Its directory is locked for as long as the storage lives.
+            // The directory stays locked for the lifetime of the storage.
             std::mem::forget(storage);
             log
         });
@@ -295,7 +296,7 @@ mod watched_layers_keep {
 }
 
 #[test]
-fn a_node_on_memory_leaves_nothing_but_the_list_of_its_layers() {
+fn a_node_with_memory_backends_writes_only_the_layer_list() {
     let disk = SimDisk::new(1);
     let mut options = own();
     options.log.backend = LogBackend::MemoryLog;
@@ -311,7 +312,7 @@ fn a_node_on_memory_leaves_nothing_but_the_list_of_its_layers() {
 }
 
 #[test]
-fn more_replicas_than_the_write_buffers_are_for_are_refused_with_the_reason() {
+fn opening_more_replicas_than_the_write_buffers_allow_is_rejected_with_a_reason() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open_at(Arc::new(RealDisk), dir.path(), default_backends()).unwrap();
     let mut open: Vec<_> =

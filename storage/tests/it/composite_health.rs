@@ -1,4 +1,4 @@
-//! What goes wrong below shows in the health of its layer, at once, and what is done in its metrics.
+//! Backend failures appear immediately in the health of their layer, and operations appear in its metrics.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use odgm_storage::snapshot::suite::meta;
 
 use crate::composite::{DIR, GROUP, append, open, open_at, own, put, snapshot, value};
 
-/// With a log in memory, so that nothing but the test uses the disk.
+/// Opens the storage with an in-memory log, so that only the test uses the disk.
 fn open_without_log_files(disk: &SimDisk) -> Arc<CompositeStorage> {
     let mut options = own();
     options.log.backend = LogBackend::MemoryLog;
@@ -19,7 +19,7 @@ fn open_without_log_files(disk: &SimDisk) -> Arc<CompositeStorage> {
 }
 
 #[test]
-fn a_failed_log_is_unhealthy_at_once_and_stays_so() {
+fn a_failed_log_becomes_unhealthy_immediately_and_permanently() {
     let disk = SimDisk::new(1);
     let storage = open(&disk).unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
@@ -27,7 +27,7 @@ fn a_failed_log_is_unhealthy_at_once_and_stays_so() {
     let before = storage.check(Duration::from_secs(1));
     assert_eq!((before.overall(), before.checked), (&Status::Healthy, Some(Duration::from_secs(1))));
     disk.fail_at(disk.calls() + 1, Fault::Io);
-    // The call that it hits may be a mark of the idle log, before the append.
+    // The fault may hit a marker write of the idle log, before the append.
     append(&shard, 2..3).unwrap_err();
     let after = storage.health();
     assert!(matches!(&after.log, Status::Unhealthy { error } if error.contains("poisoned")), "{after:?}");
@@ -41,7 +41,7 @@ fn a_failed_log_is_unhealthy_at_once_and_stays_so() {
 }
 
 #[test]
-fn a_disk_without_room_is_degraded_until_there_is_some() {
+fn a_full_disk_is_degraded_until_space_is_freed() {
     let disk = SimDisk::new(1);
     let storage = open_without_log_files(&disk);
     let shard = storage.shard(GROUP, 1).unwrap();
@@ -103,7 +103,7 @@ fn a_damaged_snapshot_degrades_its_layer_until_it_is_removed() {
 }
 
 #[test]
-fn each_layer_counts_what_it_did() {
+fn each_layer_counts_its_operations() {
     let storage = open(&SimDisk::new(1)).unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
     append(&shard, 0..3).unwrap();

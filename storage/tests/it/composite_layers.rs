@@ -1,4 +1,4 @@
-//! The file that says which backends a data directory has, and the refusal of others.
+//! The file that lists the backends of a data directory, and the rejection of other backends.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,7 @@ fn opened() -> SimDisk {
 }
 
 #[test]
-fn another_backend_is_refused_with_what_is_there_what_was_asked_and_what_to_do() {
+fn a_backend_mismatch_error_names_the_existing_and_requested_backends_and_the_fix() {
     let disk = opened();
     let before = disk.bytes(&file());
     let mut options = own();
@@ -40,7 +40,7 @@ fn another_backend_is_refused_with_what_is_there_what_was_asked_and_what_to_do()
 }
 
 #[test]
-fn a_directory_from_before_the_list_has_the_first_backends() {
+fn a_directory_that_predates_the_layer_list_uses_the_original_backends() {
     let disk = opened();
     disk.remove(&file()).unwrap();
     let refused = open(&disk).map(drop).unwrap_err().to_string();
@@ -49,14 +49,14 @@ fn a_directory_from_before_the_list_has_the_first_backends() {
 }
 
 #[test]
-fn the_list_keeps_its_bytes() {
+fn the_layer_list_format_is_stable() {
     let found = String::from_utf8(opened().bytes(&file()).unwrap()).unwrap();
     let expected = "odgm-storage 1\nlog append_log\nsnapshot compressed_file\ndata memory\ncrc32 cfcfb10c\n";
     assert_eq!(found, expected);
 }
 
 #[test]
-fn every_list_is_read_as_it_was_written() {
+fn every_layer_list_round_trips() {
     let disk = opened();
     for log in [LogBackend::AppendLog, LogBackend::MemoryLog] {
         for snapshot in [SnapshotBackend::CompressedFile, SnapshotBackend::MemorySnapshot] {
@@ -70,7 +70,7 @@ fn every_list_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_the_list_is_put_right_and_two_wrong_bytes_are_named() {
+fn a_flipped_bit_in_the_layer_list_is_repaired_and_two_corrupt_bytes_are_reported() {
     let disk = opened();
     let written = disk.bytes(&file()).unwrap();
     for offset in 0..written.len() as u64 {
@@ -89,7 +89,7 @@ fn a_flipped_bit_anywhere_in_the_list_is_put_right_and_two_wrong_bytes_are_named
 }
 
 #[test]
-fn a_list_of_another_version_or_with_an_unknown_backend_is_refused_as_such() {
+fn a_layer_list_with_an_unknown_version_or_backend_is_a_format_error() {
     for body in [
         "odgm-storage 2\nlog append_log\nsnapshot compressed_file\ndata memory\n",
         "odgm-storage 1\nlog tape\nsnapshot compressed_file\ndata memory\n",
@@ -105,7 +105,7 @@ fn a_list_of_another_version_or_with_an_unknown_backend_is_refused_as_such() {
 }
 
 #[test]
-fn a_loss_of_power_at_any_call_of_the_first_start_leaves_a_directory_that_opens() {
+fn power_loss_at_any_call_of_the_first_start_leaves_a_directory_that_opens() {
     for fault in [Fault::PowerLoss, Fault::Io, Fault::Full] {
         for at in 1..12 {
             let disk = SimDisk::new(at);

@@ -1,4 +1,5 @@
-//! The inputs that fuzzing found, and its seeds, are replayed: none of them may panic or be half believed.
+//! Replays the fuzzing seeds and the inputs that fuzzing found. None may cause a panic or be partially
+//! accepted.
 
 #[path = "../../fuzz/src/lib.rs"]
 #[allow(unreachable_pub, reason = "it is the root of a crate of its own, too")]
@@ -19,31 +20,31 @@ fn replay(target: &str, run: fn(&[u8])) {
 }
 
 #[test]
-fn segments_of_the_log() {
+fn the_log_segment_corpus_replays_without_a_panic() {
     replay("log_segment", fuzz::log_segment);
 }
 
 #[test]
-fn snapshot_files() {
+fn the_snapshot_file_corpus_replays_without_a_panic() {
     replay("snapshot_file", fuzz::snapshot_file);
 }
 
 #[test]
-fn export_streams() {
+fn the_export_stream_corpus_replays_without_a_panic() {
     replay("data_stream", fuzz::data_stream);
 }
 
 #[test]
-fn manifests_of_checkpoints() {
+fn the_checkpoint_manifest_corpus_replays_without_a_panic() {
     replay("checkpoint_manifest", fuzz::checkpoint_manifest);
 }
 
 #[test]
-fn pointers_to_generations() {
+fn the_generation_pointer_corpus_replays_without_a_panic() {
     replay("data_pointer", fuzz::data_pointer);
 }
 
 #[test]
-fn lists_of_layers() {
+fn the_layer_list_corpus_replays_without_a_panic() {
     replay("storage_layers", fuzz::storage_layers);
 }

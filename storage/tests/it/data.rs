@@ -1,4 +1,4 @@
-//! Every data store keeps the promises of the suite, and behaves as an ordered map of its rows.
+//! Every data store passes the conformance suite and behaves as an ordered map of its rows.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -89,7 +89,7 @@ suite!(checkpoints in odgm_storage::data::suite::checkpoints:
 );
 
 #[test]
-fn an_export_of_one_store_is_an_import_of_another() {
+fn an_export_from_one_store_can_be_imported_into_another() {
     let dir = tempfile::tempdir().unwrap();
     let (a, b) = (fjall(&dir.path().join("a")), memory(dir.path()));
     let mut batch = WriteBatch::default();
@@ -108,7 +108,7 @@ fn an_export_of_one_store_is_an_import_of_another() {
 }
 
 #[test]
-fn memory_over_its_limit_refuses_a_batch_whole_and_takes_one_that_shrinks_it() {
+fn the_memory_store_rejects_a_batch_over_its_limit_atomically_and_accepts_one_that_shrinks_it() {
     let store = MemoryData::new(10_000);
     let mut batch = WriteBatch::default();
     batch.put(Keyspace::Data, "a", vec![1; 4000]);
@@ -131,14 +131,14 @@ fn memory_over_its_limit_refuses_a_batch_whole_and_takes_one_that_shrinks_it() {
 }
 
 #[test]
-fn options_are_refused_by_name() {
+fn an_invalid_option_is_rejected_by_name() {
     let bad = DataStoreOptions { write_buffer_bytes: 1, ..DataStoreOptions::default() };
     assert!(matches!(bad.validate(), Err(Error::Options { option: "write_buffer_bytes", .. })));
     assert!(DataStoreOptions::default().validate().is_ok());
 }
 
 #[test]
-fn rows_out_of_order_are_refused_under_a_right_hash() {
+fn rows_out_of_order_are_rejected_despite_a_valid_hash() {
     let dir = tempfile::tempdir().unwrap();
     for (at, keys) in [["b", "a"], ["a", "a"]].into_iter().enumerate() {
         let mut stream = Vec::new();
@@ -162,7 +162,7 @@ fn rows_out_of_order_are_refused_under_a_right_hash() {
 }
 
 #[test]
-fn an_export_of_version_1_keeps_its_bytes() {
+fn the_version_1_export_format_is_stable() {
     let store = memory(Path::new("unused"));
     let mut batch = WriteBatch::default();
     batch.put(Keyspace::Data, "a", "one");
@@ -201,7 +201,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 type Model = [BTreeMap<Bytes, Bytes>; 4];
 
-/// Keys of one, two and many bytes, so that prefixes meet.
+/// Returns keys of different lengths, so that some are prefixes of others.
 fn key(n: u8) -> Bytes {
     Bytes::from(vec![n / 3; 1 + usize::from(n % 3) * 20])
 }

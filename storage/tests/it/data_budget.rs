@@ -1,5 +1,5 @@
-//! Memory of many shards under load, with few workers; and how long a checkpoint lets writes wait.
-//! `ODGM_BUDGET_BYTES=5000000000` and `ODGM_CHECKPOINT_BYTES=1073741824` for the long forms.
+//! Memory use of many shards under load with few workers, and how long a checkpoint blocks writes. Set
+//! `ODGM_BUDGET_BYTES=5000000000` and `ODGM_CHECKPOINT_BYTES=1073741824` for the long-running variants.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// A line of /proc/self/status in bytes: resident now, or at most.
+/// Returns a value from /proc/self/status in bytes: the current or the peak resident size.
 fn memory(line: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let found = status.lines().find_map(|found| found.strip_prefix(line)).unwrap();
@@ -40,7 +40,7 @@ fn memory(line: &str) -> u64 {
 }
 
 #[test]
-fn one_worker_is_refused_with_the_reason() {
+fn an_invalid_worker_count_is_rejected_with_a_reason() {
     for worker_threads in [0, 1, 65] {
         let refused = FjallEngine::new(&DataStoreOptions { worker_threads, ..DataStoreOptions::default() });
         let Err(Error::Options { option, reason }) = refused else { panic!("{refused:?}") };
@@ -49,7 +49,7 @@ fn one_worker_is_refused_with_the_reason() {
     }
 }
 
-/// In a process of its own: 64 shards, all written to by two threads.
+/// Runs in its own process: two threads write to all of 64 shards.
 #[test]
 fn child() {
     let Ok(workers) = std::env::var(WORKERS) else { return };
@@ -102,9 +102,10 @@ fn child() {
         idle >> 20,
         peak >> 20
     );
-    // Of a small budget most is what is written until a thread of a busy machine comes to look.
+    // With a small budget, the peak is mostly data written before a thread on a busy machine gets to check
+    // the budget.
     assert!(most <= budget + (32 << 20), "memtables of {most} bytes");
-    // Memtables keep some bytes beside their rows; flushes and compactions work in buffers of their own.
+    // Memtables have some overhead in addition to their rows; flushes and compactions use their own buffers.
     assert!(peak <= idle + 3 * budget + options.cache_bytes + (256 << 20), "{peak} resident, {idle} idle");
     let found: u64 = shards.iter().map(|shard| shard.statistics().rows.iter().sum::<u64>()).sum();
     assert!(found >= rows, "{found} of {rows} rows");
@@ -127,7 +128,7 @@ fn many_shards_stay_within_the_budget_with_two_and_with_four_workers() {
 }
 
 #[test]
-fn a_checkpoint_lets_writes_wait_shortly() {
+fn a_checkpoint_blocks_writes_only_briefly() {
     let total = child::number("ODGM_CHECKPOINT_BYTES", 8 << 20);
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let engine = FjallEngine::new(&DataStoreOptions::default()).unwrap();
@@ -187,11 +188,11 @@ fn a_checkpoint_lets_writes_wait_shortly() {
     pauses.sort();
     let (median, longest) = (pauses[rounds / 2], pauses[rounds - 1]);
     println!("pauses: median {median:?}, longest {longest:?}");
-    // The machine may be busy with anything: it is 100 ms when it is not.
+    // The bound allows for a busy machine; the pause is 100 ms on an idle one.
     assert!(median < Duration::from_secs(1), "{pauses:?}");
 }
 
-/// Where batch n goes in a keyspace, spread over all keys.
+/// Returns the key of batch `n` in a keyspace, spread over the entire key range.
 fn slot(n: u64, keyspace: usize) -> u64 {
     (n + keyspace as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }

@@ -1,4 +1,4 @@
-//! Checkpoints of a Fjall store: under load, on another file system, as a clone, without a manifest.
+//! Checkpoints of a Fjall store: under load, on another file system, as a clone, and without a manifest.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use crate::data::engine;
 use crate::data_fjall::{get, names, put, value, wait_until};
 
 #[test]
-fn checkpoints_under_load_are_exact_and_survive_the_store() {
+fn checkpoints_under_load_are_exact_and_outlive_the_store() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine();
     let store = engine.open(&dir.path().join("store")).unwrap();
@@ -53,7 +53,7 @@ fn checkpoints_under_load_are_exact_and_survive_the_store() {
         });
         assert!(n.iter().all(|&each| each == n[0]), "torn: {n:?}");
         assert!((low..=high).contains(&n[0]), "{} is not in {low}..={high}", n[0]);
-        // Every row is the one that batch number n would have left.
+        // Every row matches the state after batch `n`.
         let rows = odgm_storage::data::suite::rows(&*view, Keyspace::History);
         let mut expected = std::collections::BTreeMap::new();
         for i in 1..=n[0] {
@@ -91,7 +91,7 @@ fn a_checkpoint_on_another_file_system_is_a_copy() {
 }
 
 #[test]
-fn a_clone_is_a_replica_of_its_own() {
+fn a_clone_is_an_independent_replica() {
     let dir = tempfile::tempdir().unwrap();
     let engine = engine();
     let store = engine.open(&dir.path().join("store")).unwrap();
@@ -114,12 +114,12 @@ fn a_clone_is_a_replica_of_its_own() {
 }
 
 #[test]
-fn a_checkpoint_without_its_manifest_does_not_exist() {
+fn a_checkpoint_without_its_manifest_is_not_found() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(&dir.path().join("store")).unwrap();
     put(&store, "k", "v");
     let target = dir.path().join("checkpoint");
-    // A crash left half of an earlier one.
+    // A crash left a partial earlier checkpoint.
     std::fs::create_dir_all(dir.path().join("checkpoint.partial").join("keyspaces")).unwrap();
     store.checkpoint(&target).unwrap();
     assert!(!dir.path().join("checkpoint.partial").exists());

@@ -1,4 +1,5 @@
-//! Damage to the files of a Fjall store: found on open or read, and named; never served.
+//! Corruption in the files of a Fjall store is detected and reported on open or read. Corrupt data is never
+//! served.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use crate::data_fjall::copy_tree;
 
 const BATCHES: u32 = 40;
 
-/// A store with tables in every tree and batches in its journal.
+/// Creates a store with tables in every tree and batches in its journal, and returns its rows.
 fn written(dir: &Path) -> Vec<Vec<Row>> {
     let store = engine().open(dir).unwrap();
     for n in 0..BATCHES {
@@ -24,7 +25,7 @@ fn written(dir: &Path) -> Vec<Vec<Row>> {
     }
     let content = content(&store).unwrap();
     drop(store);
-    // A journal is 64 MiB of hole: without it, copies are quick.
+    // A journal is a 64 MiB sparse file; truncating the hole makes copies fast.
     for path in files(dir, Path::new("1")).iter().filter(|path| kind(path) == "journal") {
         let path = dir.join(path);
         let used = std::fs::read(&path).unwrap().iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1);
@@ -49,7 +50,7 @@ fn content(store: &FjallData) -> odgm_storage::Result<Vec<Vec<Row>>> {
     Keyspace::ALL.iter().map(rows).collect()
 }
 
-/// What came of opening and reading everything, a panic included.
+/// Opens the store and reads all rows. May panic.
 fn read(dir: &Path) -> odgm_storage::Result<Vec<Vec<Row>>> {
     content(&*engine().open(dir)?)
 }
@@ -64,7 +65,7 @@ fn files(dir: &Path, below: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The kind of a file, by its path.
+/// Returns the kind of a file, based on its path.
 fn kind(path: &Path) -> String {
     let name = path.file_name().unwrap().to_str().unwrap();
     let tables = path.parent().is_some_and(|parent| parent.ends_with("tables"));
@@ -112,14 +113,14 @@ fn a_flipped_bit_in_any_file_is_never_served() {
             }
         }
     }
-    // What belongs into the others is known, and put right.
+    // The correct contents of the other files are known, so those files are repaired.
     let refused: Vec<&str> = refused.iter().map(String::as_str).collect();
     assert_eq!(refused, ["journal", "table", "tree version pointer"], "{harmless} flips were harmless");
     let wanted = ["journal", "table", "tree version pointer", "version pointer", "generation pointer"];
     assert!(wanted.iter().all(|kind| kinds.contains(*kind)), "{kinds:?}");
 }
 
-/// The active journal of generation 1 and its sound bytes.
+/// Returns the path and the valid bytes of the active journal of generation 1.
 fn journal(dir: &Path) -> (PathBuf, Vec<u8>) {
     let journals = files(dir, Path::new("1"));
     let path = journals.into_iter().rfind(|path| path.extension().is_some_and(|end| end == "jnl")).unwrap();
@@ -128,14 +129,14 @@ fn journal(dir: &Path) -> (PathBuf, Vec<u8>) {
     (dir.join(&path), bytes[..used].to_vec())
 }
 
-/// Where the batches of a journal begin, by the mark at the end of each.
+/// Returns the start offsets of the batches in a journal, found from the marker at the end of each batch.
 fn starts(journal: &[u8]) -> Vec<usize> {
     let ends = journal.windows(4).enumerate().filter(|(_, window)| *window == b"FJL\x03");
     std::iter::once(0).chain(ends.map(|(at, _)| at + 4)).collect()
 }
 
 #[test]
-fn every_byte_of_a_batch_that_others_follow_counts() {
+fn corruption_in_a_batch_followed_by_others_never_loses_data_silently() {
     let dir = tempfile::tempdir().unwrap();
     let (good, damaged) = (dir.path().join("good"), dir.path().join("damaged"));
     let expected = written(&good);
@@ -143,7 +144,7 @@ fn every_byte_of_a_batch_that_others_follow_counts() {
     let (_, bytes) = journal(&good);
     let starts = starts(&bytes);
     let (from, to) = (starts[starts.len() - 4], starts[starts.len() - 3]);
-    // fjall alone loses three batches without a word when a byte of the framing is hit.
+    // On its own, fjall silently loses three batches when a framing byte is corrupted.
     for at in (from..from + 60).step_by(3).chain(to - 13..to) {
         let _ = std::fs::remove_dir_all(&damaged);
         copy_tree(&good, &damaged);
@@ -162,7 +163,7 @@ fn every_byte_of_a_batch_that_others_follow_counts() {
 }
 
 #[test]
-fn what_a_clean_close_left_must_be_there_again() {
+fn journal_data_missing_after_a_clean_close_is_reported_as_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let (good, damaged) = (dir.path().join("good"), dir.path().join("damaged"));
     let expected = written(&good);
@@ -178,14 +179,14 @@ fn what_a_clean_close_left_must_be_there_again() {
     );
     std::fs::remove_file(&path).unwrap();
     assert!(matches!(read(&damaged), Err(Error::Corrupt { .. })), "a store without a journal");
-    // A process that was killed leaves no mark: then the last batch may be a torn one.
+    // A killed process leaves no `closed` marker, so the last batch may be torn.
     std::fs::write(&path, &bytes[..last + 20]).unwrap();
     std::fs::remove_file(damaged.join("closed")).unwrap();
     assert_eq!(read(&damaged).unwrap()[0].len(), expected[0].len() - 1);
 }
 
 #[test]
-fn what_a_loss_of_power_leaves_of_unsynced_pages_is_cut() {
+fn unsynced_pages_torn_by_power_loss_are_truncated() {
     let dir = tempfile::tempdir().unwrap();
     let (good, torn) = (dir.path().join("good"), dir.path().join("torn"));
     let expected = written(&good);
@@ -198,13 +199,13 @@ fn what_a_loss_of_power_leaves_of_unsynced_pages_is_cut() {
     bytes[page..page + 4096].fill(0);
     std::fs::write(&path, &bytes).unwrap();
     match read(&torn) {
-        // A prefix of the batches: in every keyspace the same.
+        // A prefix of the batches remains, the same in every keyspace.
         Ok(found) => {
             let left = found[0].len();
             assert!(left < expected[0].len());
             assert!(found.iter().zip(&expected).all(|(found, all)| found[..] == all[..left]), "half a batch");
         }
-        // The hole lies inside a value (facts: fjall checks it before it cuts).
+        // The hole is inside a value (fjall verifies the value before it truncates).
         Err(error) => assert!(matches!(error, Error::Corrupt { .. }), "{error:?}"),
     }
 }

@@ -1,4 +1,5 @@
-//! What only the Fjall store promises: restarts, crashes of an import, checkpoints under load, memory.
+//! Guarantees specific to the Fjall store: restarts, crashes during an import, checkpoints under load, and
+//! memory use.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ pub(crate) fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Waits for a state that another thread brings about.
+/// Waits until another thread makes `state` true.
 pub(crate) fn wait_until(what: &str, state: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !state() {
@@ -53,7 +54,7 @@ pub(crate) fn wait_until(what: &str, state: impl Fn() -> bool) {
     }
 }
 
-/// Copies a directory that may be in use: what is removed meanwhile is left out.
+/// Copies a directory that may be in use, skipping files that are removed during the copy.
 pub(crate) fn copy_tree(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -71,7 +72,7 @@ pub(crate) fn copy_tree(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_store_is_found_again_after_a_restart() {
+fn a_store_keeps_its_data_across_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     put(&store, "k", "before");
@@ -84,7 +85,7 @@ fn a_store_is_found_again_after_a_restart() {
 }
 
 #[test]
-fn a_process_that_was_killed_loses_no_batch_and_splits_none() {
+fn a_killed_process_neither_loses_nor_splits_a_batch() {
     let dir = tempfile::tempdir().unwrap();
     let (live, killed) = (dir.path().join("live"), dir.path().join("killed"));
     let store = engine().open(&live).unwrap();
@@ -95,7 +96,7 @@ fn a_process_that_was_killed_loses_no_batch_and_splits_none() {
         }
         store.write(batch, Durability::Later).unwrap();
     }
-    // What a killed process leaves is what the files hold now, without a close.
+    // A killed process leaves the current file contents, without a clean close.
     copy_tree(&live, &killed);
     let view = engine().open(&killed).unwrap().view();
     for keyspace in Keyspace::ALL {
@@ -113,7 +114,7 @@ fn one_directory_serves_one_store_at_a_time() {
 }
 
 #[test]
-fn an_installed_generation_survives_a_restart_and_the_old_one_goes_with_its_last_view() {
+fn an_installed_generation_survives_a_restart_and_the_old_one_is_removed_with_its_last_view() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     put(&store, "k", "old");
@@ -162,18 +163,18 @@ fn a_crash_at_any_step_of_an_import_leaves_the_old_data_or_the_new() {
 }
 
 #[test]
-fn a_crash_at_any_step_of_the_founding_is_founded_again() {
+fn store_creation_recovers_from_a_crash_at_any_step() {
     let dir = tempfile::tempdir().unwrap();
     let done = dir.path().join("done");
     engine().open(&done).unwrap();
     // Staged only: no pointer yet.
     let staged = dir.path().join("staged");
     copy_tree(&done.join("1"), &staged.join("1.new"));
-    // Half staged.
+    // Partially staged.
     let half = dir.path().join("half");
     std::fs::create_dir_all(half.join("1.new")).unwrap();
     std::fs::write(half.join("1.new").join("lock"), "").unwrap();
-    // Pointed to, and not named yet.
+    // The pointer is written, but the generation is not renamed yet.
     let pointed = dir.path().join("pointed");
     copy_tree(&done.join("1"), &pointed.join("1.new"));
     std::fs::copy(done.join("current"), pointed.join("current")).unwrap();
@@ -185,7 +186,7 @@ fn a_crash_at_any_step_of_the_founding_is_founded_again() {
 }
 
 #[test]
-fn a_store_without_its_pointer_or_its_generation_is_refused_and_kept() {
+fn a_store_without_its_pointer_or_generation_is_rejected_and_left_intact() {
     let dir = tempfile::tempdir().unwrap();
     put(&engine().open(dir.path()).unwrap(), "k", "v");
     let pointer = dir.path().join("current");
@@ -212,7 +213,7 @@ fn a_store_without_its_pointer_or_its_generation_is_refused_and_kept() {
 }
 
 #[test]
-fn a_failed_switch_poisons_the_store_until_it_is_opened_again() {
+fn a_failed_switch_poisons_the_store_until_it_is_reopened() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     put(&store, "k", "old");
@@ -258,7 +259,7 @@ fn memtables_of_many_shards_stay_within_the_budget_of_the_node() {
 }
 
 #[test]
-fn views_see_whole_batches_while_memtables_are_flushed() {
+fn views_see_complete_batches_while_memtables_are_flushed() {
     let dir = tempfile::tempdir().unwrap();
     let store = engine().open(dir.path()).unwrap();
     let done = AtomicBool::new(false);

@@ -19,15 +19,16 @@ use zenoh::sample::Sample;
 
 use super::single::{Shared, SingleCopy};
 
-/// Whatever a test waits for comes sooner.
+/// Upper bound on any wait in a test.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
-/// A query that is under way while its key or token is undeclared may end at its deadline only: it is asked again.
+/// Timeout after which a query is retried. A query that is in flight while its key or token is undeclared may
+/// not finish before its deadline.
 const LOST: Duration = Duration::from_secs(2);
 pub(crate) const ELECTION: Duration = Duration::from_millis(200);
 pub(crate) const INCARNATION: [u8; 16] = *b"the-incarnation!";
 pub(crate) const INCARNATION_HEX: &str = "7468652d696e6361726e6174696f6e21";
 
-/// The attachment of replies and events, as the contract gives it.
+/// The attachment of replies and events, as specified by the contract.
 pub(crate) type Numbers = (u8, u64, u64, u64, u64, Vec<u8>, Vec<u8>);
 
 pub(crate) struct Replica {
@@ -48,7 +49,7 @@ pub(crate) struct Setup {
     pub(crate) limits: Limits,
     pub(crate) inflight_bytes: u64,
     pub(crate) settings: watch::Receiver<Settings>,
-    /// What the events' queue holds; by default what it holds in a node.
+    /// Capacity of the event queue; defaults to the capacity that a node uses.
     pub(crate) queue_bytes: Option<usize>,
 }
 
@@ -106,8 +107,8 @@ impl Grid {
         grid
     }
 
-    /// Waits until the client sees, or no longer sees, that somebody serves a partition. It asks: a change that is
-    /// made while a subscriber declares itself may show no event.
+    /// Waits until the client sees, or no longer sees, that a partition is served. Polls, because a change
+    /// that happens while a subscriber is being declared may produce no event.
     pub(crate) async fn alive(&self, partition: u32, wanted: bool) {
         let seen = async {
             while tokio::time::timeout(LOST, self.tokens(partition)).await.map(|count| count > 0)
@@ -129,17 +130,17 @@ impl Grid {
         count
     }
 
-    /// Everything that comes back.
+    /// Sends a query and returns all replies.
     pub(crate) async fn get(&self, selector: &str) -> Vec<Answer> {
         self.send(selector, None).await
     }
 
-    /// The only answer.
+    /// Sends a query and returns its only reply.
     pub(crate) async fn one(&self, selector: &str) -> Answer {
         only(selector, self.get(selector).await)
     }
 
-    /// A command with a payload; its only answer.
+    /// Sends a command with a payload and returns its only reply.
     pub(crate) async fn command(&self, selector: &str, payload: impl Into<ZBytes>) -> Answer {
         only(selector, self.send(selector, Some((payload.into(), Encoding::default(), None))).await)
     }
@@ -164,7 +165,7 @@ impl Grid {
         answers
     }
 
-    /// Asks again until an answer satisfies: for what becomes visible soon.
+    /// Repeats a query until the replies satisfy `wanted`. For state that becomes visible after a delay.
     pub(crate) async fn eventually(&self, selector: &str, wanted: impl Fn(&[Answer]) -> bool) -> Vec<Answer> {
         let asked = async {
             loop {
@@ -194,7 +195,7 @@ fn only(selector: &str, mut answers: Vec<Answer>) -> Answer {
     answers.remove(0)
 }
 
-/// A stock client of a node.
+/// Connects a stock zenoh client to a node.
 pub(crate) async fn connect(node: &ZenohSession) -> zenoh::Session {
     let mut config = zenoh::Config::default();
     let locators = serde_json::to_string(&node.locators()).unwrap();
@@ -209,7 +210,7 @@ pub(crate) async fn connect(node: &ZenohSession) -> zenoh::Session {
     zenoh::open(config).await.unwrap()
 }
 
-/// A reply, with what tests look at.
+/// A reply, with accessors for the parts that tests inspect.
 #[derive(Debug)]
 pub(crate) struct Answer(Reply);
 
@@ -241,7 +242,7 @@ impl Answer {
         numbers(self.sample())
     }
 
-    /// What a refusal says.
+    /// Returns the JSON body of an error reply.
     #[track_caller]
     pub(crate) fn refusal(&self) -> Value {
         match self.0.result() {
@@ -264,5 +265,5 @@ pub(crate) fn numbers(sample: &Sample) -> Numbers {
     zenoh_ext::z_deserialize(sample.attachment().expect("an attachment")).unwrap()
 }
 
-/// A node, as a hint.
+/// A node id for use as a leader hint.
 pub(crate) const OTHER_NODE: NodeId = NodeId(77);

@@ -30,7 +30,7 @@ async fn people(partitions: u32) -> (Grid, watch::Sender<Settings>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn objects_are_found_in_order_on_one_partition_and_on_all() {
+async fn index_queries_work_on_one_partition_in_order_and_across_all_partitions() {
     let (grid, _told) = people(1).await;
     assert_eq!(keys(&grid.get("odgm/users/0/*?index=age;eq=30").await), ["alice", "carol"]);
     assert_eq!(keys(&grid.get("odgm/users/0/*?index=age;ge=7;lt=30").await), ["bob", "eve"]);
@@ -48,7 +48,7 @@ async fn objects_are_found_in_order_on_one_partition_and_on_all() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn less_than_a_number_is_a_number() {
+async fn a_numeric_upper_bound_matches_only_numbers() {
     let (grid, _told) = people(1).await;
     for (name, age) in [("frank", "null"), ("grace", "false"), ("heidi", "-1")] {
         grid.command(&format!("odgm/@cmd/users/*/{name}?op=put"), format!("{{\"age\": {age}}}")).await;
@@ -77,7 +77,7 @@ async fn an_index_over_an_entry_finds_objects_without_a_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_are_in_the_order_of_the_index() {
+async fn pages_follow_index_order() {
     let (grid, _told) = people(1).await;
     let (mut cursor, mut seen) = (String::new(), Vec::new());
     loop {
@@ -93,11 +93,11 @@ async fn pages_are_in_the_order_of_the_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_index_is_made_and_dropped_while_it_runs() {
+async fn an_index_can_be_created_and_dropped_at_runtime() {
     let (grid, told) = people(1).await;
     assert_eq!(grid.one("odgm/users/0/*?index=years;eq=30").await.code(), "INVALID_PARAMETER");
     told.send_replace(settings(&[("years", "/age")]));
-    // Asked at once: the answer waits for it.
+    // Queried immediately: the reply waits until the index is built.
     assert_eq!(keys(&grid.get("odgm/users/0/*?index=years;eq=30").await), ["alice", "carol"]);
     assert_eq!(grid.one("odgm/users/0/*?index=age;eq=30").await.code(), "INVALID_PARAMETER");
     grid.close().await;

@@ -17,7 +17,7 @@ async fn a_step_down_undeclares_and_a_step_up_declares_again() {
         assert_eq!(grid.get("odgm/@cmd/users/0/alice?op=delete").await.len(), 0);
         state.become_(Role::Serving, None);
         grid.alive(0, true).await;
-        // No reply at all would mean "ask again": the client's session may not know the keys yet.
+        // No reply at all means "retry": the client's session may not know the keys yet.
         let answers = grid.eventually("odgm/users/0/alice", |answers| !answers.is_empty()).await;
         assert_eq!((answers.len(), answers[0].text().as_str()), (1, "x"));
     }
@@ -25,7 +25,7 @@ async fn a_step_down_undeclares_and_a_step_up_declares_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_leader_a_replica_says_so_until_somebody_serves() {
+async fn a_leaderless_replica_replies_unavailable_until_the_shard_is_served() {
     let grid = Grid::start(Setup { role: Role::Leaderless, partitions: 4, ..Setup::default() }).await;
     let answers = grid.eventually("odgm/users/3/alice", |answers| !answers.is_empty()).await;
     let refusal = answers[0].refusal();
@@ -48,7 +48,7 @@ async fn without_a_leader_a_replica_says_so_until_somebody_serves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_without_a_leader_begins_to_serve_without_a_gap() {
+async fn a_leaderless_shard_starts_serving_without_a_gap() {
     let grid = Grid::start(Setup { role: Role::Leaderless, ..Setup::default() }).await;
     grid.eventually("odgm/users/0/alice", |answers| !answers.is_empty()).await;
     grid.replicas[0].state.become_(Role::Serving, None);
@@ -61,7 +61,7 @@ async fn a_shard_without_a_leader_begins_to_serve_without_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn closing_answers_what_was_taken_and_undeclares() {
+async fn close_replies_to_accepted_requests_and_undeclares() {
     let grid = Grid::serving(1).await;
     let replica = &grid.replicas[0];
     replica.state.set_mood(Mood::Hangs);
@@ -87,7 +87,7 @@ async fn closing_answers_what_was_taken_and_undeclares() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_stopped_declares_nothing() {
+async fn a_stopped_replica_declares_nothing() {
     let grid = Grid::serving(1).await;
     grid.replicas[0].state.become_(Role::Stopped, None);
     grid.alive(0, false).await;
@@ -97,7 +97,7 @@ async fn a_replica_that_stopped_declares_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_shard_that_says_that_it_answers_does() {
+async fn a_shard_replies_exactly_when_it_reports_that_it_does() {
     let grid = Grid::start(Setup { role: Role::Following, ..Setup::default() }).await;
     let replica = &grid.replicas[0];
     for _ in 0..20 {

@@ -1,4 +1,4 @@
-//! Wildcard reads: one view of each partition, in key order, in pages, closed by END.
+//! Wildcard reads: one view of each partition, in key order, paginated and terminated by END.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ async fn wildcards_select_objects_and_entries_in_key_order() {
 
 /// `c` of [`filled`] has an entry and no value.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_object_without_a_value_is_listed_and_told_from_an_empty_one() {
+async fn an_object_without_a_value_is_listed_and_distinguished_from_an_empty_one() {
     let grid = filled().await;
     grid.replicas[0].state.apply(put("empty", b""));
     for selector in ["odgm/users/0/*", "odgm/users/0/*?keys=1", "odgm/@near/users/0/*"] {
@@ -68,7 +68,7 @@ async fn an_object_without_a_value_is_listed_and_told_from_an_empty_one() {
     let next = page[4].refusal()["next"].as_str().unwrap().to_owned();
     let rest = grid.get(&format!("odgm/users/0/*?cursor={next}")).await;
     assert_eq!(keys(&rest), ["odgm/users/0/empty"]);
-    // Its value is asked for: there is none.
+    // A read of its value finds none.
     assert_eq!(grid.one("odgm/users/0/c").await.refusal()["entries"], 1);
     let forged = Some(("".into(), Encoding::from("odgm/no-value"), None));
     let refused = grid.send("odgm/@cmd/users/0/c?op=put", forged).await;
@@ -79,7 +79,7 @@ async fn an_object_without_a_value_is_listed_and_told_from_an_empty_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn end_closes_each_partition_with_what_was_seen() {
+async fn each_partition_sends_an_end_with_its_count_and_revision() {
     let grid = Grid::serving(4).await;
     for object in ["alice", "bob", "carol"] {
         grid.command(&format!("odgm/@cmd/users/*/{object}?op=put"), "x").await;
@@ -102,7 +102,7 @@ async fn end_closes_each_partition_with_what_was_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_of_more_partitions_than_are_streamed_at_once_is_whole() {
+async fn a_list_is_complete_when_partitions_exceed_the_stream_limit() {
     const PARTITIONS: u32 = 3 * STREAMS as u32;
     let grid = Grid::serving(PARTITIONS).await;
     let answers = grid.get("odgm/users/*/*?end=1").await;
@@ -121,7 +121,7 @@ async fn end_is_the_last_reply_of_its_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pages_follow_each_other_by_cursor() {
+async fn a_cursor_continues_with_the_next_page() {
     let grid = filled().await;
     let (mut selector, mut pages) = ("odgm/users/0/**?end=1;limit=4".to_owned(), Vec::new());
     loop {
@@ -160,7 +160,7 @@ async fn a_cursor_needs_a_concrete_partition() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_brings_no_payloads_and_count_only_the_end() {
+async fn keys_omits_payloads_and_count_returns_only_end() {
     let grid = filled().await;
     let answers = grid.get("odgm/users/0/a/**?keys=1").await;
     assert_eq!(keys(&answers).len(), 3);
@@ -174,14 +174,14 @@ async fn keys_brings_no_payloads_and_count_only_the_end() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_that_matches_nothing_is_silent() {
+async fn a_list_that_matches_nothing_sends_no_reply() {
     let grid = Grid::serving(2).await;
     assert_eq!(grid.get("odgm/users/*/*").await.len(), 0);
     grid.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_is_one_view_and_goes_through_a_barrier() {
+async fn a_list_uses_one_view_behind_one_read_barrier() {
     let grid = filled().await;
     let before = grid.replicas[0].state.barriers();
     grid.get("odgm/users/0/**").await;
@@ -193,7 +193,7 @@ async fn a_list_is_one_view_and_goes_through_a_barrier() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_list_arrives_whole_and_in_order() {
+async fn a_long_list_arrives_complete_and_in_order() {
     let grid = Grid::serving(1).await;
     for number in 0..20_000 {
         grid.replicas[0].state.apply(put(&format!("object-{number:05}"), b"some payload"));
@@ -206,7 +206,7 @@ async fn a_long_list_arrives_whole_and_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_without_a_quorum_is_refused_as_soon_as_any_read() {
+async fn a_list_without_a_quorum_times_out_like_any_other_read() {
     let limits = Limits { timeout: Duration::from_millis(100), ..Limits::default() };
     let grid = Grid::start(Setup { limits, ..Setup::default() }).await;
     grid.replicas[0].state.set_mood(Mood::Hangs);
@@ -215,7 +215,7 @@ async fn a_list_without_a_quorum_is_refused_as_soon_as_any_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_list_of_another_incarnation_is_compacted() {
+async fn a_list_for_another_incarnation_fails_with_compacted() {
     let grid = filled().await;
     let ours = grid.get(&format!("odgm/users/0/*?incarnation={INCARNATION_HEX}")).await;
     assert_eq!(ours.len(), 4);
@@ -225,7 +225,7 @@ async fn a_list_of_another_incarnation_is_compacted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_concrete_key_may_be_closed_by_end_too() {
+async fn a_read_of_a_concrete_key_also_supports_end() {
     let grid = filled().await;
     let answers = grid.get("odgm/users/0/b?end=1").await;
     assert_eq!((keys(&answers), answers[1].code().as_str()), (vec!["odgm/users/0/b"], "END"));

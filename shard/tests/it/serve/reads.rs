@@ -8,7 +8,7 @@ use super::single::{Mood, put};
 use odgm_shard::replication::Role;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_get_brings_the_payload_encoding_timestamp_and_attachment() {
+async fn a_get_returns_the_payload_encoding_timestamp_and_attachment() {
     let grid = Grid::serving(1).await;
     let value = ("{}".into(), Encoding::APPLICATION_JSON, Some(&b"mine"[..]));
     let written = grid.send("odgm/@cmd/users/0/alice?op=put", Some(value)).await;
@@ -37,7 +37,7 @@ async fn an_entry_carries_its_objects_numbers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_star_as_partition_is_answered_by_the_owner_alone_on_its_concrete_key() {
+async fn only_the_owner_replies_to_a_wildcard_partition_using_its_concrete_key() {
     let grid = Grid::serving(4).await;
     grid.command("odgm/@cmd/users/*/alice?op=put", "a").await;
     let read = grid.one("odgm/users/*/alice").await;
@@ -48,7 +48,7 @@ async fn a_star_as_partition_is_answered_by_the_owner_alone_on_its_concrete_key(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_key_is_not_found_and_says_how_many_entries_there_are() {
+async fn a_missing_key_returns_not_found_with_the_entry_count() {
     let grid = Grid::serving(1).await;
     let refusal = grid.one("odgm/users/0/alice").await.refusal();
     assert_eq!(refusal["code"], "NOT_FOUND");
@@ -64,7 +64,7 @@ async fn a_missing_key_is_not_found_and_says_how_many_entries_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wrong_concrete_partition_is_named() {
+async fn a_wrong_partition_error_names_the_correct_partition() {
     let grid = Grid::serving(4).await;
     let refusal = grid.one("odgm/users/0/alice").await.refusal();
     assert_eq!((&refusal["code"], &refusal["partition"]), (&"WRONG_PARTITION".into(), &3.into()));
@@ -75,7 +75,7 @@ async fn a_wrong_concrete_partition_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_known_or_not_built_is_refused() {
+async fn unknown_or_unsupported_parameters_are_rejected() {
     let grid = Grid::serving(1).await;
     grid.command("odgm/@cmd/users/0/alice?op=put", "x").await;
     for (parameters, code) in [
@@ -106,7 +106,7 @@ async fn a_linearizable_read_waits_for_a_barrier_and_a_local_one_does_not() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reads_that_come_while_barriers_are_under_way_share_the_next() {
+async fn reads_that_arrive_while_barriers_are_in_flight_share_the_next_barrier() {
     let grid = Grid::serving(1).await;
     let state = grid.replicas[0].state.clone();
     state.apply(put("alice", b"x"));
@@ -130,7 +130,7 @@ async fn reads_that_come_while_barriers_are_under_way_share_the_next() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_without_a_quorum_ends_at_its_deadline_as_unknown() {
+async fn a_read_without_a_quorum_times_out_with_an_unknown_outcome() {
     let grid = Grid::serving(1).await;
     grid.replicas[0].state.set_mood(Mood::Hangs);
     let refusal = grid.one("odgm/users/0/alice?timeout=100ms").await.refusal();
@@ -140,7 +140,7 @@ async fn a_read_without_a_quorum_ends_at_its_deadline_as_unknown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_nearest_replica_answers_without_serving() {
+async fn a_replica_that_is_not_serving_replies_to_near_reads() {
     let grid = Grid::start(Setup { role: Role::Following, ..Setup::default() }).await;
     grid.replicas[0].state.apply(put("alice", b"x"));
     let read = grid.eventually("odgm/@near/users/0/alice", |answers| !answers.is_empty()).await;
@@ -151,7 +151,7 @@ async fn the_nearest_replica_answers_without_serving() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn more_than_the_budget_is_refused_as_busy_and_nothing_of_it_is_kept() {
+async fn requests_over_the_budget_are_rejected_as_busy_and_not_retained() {
     let grid = Grid::start(Setup { inflight_bytes: 8 << 10, ..Setup::default() }).await;
     let state = grid.replicas[0].state.clone();
     state.set_mood(Mood::Hangs);

@@ -23,7 +23,7 @@ async fn filled() -> Grid {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_gives_every_change_once_in_order_and_where_to_go_on() {
+async fn a_replay_returns_every_change_once_in_order_and_the_next_revision() {
     let grid = filled().await;
     let answers = grid.get("odgm/@ev/users/0/**?from=1;end=1").await;
     assert_eq!(revisions(&answers), [1, 2, 3, 4, 5, 6, 7]);
@@ -43,7 +43,7 @@ async fn a_replay_gives_every_change_once_in_order_and_where_to_go_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replay_is_of_the_keys_that_are_asked_for() {
+async fn a_replay_returns_only_the_requested_keys() {
     let grid = filled().await;
     for (key, expected) in [
         ("alice", vec![1, 4, 7]),
@@ -60,8 +60,8 @@ async fn a_replay_is_of_the_keys_that_are_asked_for() {
     grid.close().await;
 }
 
-/// A change as zenoh-ext reads it out of a pack: key, revision, created revision, version, expires, time, deleted,
-/// encoding, payload, attachment.
+/// A change as zenoh-ext deserializes it from a pack: key, revision, created revision, version, expires,
+/// time, deleted, encoding, payload, attachment.
 type Packed = (String, u64, u64, u64, u64, u64, bool, String, Vec<u8>, Vec<u8>);
 
 fn unpack(answer: &Answer) -> Vec<Packed> {
@@ -70,7 +70,7 @@ fn unpack(answer: &Answer) -> Vec<Packed> {
     changes
 }
 
-/// What single replies say, as a pack says it.
+/// Converts an individual reply to its packed representation.
 fn pack(answer: &Answer) -> Packed {
     let (sample, (_, revision, created, version, expires, _, user)) = (answer.sample(), answer.numbers());
     let key = answer.key().strip_prefix("odgm/@ev/users/0/").unwrap().to_owned();
@@ -82,7 +82,7 @@ fn pack(answer: &Answer) -> Packed {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_packed_replay_says_what_single_replies_say() {
+async fn a_packed_replay_matches_the_individual_replies() {
     let grid = filled().await;
     let value = Some(("text".into(), Encoding::TEXT_PLAIN, Some(&b"tag"[..])));
     grid.send("odgm/@cmd/users/0/alice/name?op=put;ttl=1h", value).await;
@@ -115,7 +115,7 @@ async fn a_packed_replay_says_what_single_replies_say() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pack_is_bounded_and_holds_one_change_at_least() {
+async fn a_pack_is_bounded_and_holds_at_least_one_change() {
     let grid = Grid::serving(1).await;
     let state = &grid.replicas[0].state;
     static LARGE: [u8; 200_000] = [b'v'; 200_000];
@@ -130,14 +130,14 @@ async fn a_pack_is_bounded_and_holds_one_change_at_least() {
     let small = packs.iter().filter(|pack| pack.iter().all(|change| change.0 == "small")).count();
     assert!((2..20).contains(&small), "{small} packs of small changes");
     assert!(packs.len() - small >= 3, "no two large ones are in one pack");
-    // What is asked for is rare: it comes, however much is read for it.
+    // Changes of a rarely written key are returned, however much history must be scanned for them.
     let rare = grid.get("odgm/@ev/users/0/large?from=1;limit=2;pack=1;end=1").await;
     assert_eq!(rare.last().unwrap().refusal()["next"], "5003");
     grid.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_not_retained_or_of_another_incarnation_is_compacted() {
+async fn a_replay_outside_the_retained_history_or_incarnation_fails_with_compacted() {
     let retain = Retain { count: 3, ..Retain::default() };
     let settings = watch::Sender::new(Settings { history: Some(retain), ..Settings::default() });
     let grid = Grid::start(Setup { settings: settings.subscribe(), ..Setup::default() }).await;

@@ -1,5 +1,5 @@
-//! A shard of a single copy: the real object table over memory, applied at once, with a role that a
-//! test sets.
+//! A single-copy shard: the real object table over in-memory storage. Commands are applied immediately, and
+//! the test sets the role.
 
 use std::sync::{Arc, Mutex};
 
@@ -18,12 +18,12 @@ use odgm_storage::data::memory::MemoryData;
 use odgm_transport::timer::BoxFuture;
 use tokio::sync::watch;
 
-/// What the single copy does with what is asked.
+/// How the single copy responds to requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mood {
-    /// It does it.
+    /// Executes requests.
     Answers,
-    /// It never answers, as without a quorum.
+    /// Never replies, as if there were no quorum.
     Hangs,
 }
 
@@ -76,22 +76,22 @@ impl SingleCopy {
         self.mood.send_replace(mood);
     }
 
-    /// How many requests wait for its mood.
+    /// Returns the number of requests that are waiting for the mood to change.
     pub(crate) fn waiting(&self) -> usize {
         self.mood.receiver_count()
     }
 
-    /// How many barriers were asked for.
+    /// Returns the number of read barriers requested so far.
     pub(crate) fn barriers(&self) -> u64 {
         *self.barriers.borrow()
     }
 
-    /// Where the history stands.
+    /// Returns the bounds of the history.
     pub(crate) fn history(&self) -> HistoryBounds {
         self.views.view().history().unwrap()
     }
 
-    /// Applies a command, as a replica does for whoever proposed it.
+    /// Applies a command, as a replica does regardless of which node proposed it.
     pub(crate) fn apply(&self, command: Command) -> Outcome {
         let mut table = self.table.lock().unwrap();
         let index = table.applied().map_or(0, |applied| applied.index) + 1;
@@ -159,13 +159,14 @@ impl ShardState for Shared {
     }
 }
 
-/// Whether a command would expire the object `stalls`. It is never applied, so the cleanup lags for good.
+/// Returns whether a command would expire the object `stalls`. Such a command is never applied, so the
+/// cleanup lags permanently.
 fn stalls(command: &Command) -> bool {
     let Operation::Upkeep(Upkeep::Expire(due)) = &command.operation else { return false };
     due.iter().any(|due| due.key.object.as_str() == "stalls")
 }
 
-/// A put without conditions.
+/// Builds an unconditional put.
 pub(crate) fn put(key: &str, payload: &'static [u8]) -> Command {
     use odgm_shard::object::{EntryName, ObjectId, ObjectKey, Value};
     use odgm_shard::state::{Condition, Operation};
@@ -179,7 +180,7 @@ pub(crate) fn put(key: &str, payload: &'static [u8]) -> Command {
     Command { rid: None, operation }
 }
 
-/// A command of the upkeep.
+/// Builds an upkeep command.
 pub(crate) fn upkeep(upkeep: Upkeep) -> Command {
     Command { rid: None, operation: Operation::Upkeep(upkeep) }
 }

@@ -17,7 +17,7 @@ fn now_ms() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_ends_soon_after_its_ttl_by_a_delete_event_and_others_stay() {
+async fn a_key_expires_soon_after_its_ttl_with_a_delete_event_and_other_keys_remain() {
     let grid = Grid::serving(1).await;
     let events = subscribe(&grid, "odgm/@ev/users/0/**").await;
     grid.command("odgm/@cmd/users/0/alice?op=put", "x").await;
@@ -44,7 +44,7 @@ async fn a_key_ends_soon_after_its_ttl_by_a_delete_event_and_others_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_touch_moves_the_end_and_a_transaction_can_set_it() {
+async fn a_touch_changes_the_expiry_and_a_transaction_can_set_it() {
     let grid = Grid::serving(1).await;
     let txn = r#"{"then":[{"put":{"object":"a","value":"x","ttl":"200ms"}},{"put":{"object":"b","value":"x","ttl":"200ms"}}]}"#;
     grid.command("odgm/@cmd/users/0?op=txn", txn).await;
@@ -57,7 +57,7 @@ async fn a_touch_moves_the_end_and_a_transaction_can_set_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_a_serving_replica_has_keys_deleted_and_a_new_one_finds_what_is_due() {
+async fn only_a_serving_replica_deletes_expired_keys_and_a_new_one_catches_up() {
     let grid = Grid::start(Setup { role: Role::Following, ..Setup::default() }).await;
     let state = grid.replicas[0].state.clone();
     let mut command = super::single::put("alice", b"x");
@@ -75,8 +75,8 @@ async fn only_a_serving_replica_has_keys_deleted_and_a_new_one_finds_what_is_due
     grid.close().await;
 }
 
-/// A shard whose cleanup is stalled, a second after these keys have expired: the objects `lock`, `counter` and `session`,
-/// the only entry of `set`, and the indexed entry of `alice`.
+/// Returns a shard whose cleanup is stalled, one second after these keys have expired: the objects `lock`,
+/// `counter` and `session`, the only entry of `set`, and the indexed entry of `alice`.
 async fn lagging() -> Grid {
     let city =
         IndexSpec { name: "city".into(), source: IndexSource::Entry(EntryName::parse("city").unwrap()) };

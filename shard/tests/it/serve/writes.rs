@@ -21,7 +21,7 @@ async fn a_put_is_acknowledged_on_the_commands_key_with_its_numbers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn conditions_hold_or_refuse() {
+async fn conditional_writes_are_rejected_unless_the_condition_holds() {
     let grid = Grid::serving(1).await;
     let key = "odgm/@cmd/users/0/alice";
     assert_eq!(grid.command(&format!("{key}?op=put;if_present=1"), "x").await.code(), "NOT_FOUND");
@@ -38,7 +38,7 @@ async fn conditions_hold_or_refuse() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_an_object_deletes_its_entries_and_absent_is_fine() {
+async fn deleting_an_object_deletes_its_entries_and_deleting_it_again_succeeds() {
     let grid = Grid::serving(1).await;
     for key in ["alice", "alice/a", "alice/b"] {
         grid.replicas[0].state.apply(put(key, b"x"));
@@ -63,7 +63,7 @@ async fn an_increment_replies_with_the_new_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_repeated_rid_gets_the_first_answer() {
+async fn a_repeated_rid_gets_the_original_reply() {
     let grid = Grid::serving(1).await;
     for _ in 0..3 {
         assert_eq!(grid.one("odgm/@cmd/users/0/n?op=increment;rid=r1").await.text(), "1");
@@ -74,7 +74,7 @@ async fn a_repeated_rid_gets_the_first_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_takes_one_branch_whole() {
+async fn a_transaction_executes_one_branch_completely() {
     let grid = Grid::serving(1).await;
     let transaction = json!({
         "if": [{"object": "a", "absent": true}],
@@ -96,7 +96,7 @@ async fn a_transaction_takes_one_branch_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_that_is_wrong_is_refused_whole() {
+async fn an_invalid_transaction_is_rejected_entirely() {
     let grid = Grid::serving(4).await;
     for (payload, code) in [
         ("{", "INVALID_PARAMETER"),
@@ -114,7 +114,7 @@ async fn a_transaction_that_is_wrong_is_refused_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_commands_are_refused_and_write_nothing() {
+async fn invalid_commands_are_rejected_and_write_nothing() {
     let grid = Grid::serving(1).await;
     for (command, code) in [
         ("odgm/@cmd/users/0/*?op=put", "INVALID_KEY"),
@@ -151,7 +151,7 @@ async fn a_value_over_the_limit_is_too_large() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_command_without_a_quorum_is_unknown_and_may_be_repeated_with_its_rid() {
+async fn a_command_without_a_quorum_has_an_unknown_outcome_and_can_be_retried_with_its_rid() {
     let grid = Grid::serving(1).await;
     grid.replicas[0].state.set_mood(Mood::Hangs);
     let command = "odgm/@cmd/users/0/n?op=increment;rid=7";
@@ -174,7 +174,7 @@ async fn a_command_that_reaches_a_replica_as_it_steps_down_is_not_applied() {
         let error = replies.recv_async().await.unwrap().into_result().unwrap_err();
         serde_json::from_slice::<Value>(&error.payload().to_bytes()).unwrap()
     });
-    // The local read comes behind the command on the same link, and both in one queue.
+    // The local read follows the command on the same link, and both pass through the same queue.
     grid.get("odgm/users/0/n?cons=local").await;
     state.become_(Role::Following, Some(OTHER_NODE));
     state.set_mood(Mood::Answers);
@@ -189,7 +189,7 @@ async fn a_command_that_reaches_a_replica_as_it_steps_down_is_not_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_puts_and_deletes_are_written_without_an_answer() {
+async fn plain_puts_and_deletes_are_applied_without_a_reply() {
     let grid = Grid::serving(4).await;
     grid.client.put("odgm/users/3/alice", "x").encoding("text/plain").attachment("mine").await.unwrap();
     let read = grid.eventually("odgm/users/3/alice", |answers| answers[0].is_ok()).await;
@@ -204,7 +204,7 @@ async fn plain_puts_and_deletes_are_written_without_an_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn plain_puts_that_are_wrong_write_nothing() {
+async fn invalid_plain_puts_write_nothing() {
     let limits = Limits { value_bytes: 1000, ..Limits::default() };
     let grid = Grid::start(Setup { partitions: 4, limits, ..Setup::default() }).await;
     grid.replicas[3].state.apply(put("alice", b"kept"));
@@ -214,7 +214,7 @@ async fn plain_puts_that_are_wrong_write_nothing() {
     grid.client.put("odgm/users/3/*", "wildcard").await.unwrap();
     grid.client.delete("odgm/users/**").await.unwrap();
     grid.client.delete("odgm/**").await.unwrap();
-    // A good one, behind them on the same link.
+    // A valid put, sent after the invalid ones on the same link.
     grid.client.put("odgm/users/3/alice/mark", "x").await.unwrap();
     grid.eventually("odgm/users/3/alice/mark", |answers| answers[0].is_ok()).await;
     assert_eq!(grid.one("odgm/users/3/alice").await.text(), "kept");
@@ -224,7 +224,7 @@ async fn plain_puts_that_are_wrong_write_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plain_put_with_a_star_as_partition_is_taken_by_the_owner() {
+async fn a_plain_put_with_a_wildcard_partition_is_accepted_by_the_owner() {
     let grid = Grid::serving(4).await;
     grid.client.put("odgm/users/*/alice", "x").await.unwrap();
     grid.eventually("odgm/users/3/alice", |answers| answers[0].is_ok()).await;
@@ -233,7 +233,7 @@ async fn a_plain_put_with_a_star_as_partition_is_taken_by_the_owner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_a_full_disk_only_deletes_are_taken_until_there_is_room() {
+async fn a_full_disk_accepts_only_deletes_until_space_is_freed() {
     let grid = Grid::serving(1).await;
     let key = "odgm/@cmd/users/0/alice";
     for object in ["alice", "bob"] {

@@ -1,4 +1,4 @@
-//! What each command does: the lines of the contract's sections 1 and 4.
+//! The behaviour of each command, as specified in sections 1 and 4 of the contract.
 
 use odgm_shard::state::{
     ChangeKind, Check, CheckKind, Condition, Operation, Outcome, Refusal, Step, TxnDone,
@@ -7,7 +7,7 @@ use odgm_shard::state::{
 use super::{Fixture, delete, done, increment, key, path, put, put_if, value};
 
 #[test]
-fn every_change_takes_the_next_revision() {
+fn every_change_gets_the_next_revision() {
     let mut it = Fixture::new();
     assert_eq!(done(&it.run(put("a", "1")).0), (1, 1, 1));
     assert_eq!(done(&it.run(put("b", "1")).0), (2, 2, 1));
@@ -16,7 +16,7 @@ fn every_change_takes_the_next_revision() {
 }
 
 #[test]
-fn a_change_of_an_entry_changes_its_objects_numbers() {
+fn changing_an_entry_updates_the_revision_and_version_of_its_object() {
     let mut it = Fixture::new();
     it.run(put("a", "1"));
     it.run(put("a/e", "1"));
@@ -37,7 +37,7 @@ fn commit_times_are_unique_and_increase_even_when_the_clock_goes_back() {
 }
 
 #[test]
-fn deleting_an_object_deletes_its_entries_by_name_and_then_its_value() {
+fn deleting_an_object_deletes_its_entries_in_name_order_and_then_its_value() {
     let mut it = Fixture::new();
     for path in ["a/z", "a", "a/b", "ab", "a/a"] {
         it.run(put(path, "x"));
@@ -55,7 +55,7 @@ fn deleting_an_object_deletes_its_entries_by_name_and_then_its_value() {
 }
 
 #[test]
-fn deleting_what_is_absent_succeeds_without_revision_or_change() {
+fn deleting_an_absent_key_succeeds_without_a_revision_or_change() {
     let mut it = Fixture::new();
     it.run(put("a", "x"));
     for path in ["b", "b/e", "a/e"] {
@@ -67,7 +67,7 @@ fn deleting_what_is_absent_succeeds_without_revision_or_change() {
 }
 
 #[test]
-fn deleting_an_absent_entry_answers_with_its_objects_numbers() {
+fn deleting_an_absent_entry_returns_the_numbers_of_its_object() {
     let mut it = Fixture::new();
     it.run(put("a", "x"));
     it.run(put("b", "x"));
@@ -77,7 +77,7 @@ fn deleting_an_absent_entry_answers_with_its_objects_numbers() {
 }
 
 #[test]
-fn an_object_ends_with_its_last_key_and_begins_anew() {
+fn an_object_is_removed_with_its_last_key_and_recreated_at_version_one() {
     let mut it = Fixture::new();
     it.run(put("a/e", "x"));
     it.run(delete("a/e"));
@@ -86,7 +86,7 @@ fn an_object_ends_with_its_last_key_and_begins_anew() {
 }
 
 #[test]
-fn an_object_without_own_value_exists_by_its_entries() {
+fn an_object_without_a_value_exists_through_its_entries() {
     let mut it = Fixture::new();
     it.run(put("a/e", "x"));
     it.run(put("a/f", "x"));
@@ -100,7 +100,7 @@ fn an_object_without_own_value_exists_by_its_entries() {
 }
 
 #[test]
-fn conditions_hold_the_objects_revision_and_the_keys_presence() {
+fn conditions_check_the_object_revision_and_the_presence_of_the_key() {
     let mut it = Fixture::new();
     it.run(put("a", "1"));
     it.run(put("a/e", "1"));
@@ -121,7 +121,7 @@ fn conditions_hold_the_objects_revision_and_the_keys_presence() {
 }
 
 #[test]
-fn increment_counts_from_zero_and_answers_the_new_value() {
+fn increment_starts_from_zero_and_returns_the_new_value() {
     let mut it = Fixture::new();
     for (by, sum) in [(5, "5"), (-7, "-2"), (i64::MAX, "9223372036854775805")] {
         let (outcome, _) = it.run(increment("n", by));
@@ -162,7 +162,7 @@ fn txn_done(outcome: Outcome) -> TxnDone {
 }
 
 #[test]
-fn a_transaction_takes_one_revision_for_each_key_that_it_changes() {
+fn a_transaction_uses_one_revision_for_each_changed_key() {
     let mut it = Fixture::new();
     it.run(put("gone", "x"));
     it.run(put("gone/e", "x"));
@@ -229,7 +229,8 @@ fn a_transaction_with_a_bad_increment_leaves_no_trace() {
         Step::Delete { key: key("gone/e") },
         Step::Increment { key: key("text"), by: 1 },
     ];
-    // In one call with what follows, so that a trace in memory would show too.
+    // Applied in the same call as the following commands, so that leftover in-memory state would also be
+    // detected.
     let commands = [txn(vec![], steps, vec![]), put("after", "x"), delete("gone")];
     let command = |operation| odgm_shard::state::Command { rid: None, operation };
     let applied = it.apply(commands.map(command).to_vec());
@@ -243,7 +244,7 @@ fn a_transaction_with_a_bad_increment_leaves_no_trace() {
 }
 
 #[test]
-fn commands_of_one_call_see_each_others_effects() {
+fn commands_in_one_call_see_each_others_effects() {
     let mut it = Fixture::new();
     let command = |operation| odgm_shard::state::Command { rid: None, operation };
     let commands = [

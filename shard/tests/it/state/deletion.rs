@@ -17,7 +17,7 @@ use super::model::rows;
 use super::usage::listed;
 use super::{Fixture, NOW, SECOND, batch, delete, increment, key, path, put, put_if, storage, value};
 
-/// What one log entry removes at most, and one step.
+/// Maximum number of entries removed by one log entry (`AT_ONCE`) and by one step (`STEP`).
 const AT_ONCE: usize = 10_000;
 const STEP: usize = 2_000;
 
@@ -57,7 +57,7 @@ fn fixture() -> (Fixture, Arc<dyn ApplicationDataStorage>) {
 }
 
 #[test]
-fn a_large_object_vanishes_at_once_and_its_events_follow_in_steps_also_after_restarts() {
+fn a_large_object_disappears_immediately_and_its_events_follow_in_steps_across_restarts() {
     let count = AT_ONCE + STEP + 7;
     for operation in [delete("set"), txn(vec![Step::Delete { key: key("set") }]), expire("set")] {
         let (mut it, store) = fixture();
@@ -86,7 +86,7 @@ fn a_large_object_vanishes_at_once_and_its_events_follow_in_steps_also_after_res
 }
 
 #[test]
-fn an_object_is_deleted_in_one_piece_until_all_nodes_know_the_steps() {
+fn an_object_is_deleted_in_one_step_until_all_nodes_support_stepwise_deletion() {
     let mut it = Fixture::new();
     it.run(entries("set", AT_ONCE + 1));
     assert_eq!(it.run(delete("set")).1.len(), AT_ONCE + 1);
@@ -94,7 +94,7 @@ fn an_object_is_deleted_in_one_piece_until_all_nodes_know_the_steps() {
 }
 
 #[test]
-fn the_bound_holds_for_many_objects_for_large_values_and_for_a_replica_that_catches_up() {
+fn deletion_is_bounded_for_many_objects_large_values_and_a_replica_that_catches_up() {
     let mut it = Fixture::new();
     let objects = || (0..300).map(|n| format!("o{n}"));
     it.apply(commands([LIMIT].into_iter().chain(objects().map(|object| entries(&object, 100)))));
@@ -133,7 +133,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// What clients can tell of an outcome, but for revisions.
+/// Returns the part of an outcome that clients can observe, excluding revisions.
 fn kind(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Done(done) => format!("{:?}", done.value),
@@ -148,9 +148,9 @@ fn found(view: &ObjectView) -> Vec<ObjectKey> {
     view.find(&query, &all, None).unwrap().map(|row| row.unwrap().1).collect()
 }
 
-/// The objects `a` and `b` are deleted behind a large one, which uses up the budget of the log entry.
+/// The objects `a` and `b` are deleted after a large object that exhausts the budget of the log entry.
 #[test]
-fn clients_and_watchers_can_use_an_object_again_while_its_entries_are_removed() {
+fn clients_and_watchers_can_reuse_an_object_while_its_entries_are_being_removed() {
     let index =
         IndexSpec { name: "i".into(), source: IndexSource::Entry(EntryName::parse("e00005").unwrap()) };
     let configure = Upkeep::Configure(Settings { history: None, indexes: vec![index] });
@@ -202,7 +202,7 @@ fn clients_and_watchers_can_use_an_object_again_while_its_entries_are_removed() 
         }
         prop_assert_eq!(watched, shown(&it.table.view(), "**"));
         prop_assert_eq!(it.table.view().usage().unwrap(), whole.table.view().usage().unwrap());
-        // Nothing is left behind: the rows differ in their numbers only.
+        // Nothing is left behind: the rows differ only in their numbers.
         let keys = |store| rows(store).into_iter().flatten().map(|(key, _)| key).collect::<Vec<_>>();
         prop_assert_eq!(keys(&store), keys(&whole_store));
         let at_once = copy();

@@ -1,4 +1,4 @@
-//! Time to live: by log time, decided where the command is applied.
+//! Time to live: expiry is based on log time and decided when the command is applied.
 
 use odgm_shard::state::{ChangeKind, Condition, Due, Operation, Outcome, Refusal, Upkeep};
 
@@ -26,7 +26,7 @@ fn deadlines(it: &Fixture) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn deadlines_stand_in_their_order_and_follow_every_write() {
+fn deadlines_are_sorted_and_updated_by_every_write() {
     let mut it = Fixture::new();
     it.run(put_for("a", "x", 3000));
     it.run(put_for("b", "x", 1000));
@@ -45,7 +45,7 @@ fn deadlines_stand_in_their_order_and_follow_every_write() {
 }
 
 #[test]
-fn touch_is_a_put_event_of_the_unchanged_value() {
+fn touch_emits_a_put_event_with_the_unchanged_value() {
     let mut it = Fixture::new();
     it.run(put("a", "kept"));
     let (outcome, changes) = it.run(touch("a", Some(700)));
@@ -58,7 +58,7 @@ fn touch_is_a_put_event_of_the_unchanged_value() {
 }
 
 #[test]
-fn only_what_is_due_by_log_time_and_unchanged_is_deleted() {
+fn only_keys_that_are_due_by_log_time_and_unchanged_are_deleted() {
     let mut it = Fixture::new();
     it.run(put_for("over", "x", 1000));
     it.run(put_for("later", "x", 9000));
@@ -71,7 +71,7 @@ fn only_what_is_due_by_log_time_and_unchanged_is_deleted() {
         ("stays", 0),
         ("absent", NOW_MS + 1000),
     ];
-    // Log time is not there yet, whatever the one who asks saw on its clock.
+    // Log time has not reached the deadline yet, regardless of the proposer's clock.
     assert!(it.run(expire(&due)).1.is_empty());
     it.time += 2 * SECOND;
     it.run(touch("touched", Some(1000)));
@@ -80,13 +80,13 @@ fn only_what_is_due_by_log_time_and_unchanged_is_deleted() {
     assert_eq!(gone, [("over".to_owned(), ChangeKind::Delete)]);
     assert_eq!(it.text("over"), None);
     assert_eq!(deadlines(&it), [("touched".into(), 3000), ("later".into(), 9000)]);
-    // A repeat finds nothing, and takes no revision.
+    // Repeating the command finds nothing and consumes no revision.
     assert!(it.run(expire(&due)).1.is_empty());
     assert_eq!(it.table.view().revision(), 6);
 }
 
 #[test]
-fn an_object_expires_with_its_entries_and_an_entry_alone() {
+fn an_object_expires_with_its_entries_and_an_entry_expires_alone() {
     let mut it = Fixture::new();
     it.run(put_for("a", "x", 1000));
     it.run(put("a/e", "x"));
@@ -102,7 +102,7 @@ fn an_object_expires_with_its_entries_and_an_entry_alone() {
 }
 
 #[test]
-fn a_transaction_that_is_refused_leaves_deadlines_as_they_were() {
+fn a_rejected_transaction_leaves_deadlines_unchanged() {
     use odgm_shard::state::Step;
     let mut it = Fixture::new();
     it.run(put_for("a", "no number", 1000));

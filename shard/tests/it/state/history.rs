@@ -1,4 +1,4 @@
-//! The history: every change as it was, for as long as asked.
+//! The history: every change is kept unmodified for the configured retention.
 
 use odgm_shard::state::{Change, Command, HistoryBounds, ObjectTable, Operation, Retain, Settings, Upkeep};
 use odgm_storage::data::{ApplicationDataStorage, Direction, Keyspace};
@@ -24,7 +24,7 @@ fn rows(store: &dyn ApplicationDataStorage, keyspace: Keyspace) -> usize {
 }
 
 #[test]
-fn a_change_is_read_back_as_it_was_told() {
+fn a_change_is_read_back_as_it_was_reported() {
     let mut it = Fixture::new();
     let mut told = Vec::new();
     let mut annotated = put("a", "x");
@@ -44,7 +44,7 @@ fn a_change_is_read_back_as_it_was_told() {
 }
 
 #[test]
-fn a_count_is_kept_exactly() {
+fn count_retention_is_exact() {
     let mut it = Fixture::new();
     it.run(configure(Some(Retain { count: 10, ..Retain::default() })));
     for n in 0..100 {
@@ -55,7 +55,7 @@ fn a_count_is_kept_exactly() {
 }
 
 #[test]
-fn bytes_are_kept_within_a_block_and_the_last_change_always() {
+fn byte_retention_is_accurate_to_one_block_and_always_keeps_the_last_change() {
     let mut it = Fixture::new();
     it.run(configure(Some(Retain { bytes: 64 << 10, ..Retain::default() })));
     let large = "x".repeat(1000);
@@ -70,7 +70,7 @@ fn bytes_are_kept_within_a_block_and_the_last_change_always() {
 }
 
 #[test]
-fn age_is_by_log_time_and_a_sweep_lets_go_of_what_no_write_does() {
+fn age_retention_uses_log_time_and_a_sweep_trims_an_idle_history() {
     let mut it = Fixture::new();
     it.run(configure(Some(Retain { age_ms: 60_000, ..Retain::default() })));
     it.run(put("a", "1"));
@@ -88,7 +88,7 @@ fn age_is_by_log_time_and_a_sweep_lets_go_of_what_no_write_does() {
 }
 
 #[test]
-fn a_smaller_limit_holds_at_once_and_its_rows_go_a_few_with_each_command() {
+fn a_lower_limit_applies_immediately_and_each_command_removes_a_few_rows() {
     let store = storage();
     let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: NOW };
     for _ in 0..1000 {
@@ -100,12 +100,12 @@ fn a_smaller_limit_holds_at_once_and_its_rows_go_a_few_with_each_command() {
     assert_eq!(bounds(&it).sweep_unix_ms, Some(0));
     it.run(Operation::Upkeep(Upkeep::Sweep));
     assert_eq!(rows(&*store, Keyspace::History), 1);
-    // Nor is a count of what is gone left behind.
+    // No count of the removed changes is left behind either.
     assert_eq!(rows(&*store, Keyspace::Meta), 3, "counters, settings and usage");
 }
 
 #[test]
-fn switched_off_it_keeps_nothing_and_on_again_it_begins_with_the_next_change() {
+fn a_disabled_history_keeps_nothing_and_restarts_at_the_next_change_when_enabled() {
     let store = storage();
     let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: NOW };
     for _ in 0..10 {
@@ -124,7 +124,7 @@ fn switched_off_it_keeps_nothing_and_on_again_it_begins_with_the_next_change() {
 }
 
 #[test]
-fn it_survives_a_reopen_an_export_and_an_import() {
+fn the_history_survives_a_reopen_an_export_and_an_import() {
     let store = storage();
     let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: NOW };
     it.run(configure(Some(Retain { count: 300, ..Retain::default() })));
@@ -149,7 +149,7 @@ fn it_survives_a_reopen_an_export_and_an_import() {
 }
 
 #[test]
-fn what_was_published_never_goes_back_nor_beyond_what_there_is() {
+fn the_published_revision_never_decreases_or_exceeds_the_last_revision() {
     let mut it = Fixture::new();
     it.run(put("a", "x"));
     it.run(put("a", "x"));
@@ -160,7 +160,7 @@ fn what_was_published_never_goes_back_nor_beyond_what_there_is() {
 }
 
 #[test]
-fn a_refused_transaction_leaves_nothing_in_it() {
+fn a_rejected_transaction_leaves_nothing_in_the_history() {
     use odgm_shard::state::Step;
     let mut it = Fixture::new();
     it.run(put("a", "no number"));

@@ -1,4 +1,5 @@
-//! Secondary indexes: kept by every write, built and dropped step by step, the same on every replica.
+//! Secondary indexes: maintained by every write, built and dropped incrementally, and identical on every
+//! replica.
 
 use std::ops::Bound;
 
@@ -50,7 +51,7 @@ fn index_rows(store: &dyn ApplicationDataStorage) -> usize {
 }
 
 #[test]
-fn objects_are_found_by_a_scalar_of_their_value_as_it_is_now() {
+fn objects_are_found_by_a_scalar_in_their_current_value() {
     let mut it = Fixture::new();
     it.run(configure(vec![by_path("age", "/age"), by_entry("city", "city")]));
     settle(&mut it);
@@ -63,9 +64,9 @@ fn objects_are_found_by_a_scalar_of_their_value_as_it_is_now() {
     let view = it.table.view();
     assert_eq!(found(&view, &eq("age", "30"), "*"), ["a"]);
     assert_eq!(found(&view, &range("age", Bound::Included("7"), Bound::Excluded("30")), "*"), ["b"]);
-    // Numbers come before strings.
+    // Numbers sort before strings.
     assert_eq!(found(&view, &range("age", Bound::Unbounded, Bound::Unbounded), "*"), ["b", "a", "c"]);
-    // What is replied of an object is what the selection asks for.
+    // The selection determines which keys of an object are returned.
     assert_eq!(found(&view, &eq("city", "Paris"), "**"), ["a", "a/city"]);
     assert_eq!(found(&view, &eq("city", "Oslo"), "*"), ["e"]);
     assert_eq!(found(&view, &eq("city", "Oslo"), "*/city"), ["e/city"]);
@@ -81,7 +82,7 @@ fn objects_are_found_by_a_scalar_of_their_value_as_it_is_now() {
 }
 
 #[test]
-fn a_new_index_takes_in_what_is_there_and_what_comes_meanwhile() {
+fn a_new_index_covers_existing_objects_and_concurrent_writes() {
     let mut it = Fixture::new();
     for n in 0..2500 {
         it.run(put(&format!("o{n:04}"), &format!("{{\"n\":{}}}", n % 5)));
@@ -104,7 +105,7 @@ fn a_new_index_takes_in_what_is_there_and_what_comes_meanwhile() {
 }
 
 #[test]
-fn a_dropped_index_leaves_no_row_whatever_is_written_meanwhile() {
+fn a_dropped_index_leaves_no_rows_despite_concurrent_writes() {
     let store = storage();
     let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: NOW };
     it.run(configure(vec![by_path("n", "/n"), by_path("m", "/m")]));
@@ -119,7 +120,7 @@ fn a_dropped_index_leaves_no_row_whatever_is_written_meanwhile() {
     it.run(put("o2400", r#"{"n":-1, "m":1}"#));
     it.run(delete("o2401"));
     it.run(put("o9999", r#"{"n":-1, "m":1}"#));
-    // Made again while the old one goes: another one, complete.
+    // An index that is recreated while the old one is being dropped is a separate, complete index.
     it.run(configure(vec![by_path("m", "/m"), by_path("n", "/n")]));
     settle(&mut it);
     assert_eq!(index_rows(&*store), 5000);
@@ -130,7 +131,7 @@ fn a_dropped_index_leaves_no_row_whatever_is_written_meanwhile() {
 }
 
 #[test]
-fn pages_go_on_behind_any_key_of_any_object() {
+fn pagination_resumes_after_any_key_of_any_object() {
     let mut it = Fixture::new();
     it.run(configure(vec![by_path("n", "/n")]));
     settle(&mut it);
@@ -187,7 +188,7 @@ fn steps_in_one_call_or_in_many_leave_the_same_rows() {
 }
 
 #[test]
-fn a_value_that_is_too_long_is_stored_and_in_no_index() {
+fn an_overlong_value_is_stored_but_not_indexed() {
     let mut it = Fixture::new();
     it.run(configure(vec![by_entry("e", "e")]));
     settle(&mut it);

@@ -1,4 +1,4 @@
-//! Selections and listings: zenoh's matching rules, in key order, from any key on.
+//! Selections and listings: zenoh's matching rules, in key order, starting after any key.
 
 use std::collections::BTreeSet;
 
@@ -47,7 +47,7 @@ fn wildcards_choose_objects_entries_or_both() {
 }
 
 #[test]
-fn an_object_without_a_value_is_among_the_objects_and_never_beside_its_entries() {
+fn an_object_without_a_value_is_listed_among_objects_but_never_with_its_entries() {
     let mut it = filled(&["a", "b/e", "b/f", "c", "d/e"]);
     let view = it.table.view();
     assert_eq!(listed(&view, "*", None), ["a", "b", "c", "d"]);
@@ -83,7 +83,7 @@ fn a_listed_key_carries_its_value_and_its_objects_numbers() {
 }
 
 #[test]
-fn a_page_goes_on_behind_any_key_whether_it_exists_or_not() {
+fn a_page_resumes_after_any_key_whether_or_not_it_exists() {
     let it = filled(&["a", "a/e", "a/g", "b", "c/x"]);
     let view = it.table.view();
     assert_eq!(listed(&view, "**", Some("a")), ["a/e", "a/g", "b", "c/x"]);
@@ -95,7 +95,7 @@ fn a_page_goes_on_behind_any_key_whether_it_exists_or_not() {
 }
 
 #[test]
-fn objects_with_many_entries_are_jumped_over_and_nothing_is_missed() {
+fn skipping_over_objects_with_many_entries_misses_no_keys() {
     let names: Vec<String> = (0..200).map(|n| format!("big/e{n:03}")).collect();
     let mut paths: Vec<&str> = names.iter().map(String::as_str).collect();
     paths.extend(["big", "a", "c/e150", "z"]);
@@ -128,7 +128,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn a_selection_holds_what_zenoh_intersects(
+    fn a_selection_matches_the_same_keys_as_zenoh_intersection(
         pattern in prop::collection::vec(chunk_pattern(), 1..4),
         object in "[abü]{1,4}",
         entry in prop::option::of("[abü]{1,4}"),
@@ -141,7 +141,7 @@ proptest! {
     }
 
     #[test]
-    fn a_list_is_the_filter_of_all_keys(
+    fn a_list_equals_all_keys_filtered_by_the_selection(
         keys in prop::collection::btree_set("[abü]{1,2}(/[abü]{1,3})?", 0..60),
         many in any::<bool>(),
         pattern in prop::collection::vec(chunk_pattern(), 1..4),
@@ -161,7 +161,7 @@ proptest! {
         let all = expected.clone();
         expected.retain(|key| selection.contains(key));
         if expr.as_str().contains(['*', '/']) {
-            // Of what has no key in it, the object.
+            // An object without a value is listed itself if none of its keys is selected.
             let objects = all.iter().map(|key| ObjectKey { object: key.object.clone(), entry: None });
             let shown: BTreeSet<_> = expected.iter().map(|key| key.object.clone()).collect();
             let valueless = objects.filter(|own| !all.contains(own) && selection.contains(own));

@@ -1,4 +1,4 @@
-//! The table against a plain model, and against itself with the same commands split otherwise.
+//! Compares the table with a simple model, and with itself when the same commands are batched differently.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::Unbounded;
@@ -19,14 +19,14 @@ use super::{NOW, SECOND, increment, key, put, storage, value};
 struct ModelObject {
     /// Payloads by key.
     values: BTreeMap<ObjectKey, Bytes>,
-    /// The deadlines of those that have one, Unix milliseconds.
+    /// Deadlines of the keys that have one, in Unix milliseconds.
     deadlines: BTreeMap<ObjectKey, u64>,
     revision: u64,
     created: u64,
     version: u64,
 }
 
-/// The contract, as plainly as it can be said.
+/// The simplest possible implementation of the contract.
 #[derive(Default, Clone)]
 struct Model {
     objects: BTreeMap<ObjectId, ModelObject>,
@@ -36,7 +36,8 @@ struct Model {
     changes: Vec<(ObjectKey, Option<Bytes>, u64, u64, u64)>,
 }
 
-/// What the model knows of an outcome: its numbers and an increment's value, or why not.
+/// The part of an outcome that the model predicts: its numbers and the value of an increment, or the reason
+/// for rejection.
 #[derive(Debug, PartialEq)]
 enum Told {
     Done(u64, u64, u64, Option<Bytes>),
@@ -249,7 +250,7 @@ fn any_key() -> impl Strategy<Value = ObjectKey> {
     prop::sample::select(vec!["a", "a/e", "a/f", "ab", "ab/e", "c", "c/z"]).prop_map(key)
 }
 
-/// Too large for the row of a head; three of them are too large for one row of the history.
+/// A value too large for a head row; three such values are too large for one history row.
 static LARGE: LazyLock<String> = LazyLock::new(|| "x".repeat(6_000));
 
 fn any_text() -> impl Strategy<Value = &'static str> {
@@ -322,14 +323,15 @@ fn any_operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// Commands with the seconds by which the proposer's clock moved before them, back too.
+/// Generates commands, each with the number of seconds (possibly negative) by which the proposer's clock
+/// moved before it.
 pub(super) fn any_commands() -> impl Strategy<Value = Vec<(Command, i64)>> {
     let rid = prop::option::of("[a-d]").prop_map(|rid| rid.map(Bytes::from));
     let command = (rid, any_operation()).prop_map(|(rid, operation)| Command { rid, operation });
     prop::collection::vec((command, -3..8_i64), 1..60)
 }
 
-/// A window that the test's clock leaves now and then.
+/// A request id window short enough that the test's clock occasionally moves past it.
 const WINDOW_MS: u64 = 10_000;
 
 fn input(command: Command, time: u64) -> Input {
@@ -372,7 +374,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
-    fn the_table_does_what_the_model_does(commands in any_commands()) {
+    fn the_table_matches_the_model(commands in any_commands()) {
         let mut table = ObjectTable::open(storage()).unwrap();
         let mut model = Model::default();
         let mut changes = Vec::new();
@@ -390,7 +392,7 @@ proptest! {
                 .changes(bounds.oldest, u64::MAX, Direction::Forward)
                 .collect::<Result<_, _>>()
                 .unwrap();
-            // What is kept is the newest there was, whole, and no more than asked for.
+            // The history is a contiguous run of the newest changes and stays within the retention limits.
             prop_assert_eq!(&kept[..], &changes[changes.len() - kept.len()..]);
             prop_assert_eq!(bounds.oldest + kept.len() as u64, bounds.last + 1);
             prop_assert!(kept.len() as u64 <= retain.map_or(0, |retain| retain.count));
@@ -435,7 +437,7 @@ proptest! {
     }
 
     #[test]
-    fn however_inputs_are_split_over_calls_and_reopens_the_rows_are_the_same(
+    fn rows_do_not_depend_on_how_inputs_are_split_across_calls_and_reopens(
         commands in any_commands(),
         splits in prop::collection::vec((1..9_usize, any::<bool>()), 1..20),
     ) {
@@ -468,7 +470,7 @@ proptest! {
 }
 
 #[test]
-fn commands_in_one_batch_or_in_many_of_the_same_time_leave_the_same_rows() {
+fn commands_in_one_batch_or_in_many_with_the_same_time_leave_the_same_rows() {
     let operations = [put("a", "1"), increment("a", 1), put("a/e", "x"), increment("b", 2)];
     let command = |(n, operation): (usize, Operation)| Command {
         rid: Some(Bytes::from(format!("r{}", n % 3))),

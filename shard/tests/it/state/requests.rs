@@ -1,11 +1,11 @@
-//! Request ids: the first answer, within the window, whatever happens in between.
+//! Request ids: a retry within the window gets the original reply, regardless of what happened in between.
 
 use odgm_shard::state::{Condition, ObjectTable, Outcome, Position, Refusal};
 
 use super::{Fixture, SECOND, done, increment, put, put_if, storage};
 
 #[test]
-fn a_repeat_gets_the_first_answer_and_runs_once() {
+fn a_retry_gets_the_original_reply_and_the_command_runs_once() {
     let mut it = Fixture::new();
     let (first, _) = it.with_rid("r", increment("n", 1));
     it.run(put("other", "x"));
@@ -16,7 +16,7 @@ fn a_repeat_gets_the_first_answer_and_runs_once() {
 }
 
 #[test]
-fn a_refusal_is_remembered_too() {
+fn a_rejection_is_also_remembered() {
     let mut it = Fixture::new();
     let conditional = || put_if("a", "x", Condition::Present);
     let (first, _) = it.with_rid("r", conditional());
@@ -26,7 +26,7 @@ fn a_refusal_is_remembered_too() {
 }
 
 #[test]
-fn the_same_rid_with_another_command_is_refused_and_forgets_nothing() {
+fn reusing_a_rid_for_another_command_is_rejected_and_keeps_the_original_reply() {
     let mut it = Fixture::new();
     let (first, _) = it.with_rid("r", put("a", "1"));
     for other in [put("a", "2"), put("b", "1"), increment("a", 1)] {
@@ -37,7 +37,7 @@ fn the_same_rid_with_another_command_is_refused_and_forgets_nothing() {
 }
 
 #[test]
-fn a_repeat_within_one_call_is_found() {
+fn a_retry_within_one_call_is_detected() {
     let mut it = Fixture::new();
     let command = || odgm_shard::state::Command { rid: Some("r".into()), operation: increment("n", 1) };
     let applied = it.apply(vec![command(), command()]);
@@ -58,7 +58,7 @@ fn a_rid_is_forgotten_after_the_window_by_log_time() {
     it.time += 60 * SECOND;
     it.with_rid("r", increment("n", 1));
     assert_eq!(it.text("n").as_deref(), Some("2"), "within the window of the second");
-    // A clock that went back moves nothing.
+    // A clock that moves backwards does not move the window.
     it.time -= 1000 * SECOND;
     it.with_rid("r", increment("n", 1));
     assert_eq!(it.text("n").as_deref(), Some("2"));
@@ -86,7 +86,7 @@ fn forgotten_requests_leave_no_rows_behind() {
 }
 
 #[test]
-fn answers_survive_a_reopen() {
+fn remembered_replies_survive_a_reopen() {
     let store = storage();
     let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: super::NOW };
     let (first, _) = it.with_rid("r", increment("n", 1));

@@ -1,4 +1,4 @@
-//! Combined rows: fewer of them, and nothing else changes.
+//! Combined rows reduce the number of rows and change nothing else.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use super::{Fixture, NOW, SECOND, delete, key, put, storage};
 
 const COMBINE: Operation = Operation::Upkeep(Upkeep::CombineRows);
 
-/// The same commands, with one that does nothing in place of each [`COMBINE`].
+/// Returns the same commands with each [`COMBINE`] replaced by a no-op.
 pub(super) fn with_separate_rows(commands: &[(Command, i64)]) -> Vec<(Command, i64)> {
     let mut commands = commands.to_vec();
     for (command, _) in commands.iter_mut().filter(|(command, _)| command.operation == COMBINE) {
@@ -23,7 +23,7 @@ pub(super) fn with_separate_rows(commands: &[(Command, i64)]) -> Vec<(Command, i
     commands
 }
 
-/// Log entries of so many commands each.
+/// Groups the commands into log entries of `each` commands.
 fn entries(commands: &[(Command, i64)], each: usize) -> Vec<(Position, Input)> {
     let mut entries = inputs(commands).into_iter().step_by(each).collect::<Vec<_>>();
     for ((_, input), commands) in entries.iter_mut().zip(commands.chunks(each)) {
@@ -37,7 +37,7 @@ fn changes(view: &ObjectView, from: u64, to: u64, direction: Direction) -> Vec<C
     view.changes(from, to, direction).map(Result::unwrap).collect()
 }
 
-/// All that a view tells.
+/// Returns everything that a view exposes.
 fn told(view: &ObjectView) -> impl PartialEq + std::fmt::Debug + use<> {
     let all = Selection::all();
     let keys = ["a", "a/e", "ab", "c", "c/z"].map(key);
@@ -49,7 +49,7 @@ fn told(view: &ObjectView) -> impl PartialEq + std::fmt::Debug + use<> {
 
 proptest! {
     #[test]
-    fn a_table_with_combined_rows_answers_as_one_with_separate_rows(
+    fn a_table_with_combined_rows_behaves_like_one_with_separate_rows(
         commands in any_commands(),
         each in 1..12_usize,
         reopen in 1..9_u64,
@@ -90,13 +90,13 @@ fn puts(count: usize) -> Vec<Command> {
     (0..count).map(command).collect()
 }
 
-/// How many rows `Data`, `Index` and `History` have.
+/// Returns the number of rows in `Data`, `Index` and `History`.
 fn counted(store: &Arc<dyn ApplicationDataStorage>) -> Vec<usize> {
     rows(store).iter().map(Vec::len).take(3).collect()
 }
 
 #[test]
-fn a_put_takes_one_row_and_a_log_entry_two_which_go_with_their_last_record() {
+fn a_put_uses_one_row_and_a_log_entry_two_that_are_removed_with_their_last_record() {
     for reopens in [false, true] {
         let (mut it, store) = combining();
         it.apply(puts(30));
@@ -132,7 +132,7 @@ fn a_value_has_its_own_row_while_it_is_large_or_its_object_has_entries() {
 }
 
 #[test]
-fn combined_rows_hold_the_records_of_separate_rows_as_the_format_says() {
+fn combined_rows_contain_the_records_of_separate_rows_in_the_documented_format() {
     let ((mut it, store), twin) = (combining(), storage());
     it.apply(puts(2));
     Fixture { table: ObjectTable::open(twin.clone()).unwrap(), index: 1, time: NOW }.apply(puts(2));

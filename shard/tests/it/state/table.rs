@@ -13,7 +13,7 @@ fn command(text: &str) -> Vec<Command> {
 }
 
 #[test]
-fn the_applied_position_and_membership_are_found_again() {
+fn the_applied_position_and_membership_survive_a_reopen() {
     let store = storage();
     let mut table = ObjectTable::open(store.clone()).unwrap();
     assert_eq!((table.applied(), table.membership()), (None, None));
@@ -31,7 +31,7 @@ fn the_applied_position_and_membership_are_found_again() {
 }
 
 #[test]
-fn an_input_that_was_applied_before_is_a_fault_and_changes_nothing() {
+fn applying_an_input_twice_is_an_error_and_changes_nothing() {
     let mut table = ObjectTable::open(storage()).unwrap();
     table.apply(vec![(at(7), batch(NOW, command("x")))]).unwrap();
     for inputs in [
@@ -47,7 +47,7 @@ fn an_input_that_was_applied_before_is_a_fault_and_changes_nothing() {
 }
 
 #[test]
-fn a_view_holds_one_moment_and_needs_no_table() {
+fn a_view_is_a_point_in_time_snapshot_independent_of_the_table() {
     let mut it = Fixture::new();
     let views = it.table.views();
     it.run(put("a", "1"));
@@ -61,7 +61,7 @@ fn a_view_holds_one_moment_and_needs_no_table() {
 }
 
 #[test]
-fn a_record_of_an_unknown_format_is_refused_and_named() {
+fn a_record_in_an_unknown_format_is_rejected_and_the_error_names_the_format() {
     let store = storage();
     let mut rows = odgm_storage::data::WriteBatch::default();
     rows.put(odgm_storage::data::Keyspace::Meta, &b"counters"[..], &[9_u8, 0][..]);

@@ -1,4 +1,4 @@
-//! What a partition says it holds, against its objects, and the quota share that bounds it.
+//! The usage that a partition reports, compared with its objects, and the quota share that bounds it.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use super::model::{any_commands, inputs, rows};
 use super::{Fixture, delete, increment, key, put, storage, value};
 
-/// Counts what a list shows.
+/// Computes the usage from a listing of all keys.
 pub(super) fn listed(view: &ObjectView) -> Usage {
     let (mut usage, mut last) = (Usage::default(), None);
     for row in view.list(&Selection::all(), None) {
@@ -40,7 +40,7 @@ fn set_usage_row(store: &Arc<dyn ApplicationDataStorage>, row: Option<bytes::Byt
 
 proptest! {
     #[test]
-    fn the_counters_are_those_of_the_objects_and_within_the_share(
+    fn usage_counters_match_the_objects_and_stay_within_the_share(
         mut commands in any_commands(),
         objects in prop::option::of(1..4_u64),
         bytes in prop::option::of(20..200_u64),
@@ -63,9 +63,9 @@ proptest! {
         prop_assert_eq!(rows(&at_once), rows(&store));
     }
 
-    /// An earlier version writes no such row, and keeps one that came with a snapshot.
+    /// An earlier version does not write the usage row, but keeps one that it received in a snapshot.
     #[test]
-    fn data_of_an_earlier_version_are_counted_and_then_equal_those_of_other_replicas(
+    fn data_from_an_earlier_version_is_recounted_and_then_matches_other_replicas(
         commands in any_commands(),
         outdated_from in 0..30_usize,
     ) {
@@ -87,7 +87,7 @@ proptest! {
 }
 
 #[test]
-fn a_full_partition_refuses_whatever_adds_a_byte() {
+fn a_full_partition_rejects_any_write_that_adds_a_byte() {
     let mut it = Fixture::new();
     it.run(put("a", "text"));
     it.run(put("n", "9"));
@@ -121,7 +121,7 @@ fn a_full_partition_refuses_whatever_adds_a_byte() {
 }
 
 #[test]
-fn a_repeat_is_refused_only_while_the_partition_is_full_and_keeps_a_success() {
+fn a_retry_is_rejected_only_while_the_partition_is_full_and_a_success_is_remembered() {
     let mut it = Fixture::new();
     it.run(limit(Some(1), None));
     let (first, _) = it.with_rid("first", put("a", "1"));
