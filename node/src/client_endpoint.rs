@@ -279,6 +279,6 @@ impl Session for ClientEndpoint {
 
     fn close(&self) -> Result<()> {
         let refusing = self.refusing.lock().unpoisoned().take();
-        self.finish(Listener::Closed).and(refusing.map_or(Ok(()), RefusingSession::close))
+        refusing.map_or_else(|| self.finish(Listener::Closed), RefusingSession::close)
     }
 }

@@ -136,7 +136,7 @@ fn the_configuration_page_matches_the_doc_comments() {
             None => ("", section.kind.trim_start_matches("Option<").trim_end_matches('>')),
         };
         writeln!(tables, "## {}\n\n{}\n", section.name, section.says).unwrap();
-        tables.push_str("| key | default | what it is |\n|---|---|---|\n");
+        tables.push_str("| key | default | description |\n|---|---|---|\n");
         rows(&types, &format!("{}{list}", section.name), kind, &defaults[&section.name], &mut tables);
         tables.push('\n');
     }

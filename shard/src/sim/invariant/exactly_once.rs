@@ -20,7 +20,7 @@ impl Invariant for ExactlyOnce {
     }
 
     fn source(&self) -> &'static str {
-        "docs/protocol.md, Request ids and repeats"
+        "docs/protocol.md, Request ids"
     }
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
