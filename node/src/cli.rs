@@ -2,7 +2,8 @@
 
 mod access;
 mod administration;
-pub(crate) mod arguments;
+mod arguments;
+mod bench;
 mod check;
 mod configuration;
 mod doctor;
@@ -15,13 +16,12 @@ mod start;
 
 use std::process::ExitCode;
 
-use tokio::signal::unix::{SignalKind, signal};
+use odgm_bench::Bench;
+pub use odgm_bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
 
-use arguments::{Access, Bench, Cluster, Collection, Command, Config, Snapshot};
-pub use arguments::{BenchCompare, BenchEvents, BenchKv, BenchStorage, Cli, Common, EventsPart};
-pub(crate) use session::login;
+use arguments::{Access, Cluster, Collection, Command, Config, Snapshot};
+pub use arguments::{Cli, Common};
 
-use crate::bench;
 use crate::output::{self, Failure};
 use crate::telemetry::{self, LogFormat, Program};
 
@@ -82,7 +82,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
         Command::Access(Access::Test(test)) => return access::test(&test, common.output),
         Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
-        Command::Bench(bench) => measure(&common, bench).await?,
+        Command::Bench(bench) => bench::run(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
@@ -148,26 +148,5 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         | Command::Bench(_)
         | Command::Snapshot(Snapshot::Verify { .. })
         | Command::Doctor(_) => Ok(()),
-    }
-}
-
-/// Runs a benchmark. When it is interrupted, its processes and files are removed.
-async fn measure(common: &Common, bench: Bench) -> Result<(), Failure> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        measured = Box::pin(run_bench(common, bench)) => measured,
-        _ = tokio::signal::ctrl_c() => Err(Failure::Refused("interrupted".to_owned())),
-        _ = terminate.recv() => Err(Failure::Refused("terminated".to_owned())),
-    }
-}
-
-async fn run_bench(common: &Common, bench: Bench) -> Result<(), Failure> {
-    match bench {
-        Bench::Kv(kv) => bench::kv::run(common, kv).await,
-        Bench::Compare(compare) => bench::compare::run(common, compare).await,
-        Bench::EchoServer { listen, peers, serves } => bench::echo::serve(&listen, peers, &serves).await,
-        Bench::Events(events) => bench::events::run(common, events).await,
-        Bench::Storage(storage) => bench::storage::run(common, storage, bench::storage::ALL).await,
-        Bench::Snapshot(storage) => bench::storage::run(common, storage, bench::storage::SNAPSHOT).await,
     }
 }

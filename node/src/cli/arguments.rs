@@ -1,7 +1,6 @@
 //! The command-line arguments, parsed by clap.
 
 mod administration;
-mod bench;
 mod contexts;
 mod dashes;
 mod keys;
@@ -16,6 +15,7 @@ use std::time::Duration;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
+use odgm_bench::Bench;
 use odgm_shard::object::CollectionName;
 use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
 use odgm_transport::endpoint;
@@ -25,8 +25,6 @@ use crate::output::Format;
 use crate::telemetry::LogFormat;
 
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot};
-pub(super) use bench::Bench;
-pub use bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};

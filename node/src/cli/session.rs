@@ -61,7 +61,7 @@ async fn listens(endpoints: &[String]) -> Option<bool> {
 }
 
 /// Returns the credentials given by the arguments.
-pub(crate) fn login(common: &Common) -> Result<Login, Failure> {
+pub(super) fn login(common: &Common) -> Result<Login, Failure> {
     let usage = |missing: &str| Err(Failure::Usage(missing.to_owned()));
     let user = match (&common.user, &common.password_file) {
         (None, None) => None,

@@ -14,8 +14,7 @@ use tokio::task::JoinSet;
 
 use super::cluster::Cluster;
 use super::echo;
-use crate::cli::arguments::Common;
-use crate::output::Failure;
+use crate::error::Error;
 
 /// Startup timeout of the benchmark's own nodes.
 const START: Duration = Duration::from_secs(180);
@@ -70,30 +69,29 @@ pub(super) struct Shared {
 impl Target {
     /// Connects to the benchmark's own nodes, which require no authentication.
     pub(super) async fn connect(
-        common: &Common,
+        root: &str,
         shape: Shape,
         nodes: &[String],
         echo_servers: &[String],
         collection: &str,
-    ) -> Result<Self, Failure> {
-        Self::log_in(common, &Login::default(), shape, nodes, echo_servers, collection).await
+    ) -> Result<Self, Error> {
+        Self::log_in(root, &Login::default(), shape, nodes, echo_servers, collection).await
     }
 
     pub(super) async fn log_in(
-        common: &Common,
+        root: &str,
         login: &Login,
         shape: Shape,
         nodes: &[String],
         echo_servers: &[String],
         collection: &str,
-    ) -> Result<Self, Failure> {
-        let usage = |error: odgm_shard::object::id::NameError| Failure::Usage(error.to_string());
+    ) -> Result<Self, Error> {
+        let usage = |error: odgm_shard::object::id::NameError| Error::Usage(error.to_string());
         let collection = CollectionName::parse(collection).map_err(usage)?;
         let keys: Result<Vec<_>, _> = (0..shape.objects)
             .map(|n| ObjectId::parse(&format!("object-{n}")).map(|object| ObjectKey { object, entry: None }))
             .collect();
-        let client =
-            ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::under(&common.root)? };
+        let client = ClientOptions { deadline: Duration::from_secs(30), ..ClientOptions::under(root)? };
         let (mut sessions, mut grid, mut echo) = (Vec::new(), Vec::new(), Vec::<Arc<ZenohSession>>::new());
         for n in 0..shape.sessions {
             let session = open_as(nodes, n, login).await?;
@@ -146,7 +144,7 @@ impl Target {
     }
 
     /// Waits until every partition has a server.
-    async fn await_served(&self, nodes: &Cluster) -> Result<(), Failure> {
+    async fn await_served(&self, nodes: &Cluster) -> Result<(), Error> {
         let deadline = tokio::time::Instant::now() + START;
         let client = self.client();
         loop {
@@ -159,7 +157,7 @@ impl Target {
                 return Ok(());
             }
             if tokio::time::Instant::now() > deadline {
-                return Err(Failure::Refused(format!(
+                return Err(Error::Failed(format!(
                     "the nodes did not start serving within {START:?}{}",
                     nodes.logs()
                 )));
@@ -169,16 +167,16 @@ impl Target {
     }
 
     /// Returns the index of the benchmark node that serves the first partition.
-    pub(super) async fn serving(&self) -> Result<usize, Failure> {
+    pub(super) async fn serving(&self) -> Result<usize, Error> {
         let meta = self.client().meta(&self.shared.collection).await?;
         let serving = meta.shards.first().and_then(|shard| shard.serving.as_deref());
         let number = serving.and_then(|name| name.strip_prefix("bench-")?.parse().ok());
-        number.ok_or_else(|| Failure::Refused(format!("serving node {serving:?} is not a benchmark node")))
+        number.ok_or_else(|| Error::Failed(format!("serving node {serving:?} is not a benchmark node")))
     }
 
     /// Pins the current leaders. After startup, leadership would otherwise move to the replicas listed first
     /// in the records, in the middle of the measurements.
-    async fn settle(&self) -> Result<(), Failure> {
+    async fn settle(&self) -> Result<(), Error> {
         let meta = self.client().meta(&self.shared.collection).await?;
         for shard in &meta.shards {
             let path = format!("shards/{}/{}", self.shared.collection, shard.partition);
@@ -190,7 +188,7 @@ impl Target {
     }
 
     /// Writes every object once.
-    pub(super) async fn fill(&self, clients: usize) -> Result<(), Failure> {
+    pub(super) async fn fill(&self, clients: usize) -> Result<(), Error> {
         let mut writers = JoinSet::new();
         for client in 0..clients {
             let shared = self.shared.clone();
@@ -205,7 +203,7 @@ impl Target {
             written
                 .map_err(|error| error.to_string())
                 .and_then(|written| written)
-                .map_err(|error| Failure::Refused(format!("failed to fill the collection: {error}")))?;
+                .map_err(|error| Error::Failed(format!("failed to fill the collection: {error}")))?;
         }
         Ok(())
     }
@@ -269,14 +267,10 @@ fn pick(client: u64, turn: u64, keys: usize) -> usize {
 /// Waits until the nodes serve a collection and returns their endpoints, starting with the node that serves
 /// its first partition. The cost of a request depends on the node that receives it, so every run connects its
 /// clients the same way.
-pub(super) async fn served(
-    common: &Common,
-    nodes: &Cluster,
-    collection: &str,
-) -> Result<Vec<String>, Failure> {
+pub(super) async fn served(root: &str, nodes: &Cluster, collection: &str) -> Result<Vec<String>, Error> {
     let mut endpoints = nodes.endpoints();
     let shape = Shape { sessions: 1, objects: 1, size: 1 };
-    let first = Target::connect(common, shape, &endpoints, &[], collection).await?;
+    let first = Target::connect(root, shape, &endpoints, &[], collection).await?;
     first.await_served(nodes).await?;
     // A client that connects earlier would end up on the node that started first.
     nodes.await_listening().await?;
@@ -287,16 +281,16 @@ pub(super) async fn served(
 }
 
 /// Opens a session that prefers the n-th endpoint and may fall back to the others.
-pub(super) async fn open(endpoints: &[String], n: usize) -> Result<Arc<ZenohSession>, Failure> {
+pub(super) async fn open(endpoints: &[String], n: usize) -> Result<Arc<ZenohSession>, Error> {
     open_as(endpoints, n, &Login::default()).await
 }
 
-async fn open_as(endpoints: &[String], n: usize, login: &Login) -> Result<Arc<ZenohSession>, Failure> {
+async fn open_as(endpoints: &[String], n: usize, login: &Login) -> Result<Arc<ZenohSession>, Error> {
     let mut endpoints = endpoints.to_vec();
     let first = n % endpoints.len().max(1);
     endpoints.rotate_left(first);
     let options =
         SessionOptions { connect_timeout: Some(START), ..SessionOptions::client(endpoints).login(login) };
-    options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
-    ZenohSession::open(&options, &format!("bench-{n}")).await.map_err(Failure::Unreachable)
+    options.validate().map_err(|error| Error::Usage(error.to_string()))?;
+    ZenohSession::open(&options, &format!("bench-{n}")).await.map_err(Error::Unreachable)
 }

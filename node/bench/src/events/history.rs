@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use super::setup::{Bench, puts};
-use crate::bench::load::Measured;
-use crate::bench::report::{Report, Row};
-use crate::bench::target::{self, Target};
-use crate::output::Failure;
+use crate::error::Error;
+use crate::load::Measured;
+use crate::report::{Report, Row};
+use crate::target::{self, Target};
 
 pub(super) const WITH: &str = "with";
 pub(super) const WITHOUT: &str = "without";
@@ -23,7 +23,7 @@ struct Side {
     processor_time: Duration,
 }
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Failure> {
+pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Error> {
     let mut sides = [Side::connect(bench, WITH).await?, Side::connect(bench, WITHOUT).await?];
     for side in &sides {
         // Warm-up, not measured: creating objects costs more than overwriting them.
@@ -57,10 +57,10 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
 }
 
 impl Side {
-    async fn connect(bench: &Bench<'_>, name: &'static str) -> Result<Self, Failure> {
-        let nodes = target::served(bench.common, &bench.nodes, name).await?;
+    async fn connect(bench: &Bench<'_>, name: &'static str) -> Result<Self, Error> {
+        let nodes = target::served(bench.root, &bench.nodes, name).await?;
         let echo = bench.echo_servers.endpoints();
-        let target = Target::connect(bench.common, bench.shape(), &nodes, &echo, name).await?;
+        let target = Target::connect(bench.root, bench.shape(), &nodes, &echo, name).await?;
         Ok(Side { name, target, measured: Measured::default(), processor_time: Duration::ZERO })
     }
 

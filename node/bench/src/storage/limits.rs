@@ -9,9 +9,9 @@ use rustix::fs::{Advice, fadvise};
 
 use super::scale::Scale;
 use super::timing::megabytes_per_second;
-use crate::bench::disk::SyncedFile;
-use crate::bench::load::Measured;
-use crate::bench::report::{Report, Row};
+use crate::disk::SyncedFile;
+use crate::load::Measured;
+use crate::report::{Report, Row};
 
 const CHUNK: usize = 1 << 20;
 

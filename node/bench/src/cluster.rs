@@ -10,8 +10,8 @@ use std::time::Duration;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::held_port::HeldPort;
 
-use crate::bench::echo;
-use crate::output::Failure;
+use crate::echo;
+use crate::error::Error;
 
 /// Number of nodes or echo servers to start.
 pub(super) const NODES: usize = 3;
@@ -30,7 +30,7 @@ pub(super) struct Cluster {
 
 impl Cluster {
     /// Starts echo servers that are connected to each other.
-    pub(super) async fn echo(count: usize, dir: &Path) -> Result<Self, Failure> {
+    pub(super) async fn echo(count: usize, dir: &Path) -> Result<Self, Error> {
         let (held, ports) = free_ports(count)?;
         let mut cluster = Cluster::empty(own_program()?, ports.clone(), held);
         for (n, port) in ports.iter().enumerate() {
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// Starts nodes `bench-0`, `bench-1` … that bootstrap a cluster with `collections`, given as YAML.
-    pub(super) fn nodes(count: usize, dir: &Path, collections: &str) -> Result<Self, Failure> {
+    pub(super) fn nodes(count: usize, dir: &Path, collections: &str) -> Result<Self, Error> {
         Self::nodes_of(own_program()?, count, dir, collections)
     }
 
@@ -60,7 +60,7 @@ impl Cluster {
         count: usize,
         dir: &Path,
         collections: &str,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         let (held, ports) = free_ports(count * 3)?;
         let (clients, rest) = ports.split_at(count);
         let (members, http) = rest.split_at(count);
@@ -103,8 +103,8 @@ impl Cluster {
         self.ports.iter().map(|port| endpoint(*port)).collect()
     }
 
-    fn start(&mut self, arguments: &[String], log: &Path) -> Result<(), Failure> {
-        let failed = |error: std::io::Error| Failure::Refused(format!("failed to start a process: {error}"));
+    fn start(&mut self, arguments: &[String], log: &Path) -> Result<(), Error> {
+        let failed = |error: std::io::Error| Error::Failed(format!("failed to start a process: {error}"));
         let stderr = File::create(log).map_err(failed)?;
         let child = Command::new(&self.program)
             .args(arguments)
@@ -119,10 +119,9 @@ impl Cluster {
     }
 
     /// Sends SIGKILL to process `n` and waits for it to exit.
-    pub(super) fn kill(&self, n: usize) -> Result<(), Failure> {
+    pub(super) fn kill(&self, n: usize) -> Result<(), Error> {
         let mut children = self.children();
-        let failed =
-            |error: &dyn std::fmt::Display| Failure::Refused(format!("failed to kill a node: {error}"));
+        let failed = |error: &dyn std::fmt::Display| Error::Failed(format!("failed to kill a node: {error}"));
         let child = children.get_mut(n).ok_or_else(|| failed(&"no such node"))?;
         child.kill().and_then(|()| child.wait()).map(drop).map_err(|error| failed(&error))
     }
@@ -161,13 +160,10 @@ impl Cluster {
     }
 
     /// Fails if any process has exited.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         for child in self.children().iter_mut() {
             if let Ok(Some(status)) = child.try_wait() {
-                return Err(Failure::Refused(format!(
-                    "a benchmarked process exited: {status}{}",
-                    self.logs()
-                )));
+                return Err(Error::Failed(format!("a benchmarked process exited: {status}{}", self.logs())));
             }
         }
         Ok(())
@@ -184,7 +180,7 @@ impl Cluster {
     }
 
     /// Waits until every process accepts client connections.
-    pub(super) async fn await_listening(&self) -> Result<(), Failure> {
+    pub(super) async fn await_listening(&self) -> Result<(), Error> {
         for port in &self.ports {
             for attempt in 0.. {
                 self.check()?;
@@ -192,7 +188,7 @@ impl Cluster {
                     break;
                 }
                 if attempt > 300 {
-                    return Err(Failure::Refused(format!(
+                    return Err(Error::Failed(format!(
                         "timed out waiting for a listener on port {port}{}",
                         self.logs()
                     )));
@@ -218,9 +214,9 @@ impl Drop for Cluster {
     }
 }
 
-pub(super) fn own_program() -> Result<PathBuf, Failure> {
+pub(super) fn own_program() -> Result<PathBuf, Error> {
     std::env::current_exe()
-        .map_err(|error| Failure::Refused(format!("failed to locate the current executable: {error}")))
+        .map_err(|error| Error::Failed(format!("failed to locate the current executable: {error}")))
 }
 
 /// Reads the number of context switches of a thread from its status file.
@@ -235,9 +231,9 @@ fn endpoint(port: u16) -> String {
 }
 
 /// Reserves ports. Returns the guards that hold the reservations, and the port numbers.
-fn free_ports(count: usize) -> Result<(Vec<HeldPort>, Vec<u16>), Failure> {
+fn free_ports(count: usize) -> Result<(Vec<HeldPort>, Vec<u16>), Error> {
     let held: Result<Vec<_>, _> = (0..count).map(|_| HeldPort::bind()).collect();
-    let held = held.map_err(|error| Failure::Refused(format!("ports: {error}")))?;
+    let held = held.map_err(|error| Error::Failed(format!("ports: {error}")))?;
     let numbers = held.iter().map(HeldPort::number).collect();
     Ok((held, numbers))
 }

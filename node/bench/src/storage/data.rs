@@ -15,8 +15,8 @@ use super::bench::Bench;
 use super::corpus::{self, Shuffled};
 use super::limits::forget;
 use super::timing::{latency, megabytes_per_second, repeat, times};
-use crate::bench::load::Measured;
-use crate::bench::report::Row;
+use crate::load::Measured;
+use crate::report::Row;
 
 const VALUE: usize = 1024;
 /// Size of the random buffer that values are sliced from.

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use super::limits::Limits;
 use super::scale::Scale;
-use crate::bench::report::{Report, Row};
-use crate::bench::run::Progress;
+use crate::report::{Report, Row};
+use crate::run::Progress;
 
 /// The context of a benchmark run.
 pub(super) struct Bench {

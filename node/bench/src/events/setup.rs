@@ -6,10 +6,10 @@ use std::time::Duration;
 use odgm_transport::Session;
 use odgm_transport::zenoh::ZenohSession;
 
-use crate::bench::cluster::Cluster;
-use crate::bench::load::Load;
-use crate::bench::target::{Operation, Shape};
-use crate::cli::arguments::{BenchEvents, Common};
+use crate::arguments::BenchEvents;
+use crate::cluster::Cluster;
+use crate::load::Load;
+use crate::target::{Operation, Shape};
 
 /// Number of objects that the changes cycle through.
 pub(super) const OBJECTS: usize = 10_000;
@@ -18,7 +18,7 @@ pub(super) const SESSIONS: usize = 8;
 
 /// The system under test.
 pub(super) struct Bench<'a> {
-    pub(super) common: &'a Common,
+    pub(super) root: &'a str,
     pub(super) options: &'a BenchEvents,
     pub(super) nodes: Cluster,
     pub(super) echo_servers: Cluster,

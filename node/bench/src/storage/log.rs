@@ -18,8 +18,8 @@ use super::bench::Bench;
 use super::corpus::{self, Shuffled};
 use super::limits::forget;
 use super::timing::{latency, megabytes_per_second, repeat, times};
-use crate::bench::load::Measured;
-use crate::bench::report::Row;
+use crate::load::Measured;
+use crate::report::Row;
 
 /// Payload size of an entry, unless a row states another size.
 const ENTRY: usize = 256;

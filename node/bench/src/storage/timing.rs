@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::bench::load::Measured;
-use crate::bench::report::Row;
+use crate::load::Measured;
+use crate::report::Row;
 
 /// Calls `call` repeatedly for `duration`.
 pub(super) fn repeat(

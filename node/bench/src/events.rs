@@ -14,29 +14,28 @@ mod setup;
 
 use self::setup::Bench;
 use super::cluster::{Cluster, NODES};
-use super::report::Report;
-use super::run::{own_dir, show};
-use crate::cli::arguments::{BenchEvents, Common, EventsPart};
-use crate::output::{Failure, Format};
+use super::report::{Report, Results};
+use super::run::own_dir;
+use crate::arguments::{BenchEvents, EventsPart};
+use crate::error::Error;
 
 /// A retention policy that keeps all events of a run.
 const RETAIN_ALL: &str = "{retain: {count: 1000000000, bytes: 1TiB, age: 30d}}";
 
-/// Runs the benchmark and prints the results. A missed or duplicated change is a failure, reported after the
-/// results.
-pub(crate) async fn run(common: &Common, options: BenchEvents) -> Result<(), Failure> {
+/// Runs the benchmark. A missed or duplicated change is an error that accompanies the results.
+pub(crate) async fn run(root: &str, options: BenchEvents) -> Result<Results, Error> {
     let counts = [options.sessions, options.subscribers, options.clients, options.rounds];
     let sizes = [options.changes, options.behind];
     if counts.contains(&0) || sizes.contains(&0) || options.duration.is_zero() {
         let names = "--sessions, --subscribers, --changes, --behind, --clients, --rounds and --duration";
-        return Err(Failure::Usage(format!("{names} must not be 0")));
+        return Err(Error::Usage(format!("{names} must not be 0")));
     }
     if options.size < fanout::NUMBER_BYTES {
-        return Err(Failure::Usage(format!("--size must be at least {}", fanout::NUMBER_BYTES)));
+        return Err(Error::Usage(format!("--size must be at least {}", fanout::NUMBER_BYTES)));
     }
     let dir = own_dir(&options.dir)?;
     let bench = Bench {
-        common,
+        root,
         options: &options,
         echo_servers: Cluster::echo(NODES, dir.path()).await?,
         nodes: Cluster::nodes(NODES, dir.path(), &collections())?,
@@ -53,8 +52,7 @@ pub(crate) async fn run(common: &Common, options: BenchEvents) -> Result<(), Fai
             };
         }
     }
-    show(&report, options.json || common.output == Format::Json)?;
-    measured
+    Ok(Results { error: measured.err(), ..report.results() })
 }
 
 fn collections() -> String {

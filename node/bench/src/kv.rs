@@ -11,23 +11,22 @@ use super::bulk_load;
 use super::cluster::{self, NODES};
 use super::disk::SyncedFile;
 use super::load::{Load, Measured};
-use super::report::Report;
-use super::run::{Progress, own_dir, show};
+use super::report::{Report, Results};
+use super::run::{Progress, own_dir};
 use super::target::{self, Operation, Shape, Target};
-use crate::cli;
-use crate::cli::arguments::{BenchKv, Common};
-use crate::output::{Failure, Format};
+use crate::arguments::BenchKv;
+use crate::error::Error;
 
 /// How long the disk is measured in each round.
 const DISK: Duration = Duration::from_secs(1);
 
-/// Runs the benchmark and prints the results.
-pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure> {
+/// Runs the benchmark.
+pub(crate) async fn run(root: &str, login: &Login, options: BenchKv) -> Result<Results, Error> {
     if options.clients.iter().any(|clients| !(1..=10_000).contains(clients)) || options.clients.is_empty() {
-        return Err(Failure::Usage("--clients must be between 1 and 10000".into()));
+        return Err(Error::Usage("--clients must be between 1 and 10000".into()));
     }
     if options.objects == 0 || options.sessions == 0 || options.rounds == 0 || options.duration.is_zero() {
-        return Err(Failure::Usage("--objects, --sessions, --rounds and --duration must not be 0".into()));
+        return Err(Error::Usage("--objects, --sessions, --rounds and --duration must not be 0".into()));
     }
     let dir = own_dir(&options.dir)?;
     let echo_servers = cluster::Cluster::echo(NODES, dir.path()).await?;
@@ -39,7 +38,7 @@ pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure
         _ => None,
     };
     let (endpoints, collection) = match &nodes {
-        Some(nodes) => (target::served(common, nodes, "bench").await?, "bench"),
+        Some(nodes) => (target::served(root, nodes, "bench").await?, "bench"),
         None => (options.nodes.clone(), options.collection.as_str()),
     };
     let shape = Shape {
@@ -47,9 +46,8 @@ pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure
         objects: options.objects,
         size: options.size,
     };
-    let login = if nodes.is_none() { cli::login(common)? } else { Login::default() };
     let echo = echo_servers.endpoints();
-    let target = Target::log_in(common, &login, shape, &endpoints, &echo, collection).await?;
+    let target = Target::log_in(root, login, shape, &endpoints, &echo, collection).await?;
     let measured = async {
         // A collection on external nodes may not support transactions.
         if nodes.is_none() {
@@ -63,11 +61,10 @@ pub(crate) async fn run(common: &Common, options: BenchKv) -> Result<(), Failure
     };
     let report = measured.await;
     target.close().await;
-    let report = report?;
-    show(&report, options.json || common.output == Format::Json)
+    Ok(report?.results())
 }
 
-async fn measure(target: &Target, options: &BenchKv, dir: &std::path::Path) -> Result<Report, Failure> {
+async fn measure(target: &Target, options: &BenchKv, dir: &std::path::Path) -> Result<Report, Error> {
     let mut report = Report::new();
     let operations = [Operation::Echo, Operation::Put, Operation::Get];
     let mut closed: Vec<Vec<Measured>> =
@@ -111,10 +108,10 @@ async fn measure(target: &Target, options: &BenchKv, dir: &std::path::Path) -> R
     Ok(report)
 }
 
-async fn sync_disk(dir: &std::path::Path) -> Result<Measured, Failure> {
+async fn sync_disk(dir: &std::path::Path) -> Result<Measured, Error> {
     let path = dir.join("fdatasync");
     let measured = tokio::task::spawn_blocking(move || SyncedFile::create(&path)?.measure(DISK)).await;
     measured
-        .map_err(|error| Failure::Refused(error.to_string()))?
-        .map_err(|error| Failure::Refused(format!("fdatasync: {error}")))
+        .map_err(|error| Error::Failed(error.to_string()))?
+        .map_err(|error| Error::Failed(format!("fdatasync: {error}")))
 }

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::report::Row;
 use super::target::Target;
-use crate::output::Failure;
+use crate::error::Error;
 
 /// Maximum number of objects in a transaction.
 const OBJECTS: usize = 1_000;
@@ -20,7 +20,7 @@ const BYTES: usize = 1 << 20;
 const IN_FLIGHT: usize = 4;
 
 /// Writes every object of the target once and returns the rate. The collection must support transactions.
-pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure> {
+pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Error> {
     let mut by_partition = BTreeMap::<Partition, Vec<&ObjectKey>>::new();
     for key in target.keys() {
         by_partition.entry(partition_of(&key.object, partitions)).or_default().push(key);
@@ -38,7 +38,7 @@ pub(super) async fn run(target: &Target, partitions: u32) -> Result<Row, Failure
             target.client().txn(target.collection(), partition, &body, None).await.map(drop)
         })
         .await
-        .map_err(|error| Failure::Refused(format!("failed to fill the collection: {error}")))?;
+        .map_err(|error| Error::Failed(format!("failed to fill the collection: {error}")))?;
     let rate = target.keys().len() as f64 / started.elapsed().as_secs_f64();
     Ok(Row::new("load by transactions", rate, "objects/s"))
 }

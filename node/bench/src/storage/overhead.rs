@@ -8,7 +8,7 @@ use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage};
 use super::bench::Bench;
 use super::counted::CountedDisk;
 use super::log::Growing;
-use crate::bench::report::Row;
+use crate::report::Row;
 
 const ENTRY: usize = 256;
 const KIB: usize = 1024;

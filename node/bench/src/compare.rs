@@ -11,11 +11,11 @@ use serde_json::json;
 
 use super::cluster::{Cluster, NODES, own_program};
 use super::load::Load;
-use super::report::machine;
+use super::report::{Results, machine};
 use super::run::own_dir;
 use super::target::{self, Operation, Shape, Target};
-use crate::cli::arguments::{BenchCompare, Common};
-use crate::output::{self, Failure, Format};
+use crate::arguments::BenchCompare;
+use crate::error::Error;
 
 /// The running cluster of one of the two executables.
 struct Side {
@@ -41,45 +41,40 @@ struct Row {
     ratio: Option<f64>,
 }
 
-/// Runs the benchmark and prints the results.
-pub(crate) async fn run(common: &Common, options: BenchCompare) -> Result<(), Failure> {
+/// Runs the benchmark.
+pub(crate) async fn run(root: &str, options: BenchCompare) -> Result<Results, Error> {
     if options.clients.iter().any(|clients| !(1..=10_000).contains(clients)) || options.clients.is_empty() {
-        return Err(Failure::Usage("--clients must be between 1 and 10000".into()));
+        return Err(Error::Usage("--clients must be between 1 and 10000".into()));
     }
     let counts = [options.objects, options.sessions, options.rounds, options.partitions as usize];
     if counts.contains(&0) || options.duration.is_zero() {
         let names = "--objects, --sessions, --rounds, --partitions and --duration";
-        return Err(Failure::Usage(format!("{names} must not be 0")));
+        return Err(Error::Usage(format!("{names} must not be 0")));
     }
     let dir = own_dir(&options.dir)?;
     let this = own_program()?;
     let sides = [
-        Side::start(common, &options, &this, &dir.path().join("this")).await?,
-        Side::start(common, &options, &options.program, &dir.path().join("other")).await?,
+        Side::start(root, &options, &this, &dir.path().join("this")).await?,
+        Side::start(root, &options, &options.program, &dir.path().join("other")).await?,
     ];
     let rows = measure(&sides, &options).await;
     for side in sides {
         side.target.close().await;
     }
-    show(&rows?, options.json || common.output == Format::Json)
+    Ok(results(&rows?))
 }
 
 impl Side {
-    async fn start(
-        common: &Common,
-        options: &BenchCompare,
-        program: &Path,
-        dir: &Path,
-    ) -> Result<Self, Failure> {
+    async fn start(root: &str, options: &BenchCompare, program: &Path, dir: &Path) -> Result<Self, Error> {
         let failed =
-            |path: &Path, error: std::io::Error| Failure::Refused(format!("{}: {error}", path.display()));
+            |path: &Path, error: std::io::Error| Error::Failed(format!("{}: {error}", path.display()));
         let program = program.canonicalize().map_err(|error| failed(program, error))?;
         std::fs::create_dir(dir).map_err(|error| failed(dir, error))?;
         let bench = format!("{{name: bench, partitions: {}, replicas: {NODES}}}", options.partitions);
         let nodes = Cluster::nodes_of(program, NODES, dir, &bench)?;
         let shape = Shape { sessions: options.sessions, objects: options.objects, size: options.size };
-        let endpoints = target::served(common, &nodes, "bench").await?;
-        let target = Target::connect(common, shape, &endpoints, &[], "bench").await?;
+        let endpoints = target::served(root, &nodes, "bench").await?;
+        let target = Target::connect(root, shape, &endpoints, &[], "bench").await?;
         target.fill(64).await?;
         Ok(Side { nodes, target })
     }
@@ -131,7 +126,7 @@ async fn system_calls(ids: &[u32], duration: Duration) -> Option<f64> {
     line.split(',').next()?.parse().ok()
 }
 
-async fn measure(sides: &[Side; 2], options: &BenchCompare) -> Result<Vec<Row>, Failure> {
+async fn measure(sides: &[Side; 2], options: &BenchCompare) -> Result<Vec<Row>, Error> {
     let mut rows = Vec::new();
     for clients in &options.clients {
         for operation in [Operation::Put, Operation::Get] {
@@ -165,10 +160,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     Some((low + high) / 2.0)
 }
 
-fn show(rows: &[Row], json: bool) -> Result<(), Failure> {
-    if json {
-        return Ok(output::line(json!({"machine": machine(), "rows": rows}).to_string())?);
-    }
+fn results(rows: &[Row]) -> Results {
     let number = |value: Option<f64>| match value {
         Some(value) if value >= 100.0 => format!("{value:.0}"),
         Some(value) => format!("{value:.2}"),
@@ -178,9 +170,12 @@ fn show(rows: &[Row], json: bool) -> Result<(), Failure> {
         let what = format!("{} {} clients", row.operation, row.clients);
         vec![what, row.figure.to_owned(), number(row.this), number(row.other), number(row.ratio)]
     };
-    output::line(machine().to_string())?;
-    let header = ["", "FIGURE", "THIS", "OTHER", "THIS / OTHER"];
-    Ok(output::table(&header, rows.iter().map(line).collect(), "nothing was measured")?)
+    Results {
+        json: json!({"machine": machine(), "rows": rows}),
+        header: &["", "FIGURE", "THIS", "OTHER", "THIS / OTHER"],
+        rows: rows.iter().map(line).collect(),
+        error: None,
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,20 @@ use serde_json::{Value, json};
 
 use super::load::Measured;
 use super::target::Operation;
-use crate::output::{self, Failure};
+use crate::error::Error;
+
+/// The results of a benchmark, as JSON and as a table.
+#[derive(Debug)]
+pub struct Results {
+    /// The measurements under `rows`, and the machine that they were taken on under `machine`.
+    pub json: Value,
+    /// The column names of the table.
+    pub header: &'static [&'static str],
+    /// The rows of the table.
+    pub rows: Vec<Vec<String>>,
+    /// The error that ended the benchmark early. The results are those measured before it.
+    pub error: Option<Error>,
+}
 
 /// A measurement. Latencies are in milliseconds.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -143,11 +156,7 @@ impl Report {
         }
     }
 
-    pub(super) fn to_json(&self) -> Value {
-        json!({"machine": machine(), "latency_unit": "ms", "rows": self.rows})
-    }
-
-    pub(super) fn print(&self) -> Result<(), Failure> {
+    pub(super) fn results(&self) -> Results {
         let number = |value: f64| if value >= 100.0 { format!("{value:.0}") } else { format!("{value:.3}") };
         let maybe = |value: Option<f64>| value.map(number).unwrap_or_default();
         let row = |row: &Row| {
@@ -167,9 +176,12 @@ impl Report {
                 errors.unwrap_or_else(|| met.to_owned()),
             ]
         };
-        output::line(machine().to_string())?;
-        let header = ["NAME", "VALUE", "UNIT", "P50 ms", "P99 ms", "P99.9 ms", "LIMIT", "TARGET", ""];
-        Ok(output::table(&header, self.rows.iter().map(row).collect(), "nothing was measured")?)
+        Results {
+            json: json!({"machine": machine(), "latency_unit": "ms", "rows": self.rows}),
+            header: &["NAME", "VALUE", "UNIT", "P50 ms", "P99 ms", "P99.9 ms", "LIMIT", "TARGET", ""],
+            rows: self.rows.iter().map(row).collect(),
+            error: None,
+        }
     }
 }
 

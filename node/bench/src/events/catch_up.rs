@@ -14,11 +14,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::setup::{self, Bench, OBJECTS, puts};
-use crate::bench::echo;
-use crate::bench::load::Measured;
-use crate::bench::report::{Report, Row};
-use crate::bench::target::{self, Target};
-use crate::output::Failure;
+use crate::echo;
+use crate::error::Error;
+use crate::load::Measured;
+use crate::report::{Report, Row};
+use crate::target::{self, Target};
 
 pub(super) const COLLECTION: &str = "behind";
 /// Changes per transaction when filling the history.
@@ -62,7 +62,7 @@ impl Pair {
         target: &Target,
         behind: u64,
         way: Way,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         self.stream.add(stream(bench, behind, way).await?);
         self.catch_up.add(catch_up(bench, target, behind, way).await?);
         Ok(())
@@ -106,10 +106,10 @@ struct Rounds {
     puts_beside_catch_up: Measured,
 }
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Failure> {
-    let nodes = target::served(bench.common, &bench.nodes, COLLECTION).await?;
+pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Error> {
+    let nodes = target::served(bench.root, &bench.nodes, COLLECTION).await?;
     let echo = bench.echo_servers.endpoints();
-    let target = Target::connect(bench.common, bench.shape(), &nodes, &echo, COLLECTION).await?;
+    let target = Target::connect(bench.root, bench.shape(), &nodes, &echo, COLLECTION).await?;
     let behind = fill(&target, bench).await?;
     let mut rounds = Rounds::default();
     for _ in 0..bench.options.rounds {
@@ -155,8 +155,8 @@ impl Rounds {
 async fn beside_puts(
     bench: &Bench<'_>,
     target: &Target,
-    flow: impl Future<Output = Result<Flow, Failure>>,
-) -> Result<(Flow, Measured), Failure> {
+    flow: impl Future<Output = Result<Flow, Error>>,
+) -> Result<(Flow, Measured), Error> {
     let (stop, load) = (CancellationToken::new(), puts(bench, DEADLINE));
     let flow = async {
         let measured = flow.await;
@@ -168,7 +168,7 @@ async fn beside_puts(
 }
 
 /// Fills the history and returns its number of changes.
-async fn fill(target: &Target, bench: &Bench<'_>) -> Result<u64, Failure> {
+async fn fill(target: &Target, bench: &Bench<'_>) -> Result<u64, Error> {
     let batches = bench.options.behind.div_ceil(BATCH);
     let value = "v".repeat(bench.options.size);
     let mut writers = JoinSet::new();
@@ -188,13 +188,13 @@ async fn fill(target: &Target, bench: &Bench<'_>) -> Result<u64, Failure> {
         });
     }
     while let Some(written) = writers.join_next().await {
-        written.map_err(|error| Failure::Refused(error.to_string()))?.map_err(Failure::Client)?;
+        written.map_err(|error| Error::Failed(error.to_string()))?.map_err(Error::Client)?;
     }
     Ok(batches * BATCH)
 }
 
 /// Reads the whole history, as `odgm watch --from 1` does.
-async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> Result<Flow, Failure> {
+async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> Result<Flow, Error> {
     let serving = target.serving().await?;
     let session = target::open(&bench.nodes.endpoints(), way.from(serving)).await?;
     let client = GridClient::new(session.clone(), target.client().options().clone());
@@ -204,7 +204,7 @@ async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> 
         let next = watch.next().await?.map(|(_, event)| event.found.revision);
         if next != Some(expected) {
             let message = format!("catch-up failed: expected revision {expected}, got {next:?}");
-            return Err(Failure::Refused(message));
+            return Err(Error::Failed(message));
         }
     }
     let took = start.elapsed();
@@ -214,7 +214,7 @@ async fn catch_up(bench: &Bench<'_>, target: &Target, behind: u64, way: Way) -> 
 }
 
 /// Receives `count` samples over bare zenoh, each the size of an event.
-async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Failure> {
+async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Error> {
     let session = target::open(&bench.echo_servers.endpoints(), way.from(0)).await?;
     let (ended, end) = tokio::sync::oneshot::channel::<()>();
     let came = Arc::new(AtomicU64::new(0));
@@ -235,13 +235,13 @@ async fn stream(bench: &Bench<'_>, count: u64, way: Way) -> Result<Flow, Failure
             counted.fetch_add(u64::from(is_intact), Ordering::Relaxed);
         })
         .await
-        .map_err(|error| Failure::Refused(error.to_string()))?;
+        .map_err(|error| Error::Failed(error.to_string()))?;
     // Always an error: the sender is dropped without sending.
     let _ = end.await;
     let took = start.elapsed();
     setup::close(session).await;
     match came.load(Ordering::Relaxed) {
         came if came == count => Ok(Flow { count, took }),
-        came => Err(Failure::Refused(format!("the bare stream lost samples: received {came} of {count}"))),
+        came => Err(Error::Failed(format!("the bare stream lost samples: received {came} of {count}"))),
     }
 }

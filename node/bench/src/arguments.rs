@@ -1,12 +1,11 @@
-//! `odgm bench`.
+//! The arguments of `odgm bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use odgm_shard::quantity::Period;
 use odgm_transport::endpoint;
-
-use super::period;
 
 /// `odgm bench`.
 #[derive(Debug, Subcommand)]
@@ -34,6 +33,24 @@ pub enum Bench {
         #[arg(long)]
         serves: String,
     },
+}
+
+impl Bench {
+    /// Whether `--json` was given.
+    pub fn json(&self) -> bool {
+        match self {
+            Bench::Kv(BenchKv { json, .. })
+            | Bench::Compare(BenchCompare { json, .. })
+            | Bench::Events(BenchEvents { json, .. })
+            | Bench::Storage(BenchStorage { json, .. })
+            | Bench::Snapshot(BenchStorage { json, .. }) => *json,
+            Bench::EchoServer { .. } => false,
+        }
+    }
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    text.parse().map(Period::duration).map_err(|forms: &str| format!("expected {forms}"))
 }
 
 /// `odgm bench kv`.

@@ -17,11 +17,11 @@ use tokio::task::JoinSet;
 
 use super::follower::{Digest, Follower, Received};
 use super::setup::{self, Bench, OBJECTS};
-use crate::bench::echo;
-use crate::bench::load::Measured;
-use crate::bench::report::{Report, Row};
-use crate::bench::target::{self, Target};
-use crate::output::Failure;
+use crate::echo;
+use crate::error::Error;
+use crate::load::Measured;
+use crate::report::{Report, Row};
+use crate::target::{self, Target};
 
 pub(super) const COLLECTION: &str = "fanout";
 /// Size of the change number at the start of each value.
@@ -50,11 +50,11 @@ struct Written {
     puts: Measured,
 }
 
-pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Failure> {
+pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<(), Error> {
     let limit = bare(bench).await?;
-    let nodes = target::served(bench.common, &bench.nodes, COLLECTION).await?;
+    let nodes = target::served(bench.root, &bench.nodes, COLLECTION).await?;
     let echo = bench.echo_servers.endpoints();
-    let target = Target::connect(bench.common, bench.shape(), &nodes, &echo, COLLECTION).await?;
+    let target = Target::connect(bench.root, bench.shape(), &nodes, &echo, COLLECTION).await?;
     let audience = Audience::gather(bench, &target).await?;
     let start = Instant::now();
     let written = write(bench, &target).await?;
@@ -84,7 +84,7 @@ pub(super) async fn measure(bench: &Bench<'_>, report: &mut Report) -> Result<()
     );
     audience.close().await;
     target.close().await;
-    whole.fault.map_or(Ok(()), |fault| Err(Failure::Refused(fault)))
+    whole.fault.map_or(Ok(()), |fault| Err(Error::Failed(fault)))
 }
 
 /// The number of subscribers that received all changes, and the first fault among the others.
@@ -123,7 +123,7 @@ fn judge(written: &Written, places: &[Received]) -> Verdict {
 
 impl Audience {
     /// Opens the sessions and subscribes.
-    async fn gather(bench: &Bench<'_>, target: &Target) -> Result<Self, Failure> {
+    async fn gather(bench: &Bench<'_>, target: &Target) -> Result<Self, Error> {
         let mut audience = Audience {
             followers: Vec::new(),
             delays: Vec::new(),
@@ -147,10 +147,10 @@ impl Audience {
         session: &Arc<ZenohSession>,
         target: &Target,
         delays: &Arc<Mutex<Measured>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         let (keys, collection) = (target.client().options().keys.clone(), target.collection().clone());
         let key = keys.matching(Plane::Event, &collection, Partition(0), "**");
-        let key = key.map_err(|refusal| Failure::Usage(refusal.message))?;
+        let key = key.map_err(|refusal| Error::Usage(refusal.message))?;
         let follower = Arc::new(Follower::new());
         let (taking, delays) = (follower.clone(), delays.clone());
         session
@@ -167,7 +167,7 @@ impl Audience {
             })
             .background()
             .await
-            .map_err(|error| Failure::Refused(error.to_string()))?;
+            .map_err(|error| Error::Failed(error.to_string()))?;
         self.followers.push(follower.clone());
         let session = session.clone();
         self.filling.spawn(async move { follower.fill(session.as_ref(), &keys, &collection).await });
@@ -207,7 +207,7 @@ fn of_ntp64(passed: u64) -> Duration {
 }
 
 /// Writes all changes and forces a leader change halfway through.
-async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Failure> {
+async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Error> {
     let options = ClientOptions { deadline: PATIENCE, ..target.client().options().clone() };
     let clients = bench.options.clients as u64;
     let acknowledged = Arc::new(AtomicU64::new(0));
@@ -235,7 +235,7 @@ async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Failure> {
     let gathered = async {
         let mut all = Written::default();
         while let Some(written) = writers.join_next().await {
-            let written = written.map_err(|error| Failure::Refused(error.to_string()))??;
+            let written = written.map_err(|error| Error::Failed(error.to_string()))??;
             all.changes.extend(written.changes);
             all.puts.beside(written.puts);
         }
@@ -263,7 +263,7 @@ fn value(number: u64, size: usize) -> Bytes {
 }
 
 /// Forces a leader change once half of the changes are acknowledged.
-async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -> Result<(), Failure> {
+async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -> Result<(), Error> {
     let (mut seen, mut moved) = (0, Instant::now());
     while seen < bench.options.changes / 2 {
         tokio::time::sleep(PAUSE).await;
@@ -271,7 +271,7 @@ async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -
         if now != seen {
             (seen, moved) = (now, Instant::now());
         } else if moved.elapsed() > PATIENCE {
-            return Err(Failure::Refused(format!("no write was acknowledged for {PATIENCE:?}")));
+            return Err(Error::Failed(format!("no write was acknowledged for {PATIENCE:?}")));
         }
     }
     if !bench.options.kill {
@@ -283,8 +283,8 @@ async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -
 }
 
 /// Measures the deliveries per second of bare zenoh, with the same number of subscribers and sessions.
-async fn bare(bench: &Bench<'_>) -> Result<f64, Failure> {
-    let refused = |error: &dyn std::fmt::Display| Failure::Refused(error.to_string());
+async fn bare(bench: &Bench<'_>) -> Result<f64, Error> {
+    let refused = |error: &dyn std::fmt::Display| Error::Failed(error.to_string());
     let count = bench.options.changes.min(BARE);
     let came = Arc::new(AtomicU64::new(0));
     let mut sessions = Vec::new();
@@ -313,7 +313,7 @@ async fn bare(bench: &Bench<'_>) -> Result<f64, Failure> {
     let known = Instant::now();
     while came.swap(0, Ordering::Relaxed) < each {
         if known.elapsed() > PATIENCE {
-            return Err(Failure::Refused("the bare publication did not reach its subscribers".into()));
+            return Err(Error::Failed("the bare publication did not reach its subscribers".into()));
         }
         publish(1).await.map_err(|error| refused(&error))?;
         tokio::time::sleep(PAUSE).await;

@@ -14,7 +14,7 @@ use odgm_transport::session::{Congestion, Priority, Sample};
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 
-use crate::output::Failure;
+use crate::error::Error;
 
 /// Number of keys that the samples of a stream cycle through.
 const KEYS: u64 = 10_000;
@@ -30,11 +30,11 @@ pub(super) fn published(key: &str) -> String {
 }
 
 /// Serves until the process receives SIGTERM.
-pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result<(), Failure> {
+pub(crate) async fn serve(listen: &str, peers: Vec<String>, key: &str) -> Result<(), Error> {
     let options =
         SessionOptions { listen: vec![listen.to_owned()], connect: peers, ..SessionOptions::default() };
-    let session = ZenohSession::open(&options, "echo").await.map_err(Failure::Unreachable)?;
-    let refused = |error: &dyn std::fmt::Display| Failure::Refused(error.to_string());
+    let session = ZenohSession::open(&options, "echo").await.map_err(Error::Unreachable)?;
+    let refused = |error: &dyn std::fmt::Display| Error::Failed(error.to_string());
     let (publisher, keys) = (session.clone(), published(key));
     let queryable = session
         .zenoh()

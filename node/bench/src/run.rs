@@ -1,18 +1,13 @@
-//! Helpers for every benchmark run: a temporary directory, a progress bar and the final report.
+//! Helpers for every benchmark run: a temporary directory and a progress bar.
 
-use super::report::Report;
-use crate::output::{self, Failure};
+use crate::error::Error;
 
 /// Creates a temporary directory for this run, removed on drop.
-pub(super) fn own_dir(dir: &std::path::Path) -> Result<tempfile::TempDir, Failure> {
+pub(super) fn own_dir(dir: &std::path::Path) -> Result<tempfile::TempDir, Error> {
     tempfile::Builder::new()
         .prefix("odgm-bench-")
         .tempdir_in(dir)
-        .map_err(|error| Failure::Refused(format!("{}: {error}", dir.display())))
-}
-
-pub(super) fn show(report: &Report, json: bool) -> Result<(), Failure> {
-    if json { Ok(output::line(report.to_json().to_string())?) } else { report.print() }
+        .map_err(|error| Error::Failed(format!("{}: {error}", dir.display())))
 }
 
 /// A progress bar, shown only on a terminal.

@@ -14,8 +14,8 @@ use super::bench::Bench;
 use super::corpus;
 use super::limits::forget;
 use super::timing::megabytes_per_second;
-use crate::bench::load::Measured;
-use crate::bench::report::Row;
+use crate::load::Measured;
+use crate::report::Row;
 
 /// Number of distinct content frames. The content then repeats, which a per-frame codec cannot exploit.
 const FRAMES: usize = 16;

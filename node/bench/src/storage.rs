@@ -23,10 +23,10 @@ use odgm_storage::disk::{Disk, RealDisk};
 use self::bench::Bench;
 use self::limits::Limits;
 use self::scale::{FULL, QUICK, Scale};
-use super::report::Report;
-use super::run::{Progress, own_dir, show};
-use crate::cli::arguments::{BenchStorage, Common};
-use crate::output::{Failure, Format};
+use super::report::{Report, Results};
+use super::run::{Progress, own_dir};
+use crate::arguments::BenchStorage;
+use crate::error::Error;
 
 /// Layers that are measured in one run.
 #[derive(Debug, Clone, Copy)]
@@ -42,17 +42,16 @@ pub(crate) const ALL: Layers =
 /// Snapshots only.
 pub(crate) const SNAPSHOT: Layers = Layers { parts: &[snapshot::measure], steps: 5 };
 
-/// Runs the benchmark and prints the results.
-pub(crate) async fn run(common: &Common, options: BenchStorage, layers: Layers) -> Result<(), Failure> {
-    let json = options.json || common.output == Format::Json;
+/// Runs the benchmark.
+pub(crate) async fn run(options: BenchStorage, layers: Layers) -> Result<Results, Error> {
     let dir = own_dir(&options.dir)?;
     let scale = if options.quick { &QUICK } else { &FULL };
     let place = dir.path().to_owned();
     let measured = tokio::task::spawn_blocking(move || measure(place, scale, layers)).await;
     let report = measured
-        .map_err(|error| Failure::Refused(error.to_string()))?
-        .map_err(|error| Failure::Refused(format!("{error:#}")))?;
-    show(&report, json)
+        .map_err(|error| Error::Failed(error.to_string()))?
+        .map_err(|error| Error::Failed(format!("{error:#}")))?;
+    Ok(report.results())
 }
 
 fn measure(dir: PathBuf, scale: &'static Scale, layers: Layers) -> anyhow::Result<Report> {
