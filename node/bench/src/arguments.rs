@@ -143,7 +143,7 @@ pub enum EventsPart {
 /// `odgm bench events`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchEvents {
-    /// The parts to run.
+    /// The parts to run: overhead of the history, catch-up of a watcher, delivery across a leader change.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "history,behind,fanout")]
     pub parts: Vec<EventsPart>,
     /// Number of subscribing client sessions.

@@ -3,6 +3,7 @@
 mod administration;
 mod contexts;
 mod dashes;
+mod help;
 mod keys;
 mod kubernetes;
 mod objects;
@@ -35,7 +36,7 @@ pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, 
 #[command(name = "odgm", version, propagate_version = true, after_help = EXIT_CODES)]
 pub struct Cli {
     /// Connection and output options.
-    #[command(flatten)]
+    #[command(flatten, next_help_heading = "Global options")]
     pub common: Common,
     /// The command to run.
     #[command(subcommand)]
@@ -48,10 +49,11 @@ impl Cli {
     /// # Errors
     /// Returns clap's usage errors, and the help and version texts.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let mut command = Cli::command();
+        let definition = help::apply(Cli::command());
+        let mut command = definition.clone();
         command.build();
         let line = dashes::protect(&command, line.into_iter().collect())?;
-        let cli = Cli::try_parse_from(&line)?;
+        let cli = Cli::from_arg_matches(&definition.try_get_matches_from(&line)?)?;
         if matches!(
             cli.command,
             Command::Start(_) | Command::Config(_) | Command::Access(Access::Test(_)) | Command::Doctor(_)
@@ -280,7 +282,7 @@ pub struct AccessTest {
     /// collection[/object[/entry]], wildcards allowed. A write to a whole collection means a transaction.
     #[arg(value_name = "KEY")]
     pub what: PatternArgument,
-    /// The operation to test.
+    /// The operation: read is get and list, events is watch, admin manages collections and nodes.
     #[arg(value_enum, value_name = "OP")]
     pub op: Permission,
 }

@@ -40,6 +40,12 @@ fn help_and_version_end_with_0_on_stdout() {
 }
 
 #[test]
+fn the_help_of_put_fits_a_screen() {
+    let help = stdout(&odgm(&["help", "put"]));
+    assert!(help.lines().count() <= 40, "{help}");
+}
+
+#[test]
 fn nobody_listening_ends_with_3() {
     // Bound, but it speaks no zenoh and never answers; and a port that is closed.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

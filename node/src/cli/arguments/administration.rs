@@ -45,7 +45,7 @@ pub enum Collection {
     },
     /// List the collections.
     List,
-    /// Show the details of a collection.
+    /// Show the settings and shards of a collection. `create --file` and `update --file` accept the output.
     Describe {
         /// The name of the collection.
         #[arg(value_parser = collection)]
@@ -71,8 +71,7 @@ pub enum Cluster {
     /// Print the nodes, the collections and the serving node of each shard.
     Status,
     /// Compare the replicas of every shard without interrupting clients. A replica that differs is rebuilt.
-    ///
-    /// Exits with 1 when replicas differ, and with 3 when some could not be compared.
+    #[command(after_help = "Exits with 1 when replicas differ, and with 3 when some could not be compared.")]
     Check {
         /// Check only this collection.
         #[arg(value_parser = collection)]

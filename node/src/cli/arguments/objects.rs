@@ -22,7 +22,7 @@ pub struct Get {
     /// collection/object[/entry]
     #[arg(required = true)]
     pub keys: Vec<KeyArgument>,
-    /// Consistency level. Defaults to the strongest that the collection offers.
+    /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
     /// Print only the bytes, without a trailing newline.
@@ -131,7 +131,7 @@ pub struct List {
     /// Match indexed values less than this.
     #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
     pub lt: Option<String>,
-    /// Consistency level. Defaults to the strongest that the collection offers.
+    /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
     #[arg(long, value_enum)]
     pub cons: Option<Consistency>,
 }
