@@ -2,10 +2,12 @@
 
 mod access;
 mod administration;
+mod aligned;
 mod arguments;
 mod bench;
 mod check;
 mod configuration;
+mod description;
 mod doctor;
 mod health;
 mod kubernetes;

@@ -1,7 +1,6 @@
 //! Commands for collections, nodes and shards. `-o json` prints the replies of the cluster unchanged; text
 //! output shows lists as tables.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,18 +9,20 @@ use odgm_shard::cluster::CollectionSpec;
 use odgm_shard::cluster::collection::CollectionUpdate;
 use odgm_shard::object::CollectionName;
 use odgm_shard::protocol::{Code, Refusal};
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
 use super::health::{self, ClusterStatus};
 use super::objects::read;
+use super::{aligned, description};
 use crate::availability::{Availability, listed};
-use crate::config::Document;
 use crate::output::{self, Failure, Format};
 use crate::terminal;
 
 const NODE_COLUMNS: [&str; 7] = ["name", "state", "zone", "replicas", "id", "moving", "version"];
+/// The fields that the status of a shard begins with.
+const SHARD_ORDER: &[&str] =
+    &["collection", "partition", "group", "replica", "role", "serving", "term", "revision", "applied"];
 /// Polling interval while replicas are moving.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -49,10 +50,10 @@ pub(super) async fn collection(
     format: Format,
     command: Collection,
 ) -> Result<(), Failure> {
-    let done = match command {
+    let mut done = match command {
         Collection::Create { name, file, partitions, replicas, replication, rid } => {
             let body = match file {
-                Some(path) => described::<CollectionSpec>(&name, Some(&path), &read(&path)?)?,
+                Some(path) => description::settings::<CollectionSpec>(&name, Some(&path), &read(&path)?)?,
                 None => {
                     let given = [
                         ("partitions", partitions.map(|n| json!(n))),
@@ -61,13 +62,13 @@ pub(super) async fn collection(
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
                     let given = Value::Object(given.collect()).to_string();
-                    described::<CollectionSpec>(&name, None, given.as_bytes())?
+                    description::settings::<CollectionSpec>(&name, None, given.as_bytes())?
                 }
             };
             change_collection(client, &name, "create", rid, Some(body)).await?
         }
         Collection::Update { name, file, rid } => {
-            let body = described::<CollectionUpdate>(&name, Some(&file), &read(&file)?)?;
+            let body = description::settings::<CollectionUpdate>(&name, Some(&file), &read(&file)?)?;
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,
@@ -84,7 +85,11 @@ pub(super) async fn collection(
             );
         }
     };
-    show(format, &done)
+    if let (Format::Text, Value::Object(fields)) = (format, &mut done) {
+        // The same as `name`.
+        fields.remove("collection");
+    }
+    show_aligned(format, &done, description::ORDER)
 }
 
 /// Asks for confirmation on a terminal. Scripts are not prompted.
@@ -106,18 +111,6 @@ async fn change_collection(
 ) -> Result<Value, Failure> {
     let parameters: Vec<_> = rid.as_deref().map(|rid| ("rid", rid)).into_iter().collect();
     Ok(client.admin(&format!("collections/{name}"), Some(op), &parameters, body).await?)
-}
-
-/// Validates the description of a collection before it is sent, so that errors can name the file and line.
-fn described<T: DeserializeOwned>(
-    name: &CollectionName,
-    file: Option<&Path>,
-    text: &[u8],
-) -> Result<Bytes, Failure> {
-    let source = file.map(|file| file.display().to_string());
-    let (_, body) = Document::read_named::<T>(name.as_str(), source, text)
-        .map_err(|error| ClientError::Refused(Refusal::new(Code::InvalidParameter, error.to_string())))?;
-    Ok(body.to_string().into())
 }
 
 pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> Result<(), Failure> {
@@ -200,10 +193,8 @@ pub(super) async fn shard(client: &GridClient, format: Format, command: Shard) -
     existing(client, &shard).await?;
     let ShardArgument { collection, partition } = shard;
     let parameters = given([("to", &to), ("rid", &rid)]);
-    show(
-        format,
-        &client.admin(&format!("shards/{collection}/{partition}"), Some(op), &parameters, None).await?,
-    )
+    let done = client.admin(&format!("shards/{collection}/{partition}"), Some(op), &parameters, None).await?;
+    show_aligned(format, &done, SHARD_ORDER)
 }
 
 /// Fails if the shard does not exist, because a request to it would get no reply.
@@ -324,6 +315,13 @@ pub(super) fn show(format: Format, value: &Value) -> Result<(), Failure> {
         _ => output::line(value.to_string())?,
     }
     Ok(())
+}
+
+fn show_aligned(format: Format, reply: &Value, order: &[&str]) -> Result<(), Failure> {
+    Ok(output::line(match format {
+        Format::Text => aligned::text(reply, order),
+        Format::Json => reply.to_string(),
+    })?)
 }
 
 pub(super) fn show_list(format: Format, list: &Value, columns: &[&str], none: &str) -> Result<(), Failure> {

@@ -183,3 +183,39 @@ fn descriptions_and_transactions_are_read_as_people_save_them() {
         assert!(said.iter().all(|said| refused.contains(said)) && refused.contains(path), "{refused}");
     }
 }
+
+#[test]
+fn what_describe_prints_recreates_the_collection() {
+    let node = Node::start();
+    let send = |op: &str, description: &str| {
+        let done = node.run_with(&["collection", op, "007", "--file", "-"], description);
+        assert_eq!(done.status.code(), Some(0), "{description}\n{done:?}");
+    };
+    let settings = || {
+        let described = node.json(&["collection", "describe", "007"]);
+        ["partitions", "replicas", "replication", "events", "indexes", "tombstones", "limits"]
+            .map(|field| described[field].clone())
+    };
+    send(
+        "create",
+        "{partitions: 2, replication: eventual, tombstones: {retain: 2d}, limits: {bytes: 1234567}, \
+         events: {retain: {count: 7}}, indexes: [{name: '1', path: '/a, b'}, {name: mail, entry: 'true'}]}",
+    );
+    let before = settings();
+    for format in ["text", "json"] {
+        let described = node.done(&["collection", "describe", "007", "-o", format]);
+        send("update", &described);
+        assert_eq!(settings(), before, "{described}");
+        node.done(&["collection", "delete", "007"]);
+        send("create", &described);
+        assert_eq!(settings(), before, "{described}");
+    }
+}
+
+#[test]
+fn the_status_of_a_shard_is_aligned_text() {
+    let node = Node::start();
+    let shown = node.done(&["shard", "status", "default/1"]);
+    assert!(shown.starts_with("collection:  default\npartition:   1\n"), "{shown}");
+    assert!(shown.contains("\nvoters:\n  - {replica: ") && !shown.contains("{\""), "{shown}");
+}
