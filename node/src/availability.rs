@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 
 use odgm_shard::cluster::{ClusterMap, ReplicaRecord, Replication};
 use odgm_shard::object::{GroupId, NodeId};
-use odgm_shard::replication::{Role, ShardState};
+use odgm_shard::replication::Role;
 use serde::{Deserialize, Serialize};
 
-use crate::context::NodeContext;
 use crate::membership::system::SYSTEM_GROUP;
+use crate::node_snapshot::NodeSnapshot;
 
 /// The name of the system shard in lists of shards.
 const SYSTEM_SHARD: &str = "@system/0";
@@ -69,46 +69,48 @@ fn condition(has_enough_replicas: bool, server: Server) -> Condition {
 }
 
 impl Availability {
-    /// Returns the current view of this node. Never blocks.
-    pub(crate) fn of(context: &NodeContext) -> Self {
-        let mut view = Availability { node: context.config.node.name.clone(), ..Availability::default() };
+    /// Returns the view of a node.
+    pub(crate) fn of(node: &NodeSnapshot) -> Self {
+        let mut view = Availability { node: node.name.clone(), ..Availability::default() };
         view.access_problems =
-            context.access.problems().iter().map(|problem| format!("{}: {problem}", view.node)).collect();
-        let Some(system) = context.system() else {
-            let reason = context.enrolment.waiting_reason();
-            let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
-            view.problems.push(format!("{} has not joined a cluster yet{reason}", view.node));
+            node.access_problems.iter().map(|problem| format!("{}: {problem}", node.name)).collect();
+        let Some(system) = &node.system else {
+            let separator = if node.waiting_reason.is_empty() { "" } else { ": " };
+            let (name, reason) = (&node.name, &node.waiting_reason);
+            view.problems.push(format!("{name} has not joined a cluster yet{separator}{reason}"));
             return view;
         };
-        let (map, peers) = (context.records(), context.links.peers());
-        let present: BTreeSet<NodeId> =
-            peers.keys().map(|peer| NodeId(peer.0)).chain([context.node]).collect();
+        let map = &node.records;
+        let present: BTreeSet<NodeId> = node.peers.keys().copied().chain([node.node]).collect();
         // Include the voters: the records may not be known yet, or may no longer list a node that is being
         // removed.
-        let mut members: BTreeSet<NodeId> = map.nodes.keys().copied().chain([context.node]).collect();
-        members.extend(system.raft.status().borrow().voters.iter().map(|(_, node)| *node));
-        view.present = names(&map, members.intersection(&present));
-        view.absent = names(&map, members.difference(&present));
+        let mut members: BTreeSet<NodeId> = map.nodes.keys().copied().chain([node.node]).collect();
+        members.extend(system.voters.iter().map(|(_, voter)| *voter));
+        view.present = names(map, members.intersection(&present));
+        view.absent = names(map, members.difference(&present));
 
-        let mut check =
-            |name: &dyn Fn() -> String, group, kind, placed: &[ReplicaRecord]| match shard_condition(
-                context, &present, group, kind, placed,
-            ) {
-                Condition::Served => {}
-                Condition::NoLeader => view.without_leader.push(name()),
-                Condition::NoMajority => view.without_majority.push(name()),
-            };
-        check(&|| SYSTEM_SHARD.to_owned(), SYSTEM_GROUP, Replication::Raft, &map.system_replicas());
+        let mut note = |name: &dyn Fn() -> String, condition| match condition {
+            Condition::Served => {}
+            Condition::NoLeader => view.without_leader.push(name()),
+            Condition::NoMajority => view.without_majority.push(name()),
+        };
+        let placed = map.system_replicas();
+        note(
+            &|| SYSTEM_SHARD.to_owned(),
+            shard_condition(node, &present, SYSTEM_GROUP, Replication::Raft, &placed),
+        );
         for (name, collection, partition, shard) in map.shards() {
-            check(
+            let kind = collection.spec.replication;
+            note(
                 &|| format!("{name}/{partition}"),
-                shard.group,
-                collection.spec.replication,
-                &shard.replicas,
+                shard_condition(node, &present, shard.group, kind, &shard.replicas),
             );
         }
-        if context.clients.closed().is_none() {
-            view.unreachable_for_clients = context.client_reach.unreachable(&peers);
+        if node.clients_closed.is_none() {
+            let unreachable = node.peers.iter().filter(|(peer, name)| {
+                node.reports.ready(**peer) == Some(true) && !node.visible_to_clients.contains(*name)
+            });
+            view.unreachable_for_clients = unreachable.map(|(_, name)| name.clone()).collect();
         }
         view.problems = view.describe();
         view
@@ -148,22 +150,17 @@ impl Availability {
 }
 
 fn shard_condition(
-    context: &NodeContext,
+    node: &NodeSnapshot,
     present: &BTreeSet<NodeId>,
     group: GroupId,
     kind: Replication,
     placed: &[ReplicaRecord],
 ) -> Condition {
-    let status = match group {
-        SYSTEM_GROUP => context.system().map(|system| system.raft.status()),
-        _ => context.shards.get(group).map(|running| running.replica.state.status()),
-    };
     let (mut nodes, mut followed) = (Vec::new(), None);
-    if let Some(status) = &status {
-        let status = status.borrow();
-        followed = if status.role == Role::Serving { Some(context.node) } else { status.serving };
+    if let Some(replica) = node.replica(group) {
+        followed = if replica.role == Role::Serving { Some(node.node) } else { replica.serving };
         // While replicas move, the voters differ from the placement.
-        nodes.extend(status.voters.iter().map(|(_, node)| *node).filter(|_| kind == Replication::Raft));
+        nodes.extend(replica.voters.iter().map(|(_, voter)| *voter).filter(|_| kind == Replication::Raft));
     }
     if nodes.is_empty() {
         nodes.extend(placed.iter().map(|replica| replica.node));
@@ -171,8 +168,8 @@ fn shard_condition(
     let needed = if kind == Replication::Raft { nodes.len() / 2 + 1 } else { 1 };
     // A replica that has just joined knows no members yet.
     let has_enough = nodes.is_empty() || nodes.iter().filter(|node| present.contains(node)).count() >= needed;
-    let reported = context.serving.of(group, context.now());
-    let server = if reported.is_some_and(|node| node != context.node && present.contains(&node)) {
+    let reported = node.reports.server(group, node.now);
+    let server = if reported.is_some_and(|server| server != node.node && present.contains(&server)) {
         Server::Reported
     } else if followed.is_some_and(|node| present.contains(&node)) {
         Server::Assumed
@@ -199,9 +196,38 @@ pub(crate) fn listed(names: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node_snapshot::fixture::{Change, ready_node};
 
     fn strings(names: &[&str]) -> Vec<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn the_problems_follow_from_the_snapshot() {
+        let cases: [(Change, &[&str]); 7] = [
+            (|_| {}, &[]),
+            (|node| drop(node.peers.remove(&NodeId(3))), &[]),
+            (|node| drop(node.peers.remove(&NodeId(2))), &["shards without a leader: @system/0, x/0"]),
+            (|node| (node.reports, node.replicas) = Default::default(), &["shards without a leader: x/0"]),
+            (
+                |node| node.peers.clear(),
+                &[
+                    "the cluster has no majority: a reaches 1 of 3 nodes; absent nodes: b, c",
+                    "shards without a majority of their replicas: x/0",
+                ],
+            ),
+            (
+                |node| node.visible_to_clients.retain(|name| name != "c"),
+                &["clients of a can't reach c: check the connections between the client ports"],
+            ),
+            (
+                |node| (node.system, node.waiting_reason) = (None, "b is absent".into()),
+                &["a has not joined a cluster yet: b is absent"],
+            ),
+        ];
+        for (change, problems) in cases {
+            assert_eq!(Availability::of(&ready_node().with(change)).problems, problems);
+        }
     }
 
     #[test]

@@ -4,11 +4,13 @@ pub(crate) mod access_status;
 pub(crate) mod client_reach;
 pub(crate) mod disks;
 pub(crate) mod other_clusters;
+pub(crate) mod peer_reports;
+pub(crate) mod readiness;
 pub(crate) mod shards;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use odgm_shard::cluster::ClusterMap;
@@ -21,6 +23,7 @@ use odgm_shard::replication::volume::VolumeGuard;
 use odgm_shard::replication::{Role, ShardFactory, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Budget, Limits, Quota};
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::link::Links;
 use tokio::sync::watch;
@@ -28,15 +31,16 @@ use tokio_util::sync::CancellationToken;
 
 use self::access_status::AccessStatus;
 use self::client_reach::ClientReach;
-use self::disks::{DiskProbe, LowDisks};
+use self::disks::LocalDisk;
 use self::other_clusters::OtherClusters;
+use self::peer_reports::PeerReports;
+use self::readiness::Readiness;
 use self::shards::Shards;
 use crate::client_endpoint::ClientEndpoint;
 use crate::config::NodeConfig;
 use crate::consistency::state::Consistency;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Identity;
-use crate::membership::serving::ServingNodes;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::messages::ReplicaReport;
 use crate::stores::Stores;
@@ -72,15 +76,14 @@ pub(crate) struct NodeContext {
     pub(crate) factory: ShardFactory<CoreRuntime>,
     pub(crate) volume: Arc<VolumeGuard>,
     pub(crate) enrolment: Arc<Enrolment>,
-    pub(crate) serving: ServingNodes,
-    pub(crate) low_disks: LowDisks,
+    /// Copied on write, so that a snapshot shares the table.
+    reports: Mutex<Arc<PeerReports>>,
     pub(crate) client_reach: ClientReach,
-    pub(crate) disk_probe: DiskProbe,
-    /// Whether the node was ready at the last check.
-    pub(crate) ready: AtomicBool,
+    pub(crate) disk: LocalDisk,
+    /// Written by the tick in every round. The tick runs more often while there is a receiver.
+    pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) shards: Shards,
     pub(crate) consistency: Consistency,
-    pub(crate) limits: Limits,
     pub(crate) budget: Arc<Budget>,
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
@@ -121,13 +124,11 @@ impl NodeContext {
             clients,
             access: AccessStatus::default(),
             other_clusters: OtherClusters::default(),
-            serving: ServingNodes::default(),
-            low_disks: LowDisks::default(),
-            disk_probe: DiskProbe::default(),
-            ready: AtomicBool::new(false),
+            reports: Mutex::default(),
+            disk: LocalDisk::default(),
+            readiness: watch::Sender::default(),
             shards: Shards::default(),
             consistency: Consistency::default(),
-            limits: config.shard_limits(),
             budget: Budget::new(config.limits.inflight_bytes.bytes()),
             stop: CancellationToken::new(),
             was_removed: AtomicBool::new(false),
@@ -148,16 +149,27 @@ impl NodeContext {
         self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
     }
 
+    /// Returns the last reports of the nodes.
+    pub(crate) fn reports(&self) -> Arc<PeerReports> {
+        self.reports.lock().unpoisoned().clone()
+    }
+
+    /// Changes the table of reports.
+    pub(crate) fn update_reports(&self, update: impl FnOnce(&mut PeerReports)) {
+        update(Arc::make_mut(&mut self.reports.lock().unpoisoned()));
+    }
+
     /// Returns the request limits of a collection, capped by the limits of this node.
     pub(crate) fn limits_of(&self, spec: &LimitsSpec) -> Limits {
-        let of_node = self.limits.value_bytes;
-        let value_bytes = spec.value_bytes.map_or(of_node, |size| size.bytes().min(of_node));
+        let of_node = self.config.shard_limits();
+        let value_bytes =
+            spec.value_bytes.map_or(of_node.value_bytes, |size| size.bytes().min(of_node.value_bytes));
         let quota = Quota {
             objects: spec.objects,
             bytes: spec.bytes.map(Size::bytes),
             writes_per_second: spec.writes_per_second,
         };
-        Limits { value_bytes, quota, ..self.limits.clone() }
+        Limits { value_bytes, quota, ..of_node }
     }
 
     /// Returns the local Raft replica of a group.
@@ -197,7 +209,7 @@ impl NodeContext {
     /// to the reports of the nodes.
     pub(crate) fn server_of(&self, group: GroupId) -> Option<NodeId> {
         let here = self.shards.get(group).and_then(|running| running.serving());
-        here.or_else(|| self.serving.of(group, self.now()))
+        here.or_else(|| self.reports().server(group, self.now()))
     }
 
     /// Returns the node's uptime.

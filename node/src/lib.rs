@@ -3,7 +3,6 @@
 //! The module groups are listed in dependency order, from the top down.
 
 // The program and its user interface.
-mod bench;
 pub mod cli;
 pub mod crash;
 pub mod http;
@@ -25,6 +24,7 @@ mod shards;
 // Status reporting.
 mod availability;
 mod checks;
+mod node_snapshot;
 mod status;
 
 // Shared state and its components.

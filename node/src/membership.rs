@@ -8,6 +8,5 @@ pub(crate) mod installation;
 pub(crate) mod names;
 pub(crate) mod presence;
 pub(crate) mod restore_status;
-pub(crate) mod serving;
 pub(crate) mod system;
 pub(crate) mod vote_promise;

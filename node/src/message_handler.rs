@@ -57,13 +57,16 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
             }
             continue;
         };
+        let (from, now) = (NodeId(message.from.0), context.now());
         if let NodeRequest::Serving { groups, ready } = &request {
-            context.serving.heard(NodeId(message.from.0), groups, context.now());
-            context.client_reach.heard(NodeId(message.from.0), *ready);
+            context.update_reports(|reports| {
+                reports.record_serving(from, groups, now);
+                reports.record_ready(from, *ready);
+            });
             continue;
         }
         if let NodeRequest::DiskSpace { low, behind } = request {
-            context.low_disks.heard(NodeId(message.from.0), low, behind, context.now());
+            context.update_reports(|reports| reports.record_disk(from, low, behind, now));
             continue;
         }
         let context = context.clone();

@@ -258,6 +258,15 @@ pub(crate) async fn ask(links: &Links, peer: PeerId, request: &NodeRequest) -> R
     decode(&bytes).ok_or_else(|| "an answer that this build does not understand".to_owned())
 }
 
+/// Sends a periodic report to all connected nodes, without waiting.
+pub(crate) fn broadcast(links: &Links, report: &NodeRequest) {
+    let message = encode(report);
+    for peer in links.peers().into_keys() {
+        // An unreachable node will receive the next report.
+        let _ = links.send(peer, Class::Control, message.clone());
+    }
+}
+
 async fn hello(links: &Links, peer: PeerId) -> Option<Hello> {
     match ask(links, peer, &NodeRequest::Hello).await {
         Ok(NodeReply::Hello(hello)) => Some(hello),

@@ -7,7 +7,8 @@
 //! is waiting for its cluster is live but not ready.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::Context;
 use odgm_shard::replication::ShardState;
@@ -26,14 +27,16 @@ use crate::config::{NodeConfig, ReloadedAccess};
 use crate::consistency::{background, rebuild};
 pub use crate::context::Failure;
 use crate::context::NodeContext;
+use crate::context::readiness::Readiness;
 use crate::membership::identity::{Identity, Membership};
 use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{
-    disk_probe, disk_space, full_followers, other_clusters, readiness, reclaim, storage_health, watchdog,
+    disk_probe, disk_space, full_followers, other_clusters, reclaim, storage_health, tick, watchdog,
 };
+use crate::node_snapshot::NodeSnapshot;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
 use crate::stores::Stores;
 use crate::tasks::Tasks;
@@ -111,11 +114,13 @@ impl Node {
             Arc::new(NodeContext::new(config, stores, identity, port.endpoint(), links, promise.earlier())?);
         let tasks = Tasks::default();
         tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
+        let is_announced = Arc::new(AtomicBool::new(false));
+        tasks.spawn(tick::run(context.clone(), is_announced.clone()));
         spawn_monitors(&context, &tasks, presence);
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
         let dialing = discovery::dial_peers(context.clone(), port.clone());
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(dialing));
-        tasks.spawn(join_cluster(context.clone(), tasks.clone()));
+        tasks.spawn(join_cluster(context.clone(), tasks.clone(), is_announced));
         Ok(Node { context, cluster, port, tasks })
     }
 
@@ -124,16 +129,20 @@ impl Node {
     /// # Errors
     /// Fails if the node fails before it is ready.
     pub async fn ready(&self) -> Result<(), Failure> {
-        let mut failure = self.context.failure.subscribe();
+        let mut ticks = self.context.readiness.subscribe();
+        // The last tick may be a second old, so a new snapshot confirms it.
+        let is_ready = |readiness: Readiness| {
+            let node = (readiness == Readiness::Ready).then(|| NodeSnapshot::take(&self.context));
+            node.is_some_and(|node| node.is_served() && checks::reasons(&node).is_empty())
+        };
         loop {
-            let begun = Instant::now();
-            if checks::readiness(&self.context).is_ok() && checks::served(&self.context) {
+            let readiness = *ticks.borrow_and_update();
+            if is_ready(readiness) {
                 return Ok(());
             }
-            let pause = checks::pause(begun, Duration::from_millis(20));
-            let pause = tokio::time::timeout(pause, failure.wait_for(Option::is_some));
-            if let Ok(Ok(failed)) = pause.await {
-                return Err(failed.clone().unwrap_or_else(|| Failure::Start("unknown".into())));
+            tokio::select! {
+                failure = self.failed() => return Err(failure),
+                Ok(()) = ticks.changed() => {}
             }
         }
     }
@@ -143,7 +152,8 @@ impl Node {
     /// # Errors
     /// Returns one line for each reason why the node is not ready.
     pub fn readiness(&self) -> Result<(), Vec<String>> {
-        checks::readiness(&self.context)
+        let reasons = checks::reasons(&NodeSnapshot::take(&self.context));
+        if reasons.is_empty() { Ok(()) } else { Err(reasons) }
     }
 
     /// Returns the status of the node, its shards and its storage layers.
@@ -253,7 +263,7 @@ pub struct Probe {
 impl Probe {
     /// Returns the readiness checks and their failures; see [`Node::readiness`].
     pub fn checks(&self) -> Vec<Check> {
-        checks::checks(&self.context)
+        checks::checks(&NodeSnapshot::take(&self.context))
     }
 
     /// See [`Node::status`].
@@ -278,12 +288,11 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(reclaim::follow(context.clone()));
     tasks.spawn(full_followers::follow(context.clone()));
     tasks.spawn(disk_probe::watch(context.clone()));
-    tasks.spawn(readiness::follow(context.clone()));
     tasks.spawn(admin::health::serve(context.clone()));
 }
 
 /// The second half of startup: from cluster membership to running shards.
-async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
+async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks, is_announced: Arc<AtomicBool>) {
     let joining = context.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
         None => return,
@@ -313,8 +322,7 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks) {
     tasks.spawn(admin::serve(context.clone()));
     tasks.spawn(auto_join::follow(context.clone()));
     tasks.spawn(meta::serve(context.clone()));
-    tasks.spawn(readiness::report(context.clone()));
-    tasks.spawn(crate::monitor::outages::follow(context.clone()));
+    is_announced.store(true, Ordering::Relaxed);
     spawn_membership(&context, &tasks, membership, &system);
 }
 

@@ -16,6 +16,7 @@ use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 use crate::membership::restore_status;
 use crate::membership::system::SYSTEM_GROUP;
+use crate::node_snapshot::NodeSnapshot;
 
 /// Returns the status of a data shard replica.
 pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningReplica) -> Value {
@@ -147,51 +148,79 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         shards.push(shard);
     }
     shards.extend(context.shards.all().iter().map(|(group, running)| shard(context, *group, running)));
-    let reasons = checks::readiness(context).err().unwrap_or_default();
-    let map = context.records();
+    // Reading the replicas and the log may wait for the disk, so the snapshot is taken afterwards.
+    let log_bytes = context.stores.log.disk_bytes();
+    let node = NodeSnapshot::take(context);
+    let (map, reasons, cluster) = (&node.records, checks::reasons(&node), Availability::of(&node));
     let versions: Map<String, Value> = map
         .nodes
         .values()
         .map(|node| (node.record.name.clone(), json!(node.record.program.version)))
         .collect();
-    let health = context.stores.storage.health();
-    let mut log = layer(&health.log);
-    log["bytes"] = json!(context.stores.log.disk_bytes());
-    let cluster = Availability::of(context);
-    let overall = match health.overall() {
-        Status::Healthy if !cluster.problems.is_empty() || !cluster.access_problems.is_empty() => "degraded",
-        overall => state(overall),
-    };
+    let mut log = layer(&node.storage.log);
+    log["bytes"] = json!(log_bytes);
     let health = json!({
-        "state": overall,
+        "state": overall_state(&node, &cluster),
         "cluster": cluster,
         "log": log,
-        "snapshot": layer(&health.snapshot),
-        "data": layer(&health.data),
+        "snapshot": layer(&node.storage.snapshot),
+        "data": layer(&node.storage.data),
         "disk": disk(&context.stores.storage.disk_measurement()),
-        "shards": context.shards.failing().iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
+        "shards": node.failing.iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
     });
     json!({
         "node": {
-            "name": context.config.node.name, "id": context.node, "zone": context.config.node.zone,
-            "version": env!("CARGO_PKG_VERSION"), "uptime_ms": context.now().as_millis() as u64,
+            "name": node.name, "id": node.node, "zone": context.config.node.zone,
+            "version": env!("CARGO_PKG_VERSION"), "uptime_ms": node.now.as_millis() as u64,
         },
         "cluster": {
             "name": context.config.cluster.name,
-            "id": context.enrolment.cluster(),
-            "peers": context.links.peers().values().collect::<Vec<_>>(),
-            "others_met": context.other_clusters.met(context.now()),
+            "id": node.cluster,
+            "peers": node.peers.values().collect::<Vec<_>>(),
+            "others_met": node.other_clusters,
             // As last reported by each node; empty for nodes that never reported a version.
             "versions": versions,
-            "formats": common_formats(&map),
-            "formats_wait_for": held_back_by(&map),
+            "formats": common_formats(map),
+            "formats_wait_for": held_back_by(map),
         },
         "ready": reasons.is_empty(),
         "reasons": reasons,
         "shards": shards,
         "health": health,
         "access": context.access.to_json(),
-        "consistency": context.consistency.status(context.now()),
-        "restore": restore_status::status(&context.volume.recovery(), &map),
+        "consistency": context.consistency.status(node.now),
+        "restore": restore_status::status(&node.recovery, map),
     })
+}
+
+/// Returns the worst state of the storage layers, or `degraded` if only the cluster has a problem.
+fn overall_state(node: &NodeSnapshot, cluster: &Availability) -> &'static str {
+    match node.storage.overall() {
+        Status::Healthy if !cluster.problems.is_empty() || !cluster.access_problems.is_empty() => "degraded",
+        overall => state(overall),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node_snapshot::fixture::{Change, ready_node};
+
+    #[test]
+    fn the_overall_state_is_the_worst_of_storage_cluster_and_access() {
+        let cases: [(Change, &str); 5] = [
+            (|_| {}, "healthy"),
+            (|node| node.peers.clear(), "degraded"),
+            (|node| node.access_problems.push("expired certificate".into()), "degraded"),
+            (|node| node.storage.snapshot = Status::Degraded { reason: "full".into() }, "degraded"),
+            (
+                |node| (node.system, node.storage.log) = (None, Status::Unhealthy { error: "EIO".into() }),
+                "unhealthy",
+            ),
+        ];
+        for (change, expected) in cases {
+            let node = ready_node().with(change);
+            assert_eq!(overall_state(&node, &Availability::of(&node)), expected, "{node:?}");
+        }
+    }
 }

@@ -104,7 +104,7 @@ fn reply(
 /// Whether a serving node is known for all shards of a collection; [`has_deleted_shards`] needs to know them.
 fn is_served(context: &NodeContext, map: &ClusterMap, name: &str) -> bool {
     let mut shards = map.shards().filter(|(collection, ..)| collection.as_str() == name);
-    shards.all(|(.., shard)| context.serving.of(shard.group, context.now()).is_some())
+    shards.all(|(.., shard)| context.reports().server(shard.group, context.now()).is_some())
 }
 
 /// Whether any shard that is no longer in the records is still being served.
@@ -112,7 +112,7 @@ fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
     let map = system.map().borrow().clone();
     let wanted: BTreeSet<GroupId> = map.shards().map(|(.., shard)| shard.group).collect();
     let here = context.shards.all().into_iter().map(|(group, _)| group);
-    let mut known = here.chain(context.serving.groups(context.now()));
+    let mut known = here.chain(context.reports().served_groups(context.now()));
     known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
 }
 

@@ -15,6 +15,7 @@ use super::collections;
 use super::request::{self, AdminRequest, respond};
 use crate::availability::Availability;
 use crate::context::NodeContext;
+use crate::node_snapshot::NodeSnapshot;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;
@@ -50,7 +51,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
 fn answer(context: &NodeContext, query: &Query) -> Result<Value, Refusal> {
     let request = AdminRequest::parse(&context.config.cluster.root, query)?;
     match request.op.as_deref() {
-        None => Ok(json!(Availability::of(context))),
+        None => Ok(json!(Availability::of(&NodeSnapshot::take(context)))),
         Some("status") => Ok(status(context)),
         Some(op) => Err(request::unknown_op(op, "status")),
     }
@@ -59,15 +60,16 @@ fn answer(context: &NodeContext, query: &Query) -> Result<Value, Refusal> {
 /// Returns the replies of `cluster`, `nodes` and `collections`, computed from the local copy of the records,
 /// which may be stale.
 fn status(context: &NodeContext) -> Value {
-    let (health, map, config) = (Availability::of(context), context.records(), &context.config.cluster);
+    let node = NodeSnapshot::take(context);
+    let (health, map, config) = (Availability::of(&node), &node.records, &context.config.cluster);
     json!({
         "cluster": {
-            "id": context.enrolment.cluster(), "name": config.name, "root": config.root,
-            "others_met": context.other_clusters.met(context.now()),
-            "formats": common_formats(&map), "formats_wait_for": held_back_by(&map),
+            "id": node.cluster, "name": config.name, "root": config.root,
+            "others_met": node.other_clusters,
+            "formats": common_formats(map), "formats_wait_for": held_back_by(map),
         },
-        "nodes": nodes(&map, &health),
-        "collections": collections(context, &map, &health),
+        "nodes": nodes(map, &health),
+        "collections": collections(context, map, &health),
         "health": health,
     })
 }

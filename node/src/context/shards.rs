@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
 use odgm_shard::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
-use odgm_shard::replication::{Opened, Role};
+use odgm_shard::replication::{Opened, Role, ShardStatus};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Limits, ObjectShard};
 use odgm_shard::state::{Retain, Settings};
@@ -48,8 +48,11 @@ impl std::fmt::Debug for RunningReplica {
 impl RunningReplica {
     /// Returns the node that serves the partition. Returns this node only once it responds to clients.
     pub(crate) fn serving(&self) -> Option<NodeId> {
-        let status = self.replica.state.status();
-        let status = status.borrow();
+        self.serving_in(&self.replica.state.status().borrow())
+    }
+
+    /// Like `serving`, for a status of this replica that the caller has already read.
+    pub(crate) fn serving_in(&self, status: &ShardStatus) -> Option<NodeId> {
         status.serving.filter(|_| status.role != Role::Serving || self.object.answers())
     }
 

@@ -15,7 +15,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Probes the disk until the node stops. If the disk hangs, transfers leadership to other nodes.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
     while context.stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await.is_some() {
-        context.disk_probe.note(Some(context.now()));
+        context.disk.note_probe(Some(context.now()));
         let stores = context.stores.clone();
         let mut writing = tokio::task::spawn_blocking(move || stores.probe_write());
         let written = tokio::select! {
@@ -32,7 +32,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
                 }
             }
         };
-        context.disk_probe.note(None);
+        context.disk.note_probe(None);
         // A disk that fails a write is still responsive. The storage layers report write failures.
         match written {
             Ok(Ok(())) => {}

@@ -8,20 +8,18 @@ use metrics::gauge;
 use odgm_shard::cluster::formats::common_formats;
 use odgm_shard::cluster::program::BOUNDED_COMMANDS;
 use odgm_shard::object::NodeId;
-use odgm_shard::replication::{DiskFacts, DiskPolicy, DiskReport, Reclaim, Role};
+use odgm_shard::replication::{DiskFacts, DiskPolicy, Reclaim, Role};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
-use odgm_transport::link::Class;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::context::NodeContext;
+use crate::context::peer_reports::ReportSchedule;
 use crate::messages::{self, Behind, NodeRequest};
 use crate::shards::leadership;
 
 /// Interval between disk measurements. The request budget bounds how much clients can write in between.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval between reports to the other nodes.
-const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between leadership transfer attempts while the disk is nearly full.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 /// History stays trimmed until there has been enough free space for this long.
@@ -38,7 +36,7 @@ pub(crate) async fn watch(context: Arc<NodeContext>) {
 async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
     let mut polls = tokio::time::interval(CHECK_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut logged, mut reported) = (DiskMeasurement::default(), (DiskReport::default(), Instant::now()));
+    let (mut logged, mut reports) = (DiskMeasurement::default(), ReportSchedule::default());
     let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
     while context.stop.run_until_cancelled(polls.tick()).await.is_some() {
         let (stores, inflight) = (context.stores.clone(), context.budget.taken_bytes());
@@ -52,21 +50,21 @@ async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
             measured,
             is_behind: !behind.is_empty(),
             refused_value: context.budget.lacked_room(),
-            peers: peers.map(|peer| (peer, context.low_disks.report(peer, context.now()))).collect(),
+            peers: peers.map(|peer| (peer, context.reports().disk(peer, context.now()))).collect(),
         });
         apply(context, &policy, &measured);
         update_metrics(&measured);
         log_change(context, &std::mem::replace(&mut logged, measured), &measured);
-        if policy.report != reported.0 || reported.1.elapsed() >= REPORT_INTERVAL {
+        if let Some(report) = reports.due(policy.report, context.now()) {
             let behind = Behind { groups: behind, snapshot_bytes: policy.allowance.snapshot_bytes };
-            report(context, policy.report, behind);
-            reported = (policy.report, Instant::now());
+            let behind = report.is_behind.then_some(behind);
+            messages::broadcast(&context.links, &NodeRequest::DiskSpace { low: report.is_low, behind });
         }
         // Skip this unless needed, because there may be thousands of shards.
         if refuses || policy.has_low_peers() {
             refuses = refuse_adds(context, &policy);
         }
-        let for_follower = context.low_disks.trim_wanted.swap(false, Ordering::Relaxed);
+        let for_follower = context.disk.trim_wanted.swap(false, Ordering::Relaxed);
         let trims = for_follower || refuses || policy.reclaim == Reclaim::Everything;
         if trims && trimmed.replace(Instant::now()).is_none() {
             context.shards.trim_history(&context.records(), true);
@@ -82,7 +80,7 @@ fn apply(context: &NodeContext, policy: &DiskPolicy, measured: &DiskMeasurement)
     context.budget.set_room(policy.client_bytes, &reason);
     context.factory.raft_router.apply_disk_policy(policy);
     context.factory.mst_router.room().allow(policy.allowance.clone());
-    context.low_disks.want_reclaim(policy.reclaim);
+    context.disk.want_reclaim(policy.reclaim);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
     if !avoided.is_empty() && common_formats(&context.records()) < BOUNDED_COMMANDS {
@@ -127,15 +125,6 @@ fn log_change(context: &NodeContext, before: &DiskMeasurement, now: &DiskMeasure
         DiskSpaceState::Full => {
             tracing::error!(%dir, shortage, "the disk is full, local replicas are falling behind: {now}");
         }
-    }
-}
-
-fn report(context: &NodeContext, report: DiskReport, behind: Behind) {
-    let request = NodeRequest::DiskSpace { low: report.is_low, behind: report.is_behind.then_some(behind) };
-    let message = messages::encode(&request);
-    for peer in context.links.peers().into_keys() {
-        // An unreachable node will receive the next report.
-        let _ = context.links.send(peer, Class::Control, message.clone());
     }
 }
 

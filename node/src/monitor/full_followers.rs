@@ -34,7 +34,8 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
         let mut without_room = BTreeSet::new();
-        for (node, behind) in context.low_disks.behind(context.now()) {
+        let lagging = context.reports().behind(context.now());
+        for (node, behind) in lagging {
             for group in behind.groups {
                 let Some(running) = context.shards.get(group).filter(|running| is_served(running)) else {
                     continue;
@@ -68,7 +69,7 @@ async fn recover_follower(context: &NodeContext, running: &RunningReplica, node:
                 tracing::warn!(group = %running.group, %error, "failed to take a snapshot for a follower that is out of disk space");
             }
         }
-        (Fit::WithoutHistory, _) => context.low_disks.trim_wanted.store(true, Ordering::Relaxed),
+        (Fit::WithoutHistory, _) => context.disk.trim_wanted.store(true, Ordering::Relaxed),
         (Fit::Whole | Fit::TooLarge, _) => {}
     }
 }

@@ -1,12 +1,12 @@
 //! Logs when the cluster or part of it becomes unavailable from this node's point of view, and when it
 //! recovers.
 
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use odgm_shard::object::NodeId;
 
 use crate::availability::Availability;
-use crate::checks;
-use crate::context::NodeContext;
+use crate::node_snapshot::NodeSnapshot;
 
 /// Interval between availability checks. A check also runs whenever a node connects or disconnects.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +27,9 @@ enum Entry {
 
 /// Decides what to log.
 #[derive(Debug, Default)]
-struct OutageLog {
+pub(super) struct OutageLog {
+    /// The time of the last check, and the nodes that were present.
+    checked: Option<(Duration, Vec<NodeId>)>,
     /// When the current outage began.
     since: Option<Duration>,
     /// The time and problems of the last warning about the outage.
@@ -37,6 +39,30 @@ struct OutageLog {
 }
 
 impl OutageLog {
+    /// Checks the availability if a check is due, and logs the result.
+    pub(super) fn update(&mut self, node: &NodeSnapshot) {
+        let is_recent = |(at, peers): &(Duration, Vec<NodeId>)| {
+            node.now < *at + CHECK_INTERVAL && node.peers.keys().eq(peers)
+        };
+        if self.checked.as_ref().is_some_and(is_recent) {
+            return;
+        }
+        self.checked = Some((node.now, node.peers.keys().copied().collect()));
+        let view = Availability::of(node);
+        match self.note(&view, node.now) {
+            Some(Entry::Warning) => {
+                tracing::warn!(problems = view.problems.join("; "), "the cluster is degraded")
+            }
+            Some(Entry::Recovery(lasted)) => {
+                tracing::info!(
+                    seconds = lasted.as_secs(),
+                    "the cluster has recovered: all shards are available"
+                );
+            }
+            None => {}
+        }
+    }
+
     /// A shard that loses its majority is logged immediately, regardless of earlier warnings.
     fn note(&mut self, view: &Availability, now: Duration) -> Option<Entry> {
         let (problems, count) = (view.problems.as_slice(), view.without_majority.len());
@@ -57,33 +83,6 @@ impl OutageLog {
         }
         self.warned = Some((now, problems.to_vec()));
         Some(Entry::Warning)
-    }
-}
-
-/// Checks and logs until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let (mut log, mut peers) = (OutageLog::default(), context.links.watch());
-    loop {
-        let begun = Instant::now();
-        let view = Availability::of(&context);
-        let pause = checks::pause(begun, CHECK_INTERVAL);
-        match log.note(&view, context.now()) {
-            Some(Entry::Warning) => {
-                tracing::warn!(problems = view.problems.join("; "), "the cluster is degraded")
-            }
-            Some(Entry::Recovery(lasted)) => {
-                tracing::info!(
-                    seconds = lasted.as_secs(),
-                    "the cluster has recovered: all shards are available"
-                );
-            }
-            None => {}
-        }
-        tokio::select! {
-            () = context.stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
-            Ok(()) = peers.changed() => {}
-        }
     }
 }
 

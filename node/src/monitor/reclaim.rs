@@ -109,7 +109,7 @@ async fn while_short(context: &NodeContext) {
     loop {
         tokio::time::sleep(pause).await;
         let began = Instant::now();
-        match context.low_disks.take_reclaim() {
+        match context.disk.take_reclaim() {
             Reclaim::Nothing => {}
             Reclaim::DeletedRows => rewrite_data(context, &mut deleted).await,
             Reclaim::Everything => reclaim_everything(context, &mut deleted).await,

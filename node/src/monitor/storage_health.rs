@@ -1,42 +1,28 @@
-//! Checks the health of the storage layers every `storage.health_interval`, logs when it changes, and updates the
-//! metrics.
+//! Checks the health of the storage layers every `storage.health_interval`, and updates the metrics.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use metrics::{counter, gauge};
 use odgm_storage::composite::{Health, LayerMetrics, Status};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
 use crate::context::NodeContext;
 
-/// Interval at which the node polls for health changes caused by storage calls. Polling is very cheap.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
 /// Checks until the node stops.
 pub(crate) async fn watch(context: Arc<NodeContext>) {
-    let interval = context.config.storage.health_interval.duration();
-    let mut polls = tokio::time::interval(POLL_INTERVAL.min(interval));
-    polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut known, mut due) = (Health::default(), Instant::now());
-    while context.stop.run_until_cancelled(polls.tick()).await.is_some() {
-        if Instant::now() >= due {
-            due = Instant::now() + interval;
-            let stores = context.stores.clone();
-            if let Err(error) = tokio::task::spawn_blocking(move || stores.check()).await {
-                tracing::error!(%error, "failed to check storage health");
-            }
-            update_metrics(&context);
+    let mut checks = tokio::time::interval(context.config.storage.health_interval.duration());
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    while context.stop.run_until_cancelled(checks.tick()).await.is_some() {
+        let stores = context.stores.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || stores.check()).await {
+            tracing::error!(%error, "failed to check storage health");
         }
-        let health = context.stores.storage.health();
-        if health.version != known.version {
-            log_changes(&known, &health);
-            known = health;
-        }
+        update_metrics(&context);
     }
 }
 
-fn log_changes(before: &Health, now: &Health) {
+/// Logs the layers whose status has changed, after a check or a failed storage call.
+pub(super) fn log_changes(before: &Health, now: &Health) {
     let layers = [
         ("log", &before.log, &now.log),
         ("snapshot", &before.snapshot, &now.snapshot),

@@ -80,11 +80,11 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
 
 /// Records when each other node became ready to lead.
 fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<NodeId, Duration>) {
-    let (now, present) = (context.now(), context.links.peers());
+    let (now, present, reports) = (context.now(), context.links.peers(), context.reports());
     let is_ready = |node: NodeId| {
         present.contains_key(&PeerId(node.0))
-            && context.client_reach.is_ready(node)
-            && context.low_disks.report(node, now) == DiskReport::default()
+            && reports.ready(node) == Some(true)
+            && reports.disk(node, now) == DiskReport::default()
             && map.nodes.get(&node).is_some_and(|known| !known.record.drained)
     };
     since.retain(|node, _| is_ready(*node));

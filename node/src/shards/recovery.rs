@@ -10,7 +10,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -23,6 +22,7 @@ use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
 use crate::context::NodeContext;
+use crate::context::readiness::Readiness;
 use crate::message_handler::ask_system_shard;
 use crate::messages::{LogEnd, NodeReply, NodeRequest, ask};
 
@@ -150,7 +150,7 @@ async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
         let voters = raft.status().borrow().voters.clone();
         let logs = logs(context, raft, &voters).await;
         let group_is_complete = logs.len() >= voters.len() && logs.values().all(|log| !log.incomplete);
-        if group_is_complete && context.ready.load(Ordering::Relaxed) {
+        if group_is_complete && *context.readiness.borrow() == Readiness::Ready {
             return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;

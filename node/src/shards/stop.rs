@@ -128,7 +128,7 @@ async fn is_released(context: &NodeContext, shard: &ShardRecord, running: &Runni
 /// Whether a replica is no longer a member of its Raft group. The group sends nothing to a removed replica,
 /// not even its removal, so this queries the node that serves the group.
 pub(super) async fn is_removed_from_group(context: &NodeContext, group: GroupId, replica: ReplicaId) -> bool {
-    let Some(serving) = context.serving.of(group, context.now()) else { return false };
+    let Some(serving) = context.reports().server(group, context.now()) else { return false };
     let request = NodeRequest::IsRemoved { group, replica };
     ask(&context.links, PeerId(serving.0), &request).await == Ok(NodeReply::Done)
 }
