@@ -34,8 +34,8 @@ impl GroupLog {
             return Err(Error::TooLarge { what: "an append or vote", found: item.bytes as u64, limit });
         }
         if item.slots > record::SLOTS {
-            let (found, limit) = (item.slots as u64, record::SLOTS as u64);
-            return Err(Error::TooLarge { what: "the terms of an append", found, limit });
+            let reason = format!("it spans {} terms, exceeding the limit of {}", item.slots, record::SLOTS);
+            return Err(Error::Refused { what: "an append", reason });
         }
         Ok(item)
     }
