@@ -15,31 +15,29 @@
 //! - A directory is always opened with a journal, even an empty one. Without a journal, sequence numbers
 //!   restart.
 //!
+//! The code that relies on undocumented behavior of fjall is in `workarounds`, with the causes.
+//!
 //! A store's directory holds generations, each a fjall database, and a pointer to the active one
 //! (docs/formats/data.md).
 
 mod checkpoint;
 mod database;
 mod dirs;
-mod empty;
 mod engine;
 mod examine;
 mod generation;
 mod import;
 mod inbox;
 mod inner;
-pub(crate) mod journal;
 mod memtable_tracker;
 mod memtables;
-pub(crate) mod mirror;
 mod pointer;
 mod renew;
 mod restore;
 mod shared_space;
-mod shared_workers;
 mod store;
-mod trees;
 mod view;
+pub(crate) mod workarounds;
 
 pub(crate) use dirs::sync_dir;
 pub use engine::FjallEngine;
@@ -49,7 +47,7 @@ pub use store::FjallData;
 use std::path::Path;
 
 use super::Keyspace;
-use crate::{Error, Result};
+use crate::Error;
 
 /// Returns the on-disk name of a keyspace, which must not change.
 const fn name(keyspace: Keyspace) -> &'static str {
@@ -59,13 +57,6 @@ const fn name(keyspace: Keyspace) -> &'static str {
         Keyspace::History => "history",
         Keyspace::Meta => "meta",
     }
-}
-
-/// Checks that the current directory exists. Fjall panics if it does not, even when given an absolute path.
-pub(crate) fn check_current_dir() -> Result<()> {
-    std::env::current_dir()
-        .map(drop)
-        .map_err(|error| Error::io("find the current directory", Path::new("."), error))
 }
 
 /// Converts a fjall error from `operation` on `path` into this crate's error.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use super::backends::{Backends, files};
 use super::{Finding, Part, Remedy, Report, Severity};
 use crate::composite::{LogBackend, LogLayer};
-use crate::data::fjall::{corrupt_pointers, journal, mirror};
+use crate::data::fjall::corrupt_pointers;
+use crate::data::fjall::workarounds::{journal, mirror, version_files};
 use crate::disk::RealDisk;
 use crate::log::append_log::{self, Examined};
 use crate::log::{AppendLog, AppendOnlyLogStorage, FjallLog, GroupId, fjall_log};
@@ -75,7 +76,7 @@ fn check_fjall(dir: &Path, copy: &Path, report: &mut Report) -> Result<()> {
     let spoiled = corrupt_pointers(&database)?;
     report.findings.extend(spoiled.iter().map(|error| Finding::blemish(Part::Log, dir, error)));
     let inspected = journal::inspect(&database).and_then(|_| match spoiled.is_empty() {
-        true => journal::check_versions(&database),
+        true => version_files::check_versions(&database),
         // The copy is opened with repaired pointers.
         false => Ok(()),
     });

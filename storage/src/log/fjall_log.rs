@@ -39,7 +39,7 @@ use self::shared::FjallLogShared;
 use self::writer::Writer;
 use super::options::FjallLogOptions;
 use super::{AppendOnlyLogStorage, Durable, GroupId, LogSpace, RaftLogStorage, wait_durable};
-use crate::data::fjall::journal;
+use crate::data::fjall::workarounds::{journal, version_files};
 use crate::disk::{Disk, write_again};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -95,7 +95,7 @@ impl FjallLog {
         if fresh && found.batch > 0 {
             return behind(0);
         }
-        journal::repair_pointers(&path)?;
+        version_files::repair_pointers(&path)?;
         let database = Database::open(&path)?;
         let batch = database.batch()?;
         if batch < found.batch {

@@ -1,5 +1,4 @@
-//! An open fjall database with the keyspaces of a shard. Together with `trees`, this module holds every use
-//! of fjall's undocumented API: rotation, memtable sizes, a shared cache, and running without workers.
+//! An open fjall database with the keyspaces of a shard.
 
 use std::fmt;
 use std::path::Path;
@@ -7,18 +6,22 @@ use std::sync::{Arc, Mutex};
 
 use fjall::compaction::filter::Factory;
 use fjall::config::PartitioningPolicy;
-use fjall::{AbstractTree, CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
+use fjall::{CompressionType, Database as Fjall, KeyspaceCreateOptions, PersistMode, Snapshot};
 
-use super::shared_space::{MergeWatch, SharedSpace, merge_bytes, tree_bytes};
-use super::shared_workers::{Member, SharedWorkers};
-use super::trees::Trees;
-use super::{check_current_dir, engine_error, journal, name};
+use super::shared_space::{SharedSpace, merge_bytes};
+use super::workarounds::cache::SharedCache;
+use super::workarounds::current_dir::check_current_dir;
+use super::workarounds::layout::tree_bytes;
+use super::workarounds::merge_watch::MergeWatch;
+use super::workarounds::rotation::{self, MemtableSizes};
+use super::workarounds::shared_workers::{Member, SharedWorkers, with_workers};
+use super::workarounds::trees::Trees;
+use super::workarounds::{journal, version_files};
+use super::{engine_error, name};
 use crate::data::{Durability, Keyspace, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
-/// Memtable size limit given to fjall, so large that fjall never rotates on its own.
-const NEVER_ROTATE_BYTES: u64 = 1 << 50;
 /// Journal size above which fjall would ask its workers to rotate. This crate rotates long before that.
 const JOURNALS_BYTES: u64 = 8 << 30;
 /// Maximum number of open tables per database. A node has hundreds of databases.
@@ -27,23 +30,6 @@ const OPEN_FILES: usize = 128;
 pub(super) const SMALL_BYTES: u64 = 8 << 20;
 /// Journal overhead per row.
 const ROW_BYTES: u64 = 21;
-
-/// The block cache that the databases of a node share.
-pub(super) struct SharedCache(fjall::Config);
-
-impl fmt::Debug for SharedCache {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("SharedCache").field("capacity", &self.0.cache.capacity()).finish()
-    }
-}
-
-impl SharedCache {
-    pub(super) fn new(bytes: u64) -> Self {
-        // The cache type has no public name, so a configuration carries it. Nothing is opened here. The path
-        // is absolute because the current directory may no longer exist.
-        SharedCache(Fjall::builder("/").cache_size(bytes).into_config())
-    }
-}
 
 /// The purpose for which a database is opened.
 #[derive(Debug, Clone, Copy)]
@@ -77,25 +63,6 @@ impl fmt::Debug for Database {
     }
 }
 
-/// The memtable sizes of one keyspace.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct MemtableSizes {
-    pub(super) active: u64,
-    /// Total of the active and sealed memtables and of those that an open view still needs.
-    pub(super) all: u64,
-    pub(super) sealed: usize,
-}
-
-/// A tree pinned at one of its versions.
-pub(super) struct FrozenTree<V> {
-    pub(super) keyspace: Keyspace,
-    pub(super) version: u64,
-    /// Table ids, with the xxh3-128 of their files.
-    pub(super) tables: Vec<(u64, u128)>,
-    /// Prevents deletion of the files.
-    _held: V,
-}
-
 impl Database {
     /// Opens a database, creating it if absent. Its journals must have been inspected or newly created.
     pub(super) fn open(
@@ -106,21 +73,18 @@ impl Database {
     ) -> Result<Arc<Self>> {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
-        journal::check_versions(path)?;
+        version_files::check_versions(path)?;
         let workers = match purpose {
             Purpose::Serve(workers) => workers,
             Purpose::ServeSmall(..) | Purpose::Read => 0,
         };
         let merges: Arc<dyn Factory> = Arc::new(MergeWatch { room: room.clone(), path: path.to_owned() });
-        let mut config = Fjall::builder(path)
-            .worker_threads_unchecked(workers)
+        let builder = with_workers(Fjall::builder(path), workers)
             .journal_compression(CompressionType::Lz4)
             .max_journaling_size(JOURNALS_BYTES)
             .max_cached_files(Some(OPEN_FILES))
-            .with_compaction_filter_factories(Arc::new(move |_| Some(merges.clone())))
-            .into_config();
-        config.cache = cache.0.cache.clone();
-        let db = Fjall::open(config).map_err(fail)?;
+            .with_compaction_filter_factories(Arc::new(move |_| Some(merges.clone())));
+        let db = cache.open(builder).map_err(fail)?;
         let [data, index, history, meta] =
             Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), keyspace_options));
         let keyspaces =
@@ -154,6 +118,10 @@ impl Database {
 
     pub(super) fn path(&self) -> &Path {
         &self.trees.path
+    }
+
+    pub(super) fn trees(&self) -> &Trees {
+        &self.trees
     }
 
     pub(super) fn keyspace(&self, keyspace: Keyspace) -> &fjall::Keyspace {
@@ -214,7 +182,7 @@ impl Database {
 
     /// Returns whether there are enough inodes for a checkpoint.
     pub(super) fn has_inodes_for_checkpoint(&self) -> bool {
-        self.room.fits_checkpoint(self.path(), self.tables())
+        self.room.fits_checkpoint(self.path(), self.trees.tables())
     }
 
     /// Returns the size of the tables or of the journals, whichever is larger, since they mostly hold the
@@ -228,13 +196,7 @@ impl Database {
     }
 
     pub(super) fn memtable_sizes(&self, keyspace: Keyspace) -> MemtableSizes {
-        let tree = &self.keyspace(keyspace).tree;
-        let active = tree.active_memtable().size();
-        MemtableSizes {
-            active,
-            all: tree.version_memtable_size_sum().max(active),
-            sealed: tree.sealed_memtable_count(),
-        }
+        rotation::memtable_sizes(self.keyspace(keyspace))
     }
 
     /// Hands the active memtable to a worker, which syncs the journal and writes a table.
@@ -242,13 +204,12 @@ impl Database {
         if let Some(small) = &self.small {
             small.workers.check()?;
             let _writing = small.bytes.lock().unpoisoned();
-            if self.keyspace(keyspace).tree.rotate_memtable().is_some() {
+            if rotation::seal(self.keyspace(keyspace)) {
                 small.workers.wake();
             }
             return Ok(());
         }
-        let rotated = self.keyspace(keyspace).rotate_memtable();
-        rotated.map(drop).map_err(|error| engine_error("rotate", self.path(), error))
+        rotation::rotate(self.keyspace(keyspace), self.path())
     }
 
     /// Flushes all memtables on this thread, without waiting for a worker that is compacting. The flush is
@@ -277,48 +238,9 @@ impl Database {
         Ok(())
     }
 
-    /// Rewrites all tables of all keyspaces.
-    pub(super) fn compact(&self) -> Result<()> {
-        let compacted = self.trees.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
-        compacted.map_err(|error| engine_error("compact", self.path(), error))
-    }
-
-    /// Returns the sequence number of the next write.
-    pub(super) fn sequence(&self) -> u64 {
-        self.trees.db.supervisor.seqno.get()
-    }
-
     /// Returns the row counts, including versions and tombstones that are not yet compacted.
     pub(super) fn approximate_rows(&self) -> [u64; 4] {
         Keyspace::ALL.map(|keyspace| self.keyspace(keyspace).approximate_len() as u64)
-    }
-
-    pub(super) fn tables(&self) -> u64 {
-        self.trees.keyspaces.iter().map(|keyspace| keyspace.table_count() as u64).sum()
-    }
-
-    /// Returns the directory of a keyspace's tree, relative to the database.
-    pub(super) fn tree_dir(&self, keyspace: Keyspace) -> String {
-        format!("keyspaces/{}", self.keyspace(keyspace).id())
-    }
-
-    /// Pins the current version of a tree. Its tables stay on disk until the result is dropped.
-    pub(super) fn frozen_tree(&self, keyspace: Keyspace) -> FrozenTree<impl Sized + use<>> {
-        let version = self.keyspace(keyspace).tree.current_version();
-        let tables = version.iter_tables().map(|table| (table.id(), table.checksum().into_u128())).collect();
-        FrozenTree { keyspace, version: version.id(), tables, _held: version }
-    }
-
-    /// Publishes an unused sequence number, so that older versions can be released. The caller must exclude
-    /// writes; otherwise a partially applied batch with a lower number would become visible.
-    pub(super) fn advance(&self) {
-        let supervisor = &self.trees.db.supervisor;
-        supervisor.snapshot_tracker.publish(supervisor.seqno.next());
-    }
-
-    /// See [`Trees::forget_versions`].
-    pub(super) fn forget_versions(&self) {
-        self.trees.forget_versions();
     }
 }
 
@@ -327,8 +249,7 @@ fn keyspace_options() -> KeyspaceCreateOptions {
     // The filter and index of a full table take megabytes. Unpartitioned, they would be read entirely on
     // every cache miss. Partition on all levels, since tables move down unchanged.
     let in_blocks = || PartitioningPolicy::all(true);
-    KeyspaceCreateOptions::default()
-        .max_memtable_size(NEVER_ROTATE_BYTES)
+    rotation::keyspace_options()
         .filter_block_partitioning_policy(in_blocks())
         .index_block_partitioning_policy(in_blocks())
 }

@@ -1,7 +1,8 @@
-//! Operations on directories of the real file system, which fjall writes to directly.
+//! Operations on files and directories of the real file system, which fjall writes to directly.
 
 use std::fs::File;
-use std::path::Path;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
 use crate::{Error, Result};
 
@@ -13,7 +14,58 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<()> {
 /// Removes a directory recursively, if it exists.
 pub(super) fn remove_dir(path: &Path) -> Result<()> {
     match std::fs::remove_dir_all(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path, error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, error)),
         _ => Ok(()),
     }
+}
+
+/// Syncs `root` and all directories below it.
+pub(super) fn sync_dirs(root: &Path) -> Result<()> {
+    let mut dirs = vec![root.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for name in names(&dir)? {
+            let path = dir.join(name);
+            if path.is_dir() {
+                dirs.push(path);
+            }
+        }
+        sync_dir(&dir)?;
+    }
+    Ok(())
+}
+
+/// Links a file, or copies it if linking is not possible. Returns `false` if the source no longer exists.
+pub(super) fn link(from: &Path, to: &Path) -> Result<bool> {
+    match std::fs::hard_link(from, to) {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        Err(error) if has_no_links(error.kind()) => match copy(from, to) {
+            Err(Error::Io { source, .. }) if source.kind() == ErrorKind::NotFound => Ok(false),
+            other => other.map(|()| true),
+        },
+        Err(error) => Err(Error::io("link", to, error)),
+    }
+}
+
+fn has_no_links(kind: ErrorKind) -> bool {
+    use ErrorKind::{CrossesDevices, PermissionDenied, TooManyLinks, Unsupported};
+    matches!(kind, CrossesDevices | PermissionDenied | TooManyLinks | Unsupported)
+}
+
+/// Copies a file and syncs its contents, but not its directory entry.
+pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
+    let copied = std::fs::copy(from, to).and_then(|_| File::open(to)?.sync_all());
+    copied.map_err(|error| Error::io("copy", to, error))
+}
+
+pub(super) fn create_dir(path: &Path) -> Result<()> {
+    std::fs::create_dir_all(path).map_err(|error| Error::io("create", path, error))
+}
+
+pub(super) fn names(dir: &Path) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(dir).map_err(|error| Error::io("list", dir, error))?;
+    entries
+        .map(|entry| entry.map(|entry| PathBuf::from(entry.file_name())))
+        .collect::<std::io::Result<_>>()
+        .map_err(|error| Error::io("list", dir, error))
 }

@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 
-use super::database::{Database, Purpose, SMALL_BYTES, SharedCache};
-use super::empty::EmptyDatabase;
-use super::journal;
+use super::database::{Database, Purpose, SMALL_BYTES};
 use super::memtables::WriteBuffers;
-use super::shared_space::{SharedSpace, tree_bytes};
-use super::shared_workers::SharedWorkers;
+use super::shared_space::SharedSpace;
+use super::workarounds::cache::SharedCache;
+use super::workarounds::empty::EmptyDatabase;
+use super::workarounds::layout::tree_bytes;
+use super::workarounds::shared_workers::SharedWorkers;
+use super::workarounds::{journal, version_files};
 use crate::data::DataStoreOptions;
 use crate::disk::Space;
 use crate::unpoisoned::Unpoisoned;
@@ -130,13 +132,13 @@ impl FjallEngine {
         if bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1 {
             return self.large_database(path);
         }
-        journal::repair_pointers(path)?;
+        version_files::repair_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::ServeSmall(&self.shared_workers, bytes))
     }
 
     /// Opens a database with its own workers.
     pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
-        journal::repair_pointers(path)?;
+        version_files::repair_pointers(path)?;
         Database::open(path, &self.cache, &self.room, Purpose::Serve(self.workers))
     }
 

@@ -8,7 +8,8 @@ use super::database::Database;
 use super::engine::FjallEngine;
 use super::pointer::{self, generation_dir};
 use super::view::FjallView;
-use super::{checkpoint, journal, mirror, renew, store};
+use super::workarounds::{layout, mirror, version_files};
+use super::{checkpoint, renew, store};
 use crate::data::checkpoint::describe;
 use crate::data::{DataView, Direction, Keyspace};
 use crate::disk::RealDisk;
@@ -50,7 +51,7 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
     mirror::copy(&path, copy)?;
     found.spoiled = pointer::spoiled(dir);
     found.spoiled.extend(corrupt_pointers(&path)?);
-    journal::repair_pointers(copy)?;
+    version_files::repair_pointers(copy)?;
     if let Err(error) = read(engine, copy, &mut found) {
         found.damaged.push(error);
     }
@@ -62,7 +63,7 @@ pub(crate) fn examine(engine: &Arc<FjallEngine>, dir: &Path, copy: &Path) -> Res
 
 /// Returns an error for each pointer file of a database that has a single corrupt byte.
 pub(crate) fn corrupt_pointers(database: &Path) -> Result<Vec<Error>> {
-    let spoiled = journal::corrupt_pointers(database)?.into_iter();
+    let spoiled = version_files::corrupt_pointers(database)?.into_iter();
     let what = "byte in a fjall pointer";
     Ok(spoiled.map(|(path, _)| Error::Corrupt { path, offset: 0, what: what.to_owned() }).collect())
 }
@@ -120,10 +121,9 @@ fn read(engine: &Arc<FjallEngine>, copy: &Path, found: &mut Examined) -> Result<
 
 /// Verifies each table of a tree against the checksum that fjall recorded when writing it.
 fn compare_tables(database: &Database, keyspace: Keyspace, found: &mut Examined) -> Result<()> {
-    let tree = database.frozen_tree(keyspace);
-    for &(table, xxh3) in &tree.tables {
-        let path = format!("{}/tables/{table}", database.tree_dir(keyspace));
-        if describe(&RealDisk, database.path(), &path)?.xxh3 != xxh3 {
+    let tree = layout::frozen_tree(database.keyspace(keyspace));
+    for (path, xxh3) in &tree.tables {
+        if describe(&RealDisk, database.path(), path)?.xxh3 != *xxh3 {
             let (path, what) = (database.path().join(path), "table: checksum mismatch".to_owned());
             found.damaged.push(Error::Corrupt { path, offset: 0, what });
         }

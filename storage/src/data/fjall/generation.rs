@@ -1,17 +1,14 @@
 //! One generation of a store: a database that is active until an import replaces it. Its directory is removed
 //! once it has been replaced and its last view is dropped.
-//!
-//! Views are clones of a snapshot that the writer takes after each complete batch. A snapshot taken at any
-//! other time may see a partial batch, because a flush or compaction that finishes while a batch is being
-//! applied advances fjall's visible sequence number past that batch.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use fjall::Snapshot;
 
 use super::database::Database;
 use super::inbox::Inbox;
+use super::workarounds::batches::PublishedSnapshot;
 use crate::Result;
 use crate::data::{Durability, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
@@ -28,7 +25,7 @@ pub(super) fn close_gate(gate: &Gate) -> MutexGuard<'_, ()> {
 pub(super) struct Generation {
     pub(super) number: u64,
     /// `None` only during drop, like `db`.
-    published: RwLock<Option<Snapshot>>,
+    published: Option<PublishedSnapshot>,
     db: Option<Arc<Database>>,
     gate: Arc<Gate>,
     retired: AtomicBool,
@@ -47,7 +44,7 @@ impl std::fmt::Debug for Generation {
 
 impl Generation {
     pub(super) fn new(number: u64, db: Arc<Database>, inbox: Arc<Inbox>, gate: Arc<Gate>) -> Arc<Self> {
-        let published = RwLock::new(Some(db.snapshot()));
+        let published = Some(PublishedSnapshot::new(db.snapshot()));
         Arc::new(Generation { number, published, db: Some(db), gate, retired: AtomicBool::new(false), inbox })
     }
 
@@ -57,8 +54,11 @@ impl Generation {
 
     /// Returns the state after the last complete batch.
     pub(super) fn snapshot(&self) -> Snapshot {
-        let published = self.published.read().unpoisoned();
-        published.clone().expect("only drop takes the snapshot")
+        self.published().get()
+    }
+
+    fn published(&self) -> &PublishedSnapshot {
+        self.published.as_ref().expect("only drop takes the snapshot")
     }
 
     /// Writes a batch without duplicate keys. The caller must hold the gate.
@@ -69,9 +69,7 @@ impl Generation {
     }
 
     fn publish(&self) {
-        let next = self.db().snapshot();
-        let old = self.published.write().unpoisoned().replace(next);
-        drop(old);
+        self.published().publish(self.db().snapshot());
     }
 
     /// Frees flushed memtables and merged tables that no view needs. Returns `false` without doing so if a
@@ -84,15 +82,15 @@ impl Generation {
     /// Rewrites all tables, dropping data that no view needs, and removes the old tables.
     pub(super) fn compact(&self) -> Result<()> {
         self.forget_versions(&close_gate(&self.gate));
-        self.db().compact()?;
+        self.db().trees().compact()?;
         self.forget_versions(&close_gate(&self.gate));
         Ok(())
     }
 
     fn forget_versions(&self, _gate: &MutexGuard<'_, ()>) {
-        self.db().advance();
+        self.db().trees().advance();
         self.publish();
-        self.db().forget_versions();
+        self.db().trees().forget_versions();
     }
 
     /// Schedules the directory for removal when the last reference is dropped.
@@ -105,7 +103,7 @@ impl Drop for Generation {
     fn drop(&mut self) {
         let Some(db) = self.db.take() else { return };
         let path = db.path().to_owned();
-        self.published.get_mut().unpoisoned().take();
+        self.published = None;
         drop(db);
         if self.retired.load(Ordering::Acquire) {
             self.inbox.remove(path);

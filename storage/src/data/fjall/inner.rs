@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::engine::FjallEngine;
 use super::generation::{Gate, Generation, close_gate};
-use super::{journal, pointer};
+use super::pointer;
+use super::workarounds::batches::last_of_each_key;
+use super::workarounds::journal;
 use crate::data::statistics::Operations;
 use crate::data::{Durability, Keyspace, WriteBatch, Writer, WriterLock};
 use crate::unpoisoned::Unpoisoned;
@@ -141,13 +143,4 @@ impl Drop for Inner {
             tracing::warn!(%error, "failed to sync a store on close");
         }
     }
-}
-
-/// Keeps the last operation on each key, because all operations of a fjall batch have the same sequence
-/// number. Also sorts the keys, because a memtable inserts adjacent keys faster.
-fn last_of_each_key(mut batch: WriteBatch) -> WriteBatch {
-    batch.operations.reverse();
-    batch.operations.sort_by(|a, b| (a.0.slot(), &a.1).cmp(&(b.0.slot(), &b.1)));
-    batch.operations.dedup_by(|a, b| (a.0, &a.1) == (b.0, &b.1));
-    batch
 }

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::database::MemtableSizes;
+use super::workarounds::rotation::MemtableSizes;
 use crate::data::Keyspace;
 
 /// Interval between attempts to release flushed memtables while a view holds them.

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-use super::database::MemtableSizes;
 use super::dirs::remove_dir;
 use super::generation::Generation;
 use super::inbox::{Calls, Inbox};
 use super::memtable_tracker::{MemtableTracker, TrackedMemtable};
 use super::shared_space::SharedSpace;
+use super::workarounds::rotation::{MemtableSizes, SEALED_LIMIT};
 use crate::data::Keyspace;
 use crate::unpoisoned::Unpoisoned;
 
@@ -31,9 +31,6 @@ const MANY_JOURNALS: usize = 3;
 /// Below this size, a shard's flushed memtables stay in memory until its next rotation, unless there are many
 /// shards.
 const KEPT_BYTES: u64 = 1 << 20;
-/// Maximum number of sealed memtables per keyspace waiting to be flushed. Fjall puts writers to sleep at
-/// four.
-const SEALED_LIMIT: usize = 2;
 /// Bytes written after which the thread measures again.
 const STEP_BYTES: u64 = 1 << 20;
 /// Maximum time for which one write is stalled.

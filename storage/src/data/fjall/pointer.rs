@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use super::dirs::sync_dir;
-use super::journal::JournalEnd;
+use super::workarounds::journal::JournalEnd;
 use crate::mend::one_byte;
 use crate::{Error, Result};
 

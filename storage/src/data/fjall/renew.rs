@@ -11,7 +11,8 @@ use super::dirs::remove_dir;
 use super::engine::FjallEngine;
 use super::generation::{Gate, close_gate};
 use super::inner::Inner;
-use super::{journal, restore};
+use super::restore;
+use super::workarounds::journal;
 use crate::Result;
 use crate::data::{CheckpointRequest, Writer};
 

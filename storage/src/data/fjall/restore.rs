@@ -3,14 +3,15 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::checkpoint::{ENGINE, copy, create_dir, link, sync_dirs};
+use super::checkpoint::ENGINE;
 use super::database::Database;
-use super::dirs::{remove_dir, sync_dir};
+use super::dirs::{copy, create_dir, link, remove_dir, sync_dir, sync_dirs};
 use super::engine::FjallEngine;
 use super::generation::Generation;
 use super::inner::Inner;
 use super::pointer;
 use super::pointer::generation_dir;
+use super::workarounds::layout::is_immutable;
 use crate::data::checkpoint::CheckpointManifest;
 use crate::disk::RealDisk;
 use crate::{Error, Result};
@@ -57,11 +58,4 @@ pub(super) fn open(
     sync_dir(&store.dir)?;
     let database = open_database(&store.engine, &path)?;
     Ok(Generation::new(number, database, store.engine.buffers.inbox().clone(), store.gate.clone()))
-}
-
-/// Returns whether a file is a table or a tree version, which are immutable. Fjall opens all other files for
-/// writing.
-fn is_immutable(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path);
-    path.starts_with("keyspaces/") && name != "current"
 }

@@ -8,13 +8,10 @@
 //! Nothing waits until [`SharedSpace::hold_back`] is called: a standalone store returns the disk's error
 //! instead.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
-
-use ::fjall::LsmError;
-use ::fjall::compaction::filter::{CompactionFilter, CompactionFilterResult, Context, Factory, ItemAccessor};
 
 use crate::disk::{Disk, Margin, RealDisk, Space};
 use crate::unpoisoned::Unpoisoned;
@@ -22,8 +19,6 @@ use crate::{Error, Result};
 
 /// What the flush of one memtable creates: a table, a version of its tree, and a temporary file.
 const FLUSH_INODES: u64 = 3;
-/// Bytes that a merge writes between two checks of the free space.
-const MERGE_STEP: u64 = 1 << 20;
 /// Size of the largest merge: fjall merges a level with the overlapping part of the next, in tables of 64
 /// MiB.
 const LARGEST_MERGE: u64 = 1 << 30;
@@ -140,7 +135,7 @@ impl SharedSpace {
     }
 
     /// Waits for free space. Returns `false` if the node stops first.
-    fn wait_for_space(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
+    pub(super) fn wait_for_space(&self, path: &Path, bytes: u64, margin: Margin) -> bool {
         let needed = margin.space().plus(Space::bytes(bytes));
         if self.fits(path, needed) {
             return true;
@@ -160,7 +155,7 @@ impl SharedSpace {
 
     /// Waits until a merge of `bytes` bytes fits in addition to those in progress. Never waits if no other
     /// merge is running.
-    fn begin_merge(&self, path: &Path, bytes: u64) {
+    pub(super) fn begin_merge(&self, path: &Path, bytes: u64) {
         let mut merges = self.merges();
         let needed = Margin::Merge.space().plus(Space::bytes(bytes));
         while merges.count > 0 && !merges.stopped && !self.fits(path, needed.plus(Space::bytes(merges.bytes)))
@@ -171,7 +166,7 @@ impl SharedSpace {
         merges.bytes += bytes;
     }
 
-    fn end_merge(&self, bytes: u64) {
+    pub(super) fn end_merge(&self, bytes: u64) {
         let mut merges = self.merges();
         merges.count -= 1;
         merges.bytes -= bytes;
@@ -185,76 +180,10 @@ pub(super) fn merge_bytes(tables: u64) -> u64 {
     tables.min(LARGEST_MERGE)
 }
 
-/// Throttles the merges of one keyspace. Fjall calls a filter for each row that it writes, without holding a
-/// lock, so this is the only place where a merge can be paused.
-#[derive(Debug)]
-pub(super) struct MergeWatch {
-    pub(super) room: Arc<SharedSpace>,
-    /// Path of the database.
-    pub(super) path: PathBuf,
-}
-
-impl Factory for MergeWatch {
-    fn name(&self) -> &str {
-        "room"
-    }
-
-    fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Merge { room: self.room.clone(), path: self.path.clone(), begun: None, unseen: MERGE_STEP })
-    }
-}
-
-/// A merge in progress, as a filter that keeps every row.
-struct Merge {
-    room: Arc<SharedSpace>,
-    path: PathBuf,
-    /// The size with which the merge was registered.
-    begun: Option<u64>,
-    /// Bytes since the last check of the free space. The first row also triggers a check, because many small
-    /// merges can fill a disk too.
-    unseen: u64,
-}
-
-impl CompactionFilter for Merge {
-    fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
-        if self.begun.is_none() {
-            let bytes = merge_bytes(tree_bytes(&self.path).max().unwrap_or(0));
-            self.room.begin_merge(&self.path, bytes);
-            self.begun = Some(bytes);
-        }
-        self.unseen += (item.key().len() + item.value()?.len()) as u64;
-        if self.unseen >= MERGE_STEP {
-            if !self.room.wait_for_space(&self.path, self.unseen, Margin::Merge) {
-                return Err(LsmError::Io(std::io::ErrorKind::StorageFull.into()));
-            }
-            self.unseen = 0;
-        }
-        Ok(Default::default())
-    }
-}
-
-impl Drop for Merge {
-    fn drop(&mut self) {
-        if let Some(bytes) = self.begun {
-            self.room.end_merge(bytes);
-        }
-    }
-}
-
-/// Returns the total table size of each tree of a database. Files removed concurrently count as zero.
-pub(super) fn tree_bytes(database: &Path) -> impl Iterator<Item = u64> {
-    let entries = |dir: &Path| std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let tree = move |tree: std::fs::DirEntry| -> u64 {
-        entries(&tree.path().join("tables"))
-            .filter_map(|table| table.metadata().ok())
-            .map(|file| file.len())
-            .sum()
-    };
-    entries(&database.join("keyspaces")).map(tree)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]

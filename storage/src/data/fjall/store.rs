@@ -11,7 +11,8 @@ use super::import::FjallImport;
 use super::inner::Inner;
 use super::pointer;
 use super::view::FjallView;
-use super::{checkpoint, journal, pointer::generation_dir, renew, restore};
+use super::workarounds::journal;
+use super::{checkpoint, pointer::generation_dir, renew, restore};
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,
@@ -208,7 +209,7 @@ impl ApplicationDataStorage for FjallData {
             rows: db.approximate_rows(),
             bytes: db.size_bytes(),
             unflushed_bytes: unflushed,
-            tables: db.tables(),
+            tables: db.trees().tables(),
             operations,
         }
     }

@@ -1,26 +1,20 @@
-//! The Fjall database underlying the log. All calls that rely on undocumented Fjall behavior are in this
-//! module.
+//! The Fjall database underlying the log.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use fjall::{
-    AbstractTree, CompressionType, Database as Fjall, Guard, Keyspace, KeyspaceCreateOptions, PersistMode,
-    Readable,
-};
+use fjall::{CompressionType, Database as Fjall, Guard, Keyspace, PersistMode, Readable};
 
 use super::rows::{VERSION, entry_key};
-use crate::data::fjall::{check_current_dir, engine_error};
+use crate::data::fjall::engine_error;
+use crate::data::fjall::workarounds::current_dir::check_current_dir;
+use crate::data::fjall::workarounds::rotation::{self, SEALED_LIMIT};
 use crate::log::GroupId;
 use crate::{Error, Result};
 
-/// Memtable size limit, set so high that Fjall's own rotation never starts.
-const NEVER_ROTATE_BYTES: u64 = 1 << 50;
 /// Journal size above which Fjall would have its workers rotate; the committer rotates long before that.
 const JOURNALS_BYTES: u64 = 64 << 30;
-/// Maximum number of sealed memtables awaiting flush. At four, Fjall makes writers sleep for 100 ms.
-const SEALED_LIMIT: usize = 2;
 /// Time after which a flush is considered stuck.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(60);
 const FORMAT: &[u8] = b"format";
@@ -51,13 +45,13 @@ impl Database {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
         let db = Fjall::builder(path)
-            .worker_threads_unchecked(2)
+            .worker_threads(2)
             .journal_compression(CompressionType::Lz4)
             .max_journaling_size(JOURNALS_BYTES)
             .open()
             .map_err(fail)?;
-        let options = || KeyspaceCreateOptions::default().max_memtable_size(NEVER_ROTATE_BYTES);
-        let [entries, groups, meta] = ["entries", "groups", "meta"].map(|name| db.keyspace(name, options));
+        let [entries, groups, meta] =
+            ["entries", "groups", "meta"].map(|name| db.keyspace(name, rotation::keyspace_options));
         let database = Database {
             path: path.to_owned(),
             entries: entries.map_err(fail)?,
@@ -157,22 +151,18 @@ impl Database {
     #[allow(clippy::disallowed_methods, reason = "fjall has no signal for the end of a flush")]
     pub(super) fn rotate_at(&self, bytes: u64) -> Result<()> {
         let all = [&self.entries, &self.groups, &self.meta];
-        let held: u64 = all.iter().map(|keyspace| keyspace.tree.active_memtable().size()).sum();
+        let held: u64 = all.into_iter().map(rotation::active_bytes).sum();
         if held < bytes {
             return Ok(());
         }
         let deadline = Instant::now() + FLUSH_DEADLINE;
-        while all.iter().any(|keyspace| keyspace.sealed_memtable_count() >= SEALED_LIMIT) {
+        while all.iter().any(|keyspace| rotation::sealed_count(keyspace) >= SEALED_LIMIT) {
             if Instant::now() > deadline {
                 return Err(Error::Engine(format!("flush of {} timed out", self.path.display())));
             }
             std::thread::sleep(Duration::from_micros(200));
         }
-        for keyspace in all {
-            let rotated = keyspace.rotate_memtable();
-            rotated.map_err(|error| engine_error("rotate", &self.path, error))?;
-        }
-        Ok(())
+        all.into_iter().try_for_each(|keyspace| rotation::rotate(keyspace, &self.path))
     }
 }
 

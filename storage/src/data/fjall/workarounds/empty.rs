@@ -1,16 +1,21 @@
-//! An in-memory template of an empty database. Fjall syncs about ninety times to create a database, and a
-//! node has hundreds, so all but the first are written as copies of its few small files.
+//! An in-memory template of an empty database. A node has hundreds of databases, so all but the first are
+//! written as copies of its few small files.
+//!
+//! Cause: fjall syncs about ninety times to create a database with four keyspaces, because each version of
+//! each tree is synced separately (lsm-tree, `version/persist.rs`). Copying works because the files contain
+//! neither their path nor an identity.
 
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use super::{journal, sync_dir};
+use super::journal;
+use crate::data::fjall::sync_dir;
 use crate::{Error, Result};
 
 /// The files of a closed database that was never written to.
 #[derive(Debug, Default)]
-pub(super) struct EmptyDatabase {
+pub(crate) struct EmptyDatabase {
     /// Directories, parents first.
     dirs: Vec<PathBuf>,
     files: Vec<(PathBuf, Content)>,
@@ -24,7 +29,7 @@ struct Content {
 }
 
 impl EmptyDatabase {
-    pub(super) fn read(dir: &Path) -> Result<Self> {
+    pub(crate) fn read(dir: &Path) -> Result<Self> {
         let mut empty = EmptyDatabase { dirs: vec![PathBuf::new()], files: Vec::new() };
         let mut next = 0;
         while let Some(below) = empty.dirs.get(next).cloned() {
@@ -49,7 +54,7 @@ impl EmptyDatabase {
 
     /// Creates an empty database in `dir`, which must not exist. Everything but the entry of `dir` in its
     /// parent is durable on return.
-    pub(super) fn write(&self, dir: &Path) -> Result<()> {
+    pub(crate) fn write(&self, dir: &Path) -> Result<()> {
         for below in &self.dirs {
             let path = dir.join(below);
             fs::create_dir(&path).map_err(|error| Error::io("create", &path, error))?;
@@ -70,5 +75,26 @@ impl EmptyDatabase {
             file.sync_all().map_err(|error| Error::io("fsync", &path, error))?;
         }
         self.dirs.iter().rev().try_for_each(|below| sync_dir(&dir.join(below)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn copies_of_an_empty_database_are_independent_databases() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, one, other] = ["first", "one", "other"].map(|name| dir.path().join(name));
+        drop(fixture::open(&first));
+        let template = EmptyDatabase::read(&first).unwrap();
+        fs::remove_dir_all(&first).unwrap();
+        template.write(&one).unwrap();
+        template.write(&other).unwrap();
+        assert_eq!(fixture::builder(&one).open().unwrap().keyspace_count(), 4);
+        fixture::put(&fixture::open(&one), "key");
+        assert!(fixture::has(&fixture::open(&one), "key"));
+        assert!(!fixture::has(&fixture::open(&other), "key"));
     }
 }

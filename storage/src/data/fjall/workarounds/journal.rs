@@ -1,12 +1,12 @@
-//! Checks a database's files, before fjall opens it, for corruption that fjall does not report.
+//! Checks a database's journals, before fjall opens it, for corruption that fjall does not report.
 //!
-//! Fjall stops replaying a journal at the first unknown framing byte and truncates the rest, so one flipped
-//! bit silently discards every later batch. It also does not verify the checksum of a tree's version file.
-//! This module therefore enforces these rules:
+//! Cause: fjall stops replaying a journal at the first entry that it cannot decode and truncates the rest
+//! (fjall, `journal/reader.rs`), so one flipped bit silently discards every later batch. If there is no journal
+//! at all, it does not restore its sequence number (`recover` in `db.rs`). These rules are therefore enforced:
 //! - a journal in which a valid batch follows an invalid one is corrupt, unless the invalid one has zeroes up
 //!   to the end of a page, which is what a power failure leaves of pages that were never synced;
 //! - everything recorded at a clean close must still exist;
-//! - the version that a tree's `current` names must match the checksum recorded there.
+//! - a database must have a journal, even an empty one.
 //!
 //! Limitation: after an unclean shutdown, a corrupt last batch cannot be distinguished from a torn one.
 //!
@@ -15,14 +15,13 @@
 //! (4) key value, or `04` keyspace (8). All integers are little-endian (fjall 3.1, `journal/entry.rs`).
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+use xxhash_rust::xxh3::xxh3_64;
 
-use super::dirs::sync_dir;
 use crate::disk::{self, RealDisk};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
@@ -34,19 +33,15 @@ const CLEAR: u8 = 4;
 const START_BYTES: usize = 13;
 const TRAILER: &[u8] = b"FJL\x03";
 const PAGE_BYTES: usize = 4096;
-/// Contents of a database's `version` file.
-const FORMAT: &[u8] = b"FJL\x03";
 /// Minimum run of zeroes at the end of a page that counts as a hole.
 const HOLE_BYTES: usize = 16;
-/// Size of a tree's `current` file: version id, xxh3-128 of the version file, and checksum type.
-const CURRENT_BYTES: usize = 25;
 
 /// The end of a journal's last valid batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JournalEnd {
     /// The number in the journal's file name.
-    pub(super) number: u64,
-    pub(super) bytes: u64,
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
 }
 
 /// Held while a journal is in memory. A journal can exceed 64 MiB, and all shards of a node read theirs at
@@ -96,7 +91,7 @@ pub(crate) fn write_again(dir: &Path) -> Result<()> {
 }
 
 /// Returns the disk usage of a database's journals, in bytes.
-pub(super) fn stored_bytes(dir: &Path) -> Result<u64> {
+pub(crate) fn stored_bytes(dir: &Path) -> Result<u64> {
     use std::os::unix::fs::MetadataExt;
     let mut bytes = 0;
     for (_, path) in journals(dir)? {
@@ -111,7 +106,7 @@ pub(super) fn stored_bytes(dir: &Path) -> Result<u64> {
 }
 
 /// Returns the end of the newest journal, without checking the bytes after it.
-pub(super) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
+pub(crate) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
     let Some((number, path)) = journals(dir)?.pop() else { return Ok(None) };
     let _turn = one_in_memory();
     let bytes = valid_prefix(&read_data(&path)?) as u64;
@@ -123,7 +118,7 @@ pub(super) fn newest_end(dir: &Path) -> Result<Option<JournalEnd>> {
 ///
 /// # Errors
 /// [`Error::Corrupt`] if the journal is corrupt before its end.
-pub(super) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Vec<u8>) -> Result<()> {
+pub(crate) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Vec<u8>) -> Result<()> {
     let _turn = one_in_memory();
     let bytes = read_data(journal)?;
     let mut at = 0;
@@ -138,105 +133,8 @@ pub(super) fn copy_batches(journal: &Path, sequences: &Range<u64>, into: &mut Ve
     check_rest(&bytes, at).map_err(|what| Error::Corrupt { path, offset: at as u64, what })
 }
 
-/// Verifies the checksum of each tree's version file.
-pub(crate) fn check_versions(dir: &Path) -> Result<()> {
-    let trees = dir.join("keyspaces");
-    let entries = match std::fs::read_dir(&trees) {
-        Ok(entries) => entries,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(Error::io("list", trees, error)),
-    };
-    for entry in entries {
-        check_version(&entry.map_err(|error| Error::io("list", &trees, error))?.path())?;
-    }
-    Ok(())
-}
-
-/// Repairs corruption that would prevent fjall from opening an otherwise intact database: a single corrupt
-/// byte in a tree's pointer, which can be derived from the version file, or in fjall's format file.
-///
-/// # Errors
-/// Any disk error.
-pub(crate) fn repair_pointers(dir: &Path) -> Result<()> {
-    for (path, content) in corrupt_pointers(dir)? {
-        tracing::warn!(path = %path.display(), "repairing one corrupt byte");
-        let partial = path.with_extension("partial");
-        let written = File::create(&partial).and_then(|mut file| {
-            file.write_all(&content)?;
-            file.sync_all()
-        });
-        written
-            .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|error| Error::io("write", &path, error))?;
-        sync_dir(path.parent().unwrap_or(dir))?;
-    }
-    Ok(())
-}
-
-/// Returns the files that [`repair_pointers`] rewrites, with their correct contents.
-pub(crate) fn corrupt_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
-    let differ_in_one = |found: &[u8], wanted: &[u8]| {
-        found.len() == wanted.len() && found.iter().zip(wanted).filter(|(a, b)| a != b).count() == 1
-    };
-    let read = |path: &Path| std::fs::read(path).unwrap_or_default();
-    let mut spoiled = Vec::new();
-    let format = dir.join("version");
-    if differ_in_one(&read(&format), FORMAT) {
-        spoiled.push((format, FORMAT.to_vec()));
-    }
-    let trees = match std::fs::read_dir(dir.join("keyspaces")) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(spoiled),
-        trees => trees.map_err(|error| Error::io("list", dir, error))?,
-    };
-    for tree in trees {
-        let tree = tree.map_err(|error| Error::io("list", dir, error))?.path();
-        if !matches!(check_version(&tree), Err(Error::Corrupt { .. })) {
-            continue;
-        }
-        let found = read(&tree.join("current"));
-        let versions = std::fs::read_dir(&tree).map_err(|error| Error::io("list", &tree, error))?;
-        for version in versions.flatten() {
-            let name = version.file_name();
-            let Some(id) = name.to_str().and_then(|name| name.strip_prefix('v')?.parse::<u64>().ok()) else {
-                continue;
-            };
-            let sum = xxh3_128(&read(&version.path()));
-            let wanted = [&id.to_le_bytes()[..], &sum.to_le_bytes(), &[0]].concat();
-            if differ_in_one(&found, &wanted) {
-                spoiled.push((tree.join("current"), wanted));
-            }
-        }
-    }
-    Ok(spoiled)
-}
-
-fn check_version(tree: &Path) -> Result<()> {
-    let path = tree.join("current");
-    let corrupt =
-        |path: &Path, what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
-    let current = match std::fs::read(&path) {
-        Ok(current) => current,
-        // The tree was still being created.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(Error::io("read", path, error)),
-    };
-    let parts = (current.first_chunk::<8>(), current.get(8..24).and_then(|sum| sum.try_into().ok()));
-    let ((Some(id), Some(sum)), CURRENT_BYTES, Some(0)) = (parts, current.len(), current.last()) else {
-        return Err(corrupt(&path, "tree version pointer"));
-    };
-    let version = tree.join(format!("v{}", u64::from_le_bytes(*id)));
-    match std::fs::read(&version) {
-        Ok(bytes) if xxh3_128(&bytes) == u128::from_le_bytes(sum) => Ok(()),
-        Ok(_) => Err(corrupt(&version, "tree version, or the checksum in its pointer")),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Err(corrupt(&path, "tree version pointer: there is no such version"))
-        }
-        Err(error) => Err(Error::io("read", version, error)),
-    }
-}
-
 /// Returns the journals of a database, sorted by number.
-pub(super) fn journals(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
+pub(crate) fn journals(dir: &Path) -> Result<Vec<(u64, PathBuf)>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -340,4 +238,47 @@ fn batch_end(bytes: &[u8], start: usize) -> Option<usize> {
 
 fn array<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn fjall_silently_drops_the_batches_after_a_corrupt_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        let ends = ["a", "b", "c"].map(|key| {
+            fixture::put(&trees, key);
+            inspect(dir.path()).unwrap()[0].bytes as usize
+        });
+        drop(trees);
+        let path = dir.path().join("0.jnl");
+        let mut bytes = read_data(&path).unwrap();
+        assert!(0 < ends[0] && ends[0] < ends[1] && ends[1] < ends[2], "{ends:?}");
+        assert!(bytes[ends[2]..].iter().all(|byte| *byte == 0), "every batch is parsed");
+        bytes[ends[0]] ^= 0x80;
+        std::fs::write(&path, bytes).unwrap();
+        assert!(
+            matches!(inspect(dir.path()), Err(Error::Corrupt { offset, .. }) if offset == ends[0] as u64)
+        );
+        let trees = fixture::open(dir.path());
+        assert_eq!(["a", "b", "c"].map(|key| fixture::has(&trees, key)), [true, false, false]);
+    }
+
+    #[test]
+    fn fjall_restores_its_sequence_number_only_if_there_is_a_journal() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        fixture::put(&trees, "a");
+        let last = trees.sequence();
+        fixture::put_table(&trees, "b");
+        drop(trees);
+        let path = dir.path().join("0.jnl");
+        std::fs::write(&path, b"").unwrap();
+        assert!(fixture::open(dir.path()).sequence() > last);
+        std::fs::remove_file(&path).unwrap();
+        assert!(fixture::open(dir.path()).sequence() <= last);
+    }
 }

@@ -1,4 +1,7 @@
 //! Writable copies of engine directories that share the original's tables.
+//!
+//! Cause: fjall cannot open a database read-only. Recovery truncates journals (fjall, `journal/reader.rs`) and
+//! deletes orphaned tables (lsm-tree, `recover_levels` in `tree/mod.rs`), so an inspection opens a copy.
 
 use std::path::Path;
 
@@ -56,5 +59,27 @@ pub(crate) fn remove(scratch: &Path) -> Result<()> {
             Err(Error::io("remove", scratch, error))
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn opening_a_database_changes_it_and_opening_its_mirror_does_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let (original, mirror) = (dir.path().join("original"), dir.path().join("mirror"));
+        fixture::put_table(&fixture::open(&original), "key");
+        let path = original.join("0.jnl");
+        let mut torn = journal::read_data(&path).unwrap();
+        torn.push(0xff);
+        std::fs::write(&path, &torn).unwrap();
+        copy(&original, &mirror).unwrap();
+        assert!(fixture::has(&fixture::open(&mirror), "key"));
+        assert_eq!(std::fs::read(&path).unwrap(), torn);
+        assert!(fixture::has(&fixture::open(&original), "key"));
+        assert_ne!(std::fs::read(&path).unwrap(), torn);
     }
 }

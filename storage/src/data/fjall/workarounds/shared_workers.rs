@@ -1,12 +1,14 @@
-//! The workers shared by the small databases of a node. Fjall gives each database its own threads, but a node
-//! may have thousands of databases that are rarely written to.
+//! The workers shared by the small databases of a node, which may have thousands that are rarely written to.
 //!
-//! These workers flush and merge. Only a fjall worker can start a new journal, so a database that has grown
-//! is reopened with fjall workers (`renew`).
+//! Cause: each database starts its own threads, and only a hidden call accepts zero (fjall, `builder.rs`).
+//! These workers flush and merge instead. Only a fjall worker can start a new journal (`worker_tick` in
+//! `worker_pool.rs`), so a database that has grown is reopened with fjall workers (`renew`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, OnceLock};
+
+use fjall::{Database as Fjall, DatabaseBuilder};
 
 use super::trees::Trees;
 use crate::unpoisoned::Unpoisoned;
@@ -14,18 +16,23 @@ use crate::{Error, Result};
 
 /// More than the cores of a small machine, because flushing a small memtable mostly waits for syncs.
 const THREADS: usize = 4;
-/// Number of new tables at which fjall's strategy merges them.
+/// Number of new tables at which fjall's strategy merges them (lsm-tree, `compaction/leveled/mod.rs`).
 const MERGE_TABLES: usize = 4;
+
+/// Sets the number of a database's own workers, which may be zero.
+pub(crate) fn with_workers(builder: DatabaseBuilder<Fjall>, workers: usize) -> DatabaseBuilder<Fjall> {
+    builder.worker_threads_unchecked(workers)
+}
 
 /// The worker threads. They exit when this and all [`Member`]s are dropped.
 #[derive(Debug)]
-pub(super) struct SharedWorkers {
+pub(crate) struct SharedWorkers {
     /// Holds each database at most once.
     queue: Sender<Arc<Job>>,
 }
 
 /// A database served by the shared workers. Dropping it waits for any work in progress on it.
-pub(super) struct Member {
+pub(crate) struct Member {
     queue: Sender<Arc<Job>>,
     job: Arc<Job>,
 }
@@ -38,7 +45,7 @@ struct Job {
 }
 
 impl SharedWorkers {
-    pub(super) fn start() -> Result<Self> {
+    pub(crate) fn start() -> Result<Self> {
         let (queue, jobs) = mpsc::channel();
         let jobs = Arc::new(Mutex::new(jobs));
         for _ in 0..THREADS {
@@ -50,7 +57,7 @@ impl SharedWorkers {
         Ok(SharedWorkers { queue })
     }
 
-    pub(super) fn add(&self, trees: Trees) -> Member {
+    pub(crate) fn add(&self, trees: Trees) -> Member {
         // The previous process may have exited before a merge.
         let is_behind = trees.keyspaces.iter().any(|keyspace| keyspace.l0_table_count() >= MERGE_TABLES);
         let job =
@@ -65,7 +72,7 @@ impl SharedWorkers {
 
 impl Member {
     /// Schedules a flush of the sealed memtables and a merge of the tables.
-    pub(super) fn wake(&self) {
+    pub(crate) fn wake(&self) {
         if !self.job.queued.swap(true, Ordering::SeqCst) && self.queue.send(self.job.clone()).is_err() {
             let _ = self.job.failure.set(Error::Engine("the shared workers have exited".to_owned()));
         }
@@ -73,7 +80,7 @@ impl Member {
 
     /// Fails once a flush or merge has failed. The database then rejects writes, as it would with fjall's own
     /// workers.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(crate) fn check(&self) -> Result<()> {
         self.job.failure.get().map_or(Ok(()), |error| Err(Error::Poisoned { cause: error.to_string() }))
     }
 }
@@ -101,4 +108,26 @@ fn flush_and_merge(trees: &Trees) -> Result<()> {
     trees.forget_versions();
     trees.keyspaces.iter().try_for_each(|keyspace| trees.flush_sealed(keyspace))?;
     trees.keyspaces.iter().try_for_each(|keyspace| trees.merge(keyspace))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn fjall_merges_overlapping_tables_at_the_expected_count() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        let add_table = || {
+            fixture::put_table(&trees, "key");
+            flush_and_merge(&trees).unwrap();
+            trees.keyspaces[0].l0_table_count()
+        };
+        assert_eq!(add_table(), 0, "the first table moves to the last level");
+        for count in 1..MERGE_TABLES {
+            assert_eq!(add_table(), count);
+        }
+        assert_eq!(add_table(), 0);
+    }
 }

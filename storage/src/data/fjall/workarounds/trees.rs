@@ -1,23 +1,25 @@
-//! The trees of a database, and the maintenance that fjall's own workers do not perform for them: flushes,
-//! merges and the release of old versions.
+//! The trees of a database: flushes and merges on the calling thread.
+//!
+//! Cause: fjall flushes and merges only on the workers of a database (fjall, `worker_pool.rs`). These functions
+//! repeat the steps of `flush/worker.rs` and `compaction/worker.rs` on the hidden tree of a keyspace.
 
 use std::path::PathBuf;
 
 use fjall::{AbstractTree, Database as Fjall, PersistMode};
 
-use super::engine_error;
 use crate::Result;
+use crate::data::fjall::engine_error;
 
 /// Handles of an open database. It stays locked until all clones are dropped.
 #[derive(Clone)]
-pub(super) struct Trees {
-    pub(super) path: PathBuf,
-    pub(super) keyspaces: [fjall::Keyspace; 4],
-    pub(super) db: Fjall,
+pub(crate) struct Trees {
+    pub(crate) path: PathBuf,
+    pub(crate) keyspaces: [fjall::Keyspace; 4],
+    pub(crate) db: Fjall,
 }
 
 impl Trees {
-    pub(super) fn sync(&self) -> Result<()> {
+    pub(crate) fn sync(&self) -> Result<()> {
         self.db.persist(PersistMode::SyncAll).map_err(|error| engine_error("fsync", &self.path, error))
     }
 
@@ -25,7 +27,7 @@ impl Trees {
     ///
     /// Like fjall's workers, syncs the journal after the memtables were sealed. Otherwise a power failure
     /// could leave one keyspace's part of a batch in a table and lose the other parts with the journal.
-    pub(super) fn flush_sealed(&self, keyspace: &fjall::Keyspace) -> Result<()> {
+    pub(crate) fn flush_sealed(&self, keyspace: &fjall::Keyspace) -> Result<()> {
         let tree = &keyspace.tree;
         let flushing = tree.get_flush_lock();
         let mut synced = 0;
@@ -41,7 +43,7 @@ impl Trees {
     }
 
     /// Merges tables of a keyspace until its strategy finds nothing to do.
-    pub(super) fn merge(&self, keyspace: &fjall::Keyspace) -> Result<()> {
+    pub(crate) fn merge(&self, keyspace: &fjall::Keyspace) -> Result<()> {
         loop {
             let before = keyspace.tree.current_version().id();
             let merged = keyspace.tree.compact(keyspace.config.compaction_strategy.clone(), self.watermark());
@@ -52,24 +54,43 @@ impl Trees {
         }
     }
 
-    /// Drops the memtables and tables of old versions that no snapshot needs. Fjall does this only at its
-    /// next rotation, which never happens in an idle database. It recounts its snapshots on every 10,000th
-    /// close.
-    pub(super) fn forget_versions(&self) {
-        for _ in 0..10_000 {
-            drop(self.db.snapshot());
-        }
-        for keyspace in &self.keyspaces {
-            let forgotten =
-                keyspace.tree.get_version_history_lock().maintenance(keyspace.path(), self.watermark());
-            if let Err(error) = forgotten {
-                tracing::warn!(?error, path = %self.path.display(), "failed to remove old versions");
-            }
-        }
+    /// Rewrites all tables of all keyspaces.
+    pub(crate) fn compact(&self) -> Result<()> {
+        let compacted = self.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
+        compacted.map_err(|error| engine_error("compact", &self.path, error))
+    }
+
+    pub(crate) fn tables(&self) -> u64 {
+        self.keyspaces.iter().map(|keyspace| keyspace.table_count() as u64).sum()
+    }
+
+    /// Returns the sequence number of the next write.
+    pub(crate) fn sequence(&self) -> u64 {
+        self.db.supervisor.seqno.get()
     }
 
     /// Returns the sequence number below which no snapshot can see overwritten data.
-    fn watermark(&self) -> u64 {
+    pub(super) fn watermark(&self) -> u64 {
         self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn tables_written_without_workers_are_recovered_by_fjall() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        fixture::put_table(&trees, "a");
+        fixture::put_table(&trees, "b");
+        assert_eq!(trees.tables(), 2);
+        trees.compact().unwrap();
+        drop(trees);
+        let trees = fixture::open(dir.path());
+        assert_eq!((trees.tables(), trees.keyspaces[0].tree.active_memtable().size()), (1, 0));
+        assert!(fixture::has(&trees, "a") && fixture::has(&trees, "b"));
     }
 }

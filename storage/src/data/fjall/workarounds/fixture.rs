@@ -1,0 +1,49 @@
+//! Databases without workers for the tests of the workarounds, so that nothing happens in the background.
+
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
+
+use fjall::{Database as Fjall, DatabaseBuilder, Readable};
+
+use super::rotation;
+use super::trees::Trees;
+
+pub(super) fn builder(path: &Path) -> DatabaseBuilder<Fjall> {
+    Fjall::builder(path).worker_threads_unchecked(0)
+}
+
+pub(super) fn open(path: &Path) -> Trees {
+    trees(path, builder(path).open().unwrap())
+}
+
+pub(super) fn trees(path: &Path, db: Fjall) -> Trees {
+    let keyspaces = ["a", "b", "c", "d"].map(|name| db.keyspace(name, rotation::keyspace_options).unwrap());
+    Trees { path: path.to_owned(), keyspaces, db }
+}
+
+/// Writes a key to the first keyspace.
+pub(super) fn put(trees: &Trees, key: &str) {
+    trees.keyspaces[0].insert(key, "value").unwrap();
+}
+
+/// Writes a key, and flushes it to a new table.
+pub(super) fn put_table(trees: &Trees, key: &str) {
+    put(trees, key);
+    assert!(rotation::seal(&trees.keyspaces[0]));
+    trees.flush_sealed(&trees.keyspaces[0]).unwrap();
+}
+
+pub(super) fn has(trees: &Trees, key: &str) -> bool {
+    trees.db.snapshot().contains_key(&trees.keyspaces[0], key).unwrap()
+}
+
+/// Runs a test that would block forever if fjall changed, and fails instead.
+pub(super) fn without_blocking(test: impl FnOnce() + Send + 'static) {
+    let (done, finished) = mpsc::channel();
+    std::thread::spawn(move || {
+        test();
+        done.send(()).unwrap();
+    });
+    finished.recv_timeout(Duration::from_secs(120)).expect("the test neither blocks nor panics");
+}

@@ -1,0 +1,138 @@
+//! Verifies and repairs the files that name the format of a database and the current version of each tree.
+//!
+//! Cause: a tree's `current` file records the checksum of its version file (lsm-tree, `version/persist.rs`),
+//! but recovery does not verify it (`recover` in `version/recovery.rs`).
+
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::data::fjall::sync_dir;
+use crate::{Error, Result};
+
+/// Contents of a database's `version` file.
+const FORMAT: &[u8] = b"FJL\x03";
+/// Size of a tree's `current` file: version id, xxh3-128 of the version file, and checksum type.
+const CURRENT_BYTES: usize = 25;
+
+/// Verifies the checksum of each tree's version file.
+pub(crate) fn check_versions(dir: &Path) -> Result<()> {
+    let trees = dir.join("keyspaces");
+    let entries = match std::fs::read_dir(&trees) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(Error::io("list", trees, error)),
+    };
+    for entry in entries {
+        check_version(&entry.map_err(|error| Error::io("list", &trees, error))?.path())?;
+    }
+    Ok(())
+}
+
+/// Repairs corruption that would prevent fjall from opening an otherwise intact database: a single corrupt
+/// byte in a tree's pointer, which can be derived from the version file, or in fjall's format file.
+///
+/// # Errors
+/// Any disk error.
+pub(crate) fn repair_pointers(dir: &Path) -> Result<()> {
+    for (path, content) in corrupt_pointers(dir)? {
+        tracing::warn!(path = %path.display(), "repairing one corrupt byte");
+        let partial = path.with_extension("partial");
+        let written = File::create(&partial).and_then(|mut file| {
+            file.write_all(&content)?;
+            file.sync_all()
+        });
+        written
+            .and_then(|()| std::fs::rename(&partial, &path))
+            .map_err(|error| Error::io("write", &path, error))?;
+        sync_dir(path.parent().unwrap_or(dir))?;
+    }
+    Ok(())
+}
+
+/// Returns the files that [`repair_pointers`] rewrites, with their correct contents.
+pub(crate) fn corrupt_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+    let differ_in_one = |found: &[u8], wanted: &[u8]| {
+        found.len() == wanted.len() && found.iter().zip(wanted).filter(|(a, b)| a != b).count() == 1
+    };
+    let read = |path: &Path| std::fs::read(path).unwrap_or_default();
+    let mut spoiled = Vec::new();
+    let format = dir.join("version");
+    if differ_in_one(&read(&format), FORMAT) {
+        spoiled.push((format, FORMAT.to_vec()));
+    }
+    let trees = match std::fs::read_dir(dir.join("keyspaces")) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(spoiled),
+        trees => trees.map_err(|error| Error::io("list", dir, error))?,
+    };
+    for tree in trees {
+        let tree = tree.map_err(|error| Error::io("list", dir, error))?.path();
+        if !matches!(check_version(&tree), Err(Error::Corrupt { .. })) {
+            continue;
+        }
+        let found = read(&tree.join("current"));
+        let versions = std::fs::read_dir(&tree).map_err(|error| Error::io("list", &tree, error))?;
+        for version in versions.flatten() {
+            let name = version.file_name();
+            let Some(id) = name.to_str().and_then(|name| name.strip_prefix('v')?.parse::<u64>().ok()) else {
+                continue;
+            };
+            let sum = xxh3_128(&read(&version.path()));
+            let wanted = [&id.to_le_bytes()[..], &sum.to_le_bytes(), &[0]].concat();
+            if differ_in_one(&found, &wanted) {
+                spoiled.push((tree.join("current"), wanted));
+            }
+        }
+    }
+    Ok(spoiled)
+}
+
+fn check_version(tree: &Path) -> Result<()> {
+    let path = tree.join("current");
+    let corrupt =
+        |path: &Path, what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
+    let current = match std::fs::read(&path) {
+        Ok(current) => current,
+        // The tree was still being created.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        Err(error) => return Err(Error::io("read", path, error)),
+    };
+    let parts = (current.first_chunk::<8>(), current.get(8..24).and_then(|sum| sum.try_into().ok()));
+    let ((Some(id), Some(sum)), CURRENT_BYTES, Some(0)) = (parts, current.len(), current.last()) else {
+        return Err(corrupt(&path, "tree version pointer"));
+    };
+    let version = tree.join(format!("v{}", u64::from_le_bytes(*id)));
+    match std::fs::read(&version) {
+        Ok(bytes) if xxh3_128(&bytes) == u128::from_le_bytes(sum) => Ok(()),
+        Ok(_) => Err(corrupt(&version, "tree version, or the checksum in its pointer")),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Err(corrupt(&path, "tree version pointer: there is no such version"))
+        }
+        Err(error) => Err(Error::io("read", version, error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture;
+    use super::*;
+
+    #[test]
+    fn fjall_does_not_verify_the_checksum_of_a_version() {
+        let dir = tempfile::tempdir().unwrap();
+        fixture::put_table(&fixture::open(dir.path()), "key");
+        assert_eq!(std::fs::read(dir.path().join("version")).unwrap(), FORMAT);
+        check_versions(dir.path()).unwrap();
+        let path = dir.path().join("keyspaces/1/current");
+        let intact = std::fs::read(&path).unwrap();
+        let mut corrupt = intact.clone();
+        corrupt[8] ^= 1;
+        std::fs::write(&path, corrupt).unwrap();
+        assert!(fixture::has(&fixture::open(dir.path()), "key"));
+        assert!(matches!(check_versions(dir.path()), Err(Error::Corrupt { .. })));
+        repair_pointers(dir.path()).unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), intact);
+    }
+}
