@@ -16,7 +16,7 @@ pub(super) struct EarliestDeadline(Mutex<Deadlines>);
 struct Deadlines {
     /// The earliest deadline that the upkeep has not taken yet.
     noted: u64,
-    /// The earliest deadline that the upkeep has taken but not finished processing.
+    /// The earliest deadline that the upkeep has found in the state, or has taken and is still processing.
     taken: u64,
 }
 
@@ -48,23 +48,21 @@ impl EarliestDeadline {
         Some(deadlines.noted.min(deadlines.taken)).filter(|earliest| *earliest < u64::MAX)
     }
 
-    /// Takes the earliest recorded deadline if it is due. The caller then reads which keys expire. Deadlines
-    /// recorded after this call are tracked separately.
+    /// If a key may be due, takes the earliest deadline recorded since the last take (`u64::MAX` if there is
+    /// none). The caller then reads which keys expire. Deadlines recorded after this call are tracked
+    /// separately.
     pub(super) fn take_due(&self, now_unix_ms: u64) -> Option<u64> {
-        let is_due = self.lock().noted <= now_unix_ms;
-        is_due.then(|| self.take())
-    }
-
-    /// Like [`EarliestDeadline::take_due`], but also if the deadline is not yet due.
-    pub(super) fn take(&self) -> u64 {
         let mut deadlines = self.lock();
-        deadlines.taken = deadlines.taken.min(deadlines.noted);
-        std::mem::replace(&mut deadlines.noted, u64::MAX)
+        let earliest = deadlines.noted.min(deadlines.taken);
+        (earliest <= now_unix_ms).then(|| {
+            deadlines.taken = earliest;
+            std::mem::replace(&mut deadlines.noted, u64::MAX)
+        })
     }
 
-    /// Records that the keys of the taken deadlines are deleted and the next deadline has been noted.
-    pub(super) fn finish(&self) {
-        self.lock().taken = u64::MAX;
+    /// Records the earliest deadline that remains in the state after the due keys were deleted.
+    pub(super) fn finish(&self, next_unix_ms: u64) {
+        self.lock().taken = next_unix_ms;
     }
 
     fn lock(&self) -> MutexGuard<'_, Deadlines> {

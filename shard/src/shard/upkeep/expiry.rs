@@ -1,4 +1,7 @@
 //! Expiry: the serving replica proposes deleting the keys whose deadline has passed in log time.
+//!
+//! Each step of log time adds a clock, and a key expires by the clock under which it was written
+//! ([`LogTime::clocks`]). A sweep visits the clocks from oldest to newest. Without steps there is one clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,9 +22,10 @@ pub(super) struct Expiry {
     replica: Replica,
     encoder: Arc<ReplyEncoder>,
     earliest: Arc<EarliestDeadline>,
-    /// All deadlines before this time were handled, except those recorded in [`EarliestDeadline`] since.
+    /// No key has an earlier deadline, except those recorded in [`EarliestDeadline`] since the last sweep.
     swept_unix_ms: u64,
-    /// The same bound for each clock created by a step of log time, keyed by the log time after the step.
+    /// The same bound for the keys of each clock created by a step, keyed by the log time after the step. It
+    /// keeps a sweep from rereading the keys that wait for an earlier clock.
     swept_by_clock: BTreeMap<u64, u64>,
 }
 
@@ -44,72 +48,44 @@ impl Expiry {
 
     /// Deletes the keys whose deadline has passed.
     pub(super) async fn run<R: Runtime>(&mut self) -> Result<()> {
-        let time = self.replica.log_time();
-        self.encoder.set_ahead(time.ahead_ms);
-        if !time.steps.is_empty() {
-            return self.expire_by_clock::<R>(time).await;
-        }
-        while let Some(earliest) = self.earliest.take_due(self.replica.log_time().unix_ms) {
-            // A merged key may already have been expired on arrival.
-            let (now, from) = (self.replica.log_time().unix_ms, self.swept_unix_ms.min(earliest));
-            let bounds = self.expire_between::<R>(from, now).await?;
-            let next = self.replica.read::<R, _>(move |view| view.due(from, u64::MAX, 1)).await?.pop();
-            if let Some((_, last)) = &bounds {
-                let left = next.as_ref().map_or(u64::MAX, |next| next.expires_unix_ms);
-                self.swept_unix_ms = last.expires_unix_ms.min(left);
-            }
-            if let Some(next) = &next {
-                self.earliest.expect(next.expires_unix_ms);
-            }
-            // Log time may lag where the command is applied. The key is then deleted later.
-            if next.is_some() && next == bounds.map(|(first, _)| first) {
-                break;
+        loop {
+            let time = self.replica.log_time();
+            self.encoder.set_ahead(time.ahead_ms);
+            let now = time.unix_ms;
+            let Some(noted) = self.earliest.take_due(now) else { return Ok(()) };
+            let next = self.sweep::<R>(Arc::new(time), noted).await?;
+            self.swept_unix_ms = next.min(now);
+            self.earliest.finish(next);
+            // The key waits for an earlier clock, or log time lagged where the command was applied.
+            if next <= now {
+                return Ok(());
             }
         }
-        self.earliest.finish();
-        Ok(())
     }
 
-    /// Deletes the keys with a deadline within the bounds, and returns the first and the last. Each page
+    /// Deletes the keys that are due on each clock, and returns the earliest remaining deadline (`u64::MAX`
+    /// if there is none). `noted` is the earliest deadline set since the last sweep; it may be in the past,
+    /// because a merged key may already have expired on arrival.
+    async fn sweep<R: Runtime>(&mut self, time: Arc<LogTime>, noted: u64) -> Result<u64> {
+        let mut handled = self.swept_unix_ms;
+        for (clock, now) in time.clocks().into_iter().enumerate() {
+            let step = clock.checked_sub(1).map(|step| time.steps[step].to);
+            let swept = step.and_then(|step| self.swept_by_clock.insert(step, now)).unwrap_or(0);
+            let from = handled.max(swept).min(noted);
+            if from <= now {
+                self.expire::<R>(&time, clock, from, now).await?;
+            }
+            handled = handled.max(now);
+        }
+        let from = self.swept_unix_ms.min(noted);
+        let next = self.replica.read::<R, _>(move |view| view.due(from, u64::MAX, 1)).await?.pop();
+        Ok(next.map_or(u64::MAX, |next| next.expires_unix_ms))
+    }
+
+    /// Deletes the keys with a deadline within the bounds, except those governed by an earlier clock. Each page
     /// continues after the previous one, because a scan from the deadline would pass over all deleted rows
     /// again.
-    async fn expire_between<R: Runtime>(&self, from: u64, now: u64) -> Result<Option<(Due, Due)>> {
-        let mut due = self.replica.read::<R, _>(move |view| view.due(from, now, EXPIRE_KEYS)).await?;
-        let (first, mut last) = (due.first().cloned(), None);
-        while let Some(after) = due.last().cloned() {
-            let is_full = due.len() == EXPIRE_KEYS;
-            self.replica.propose::<R>(Upkeep::Expire(std::mem::take(&mut due))).await?;
-            last = Some(after.clone());
-            if is_full {
-                due = self.replica.read::<R, _>(move |view| view.due_after(&after, now, EXPIRE_KEYS)).await?;
-            }
-        }
-        Ok(first.zip(last))
-    }
-
-    /// Deletes expired keys after log time has stepped. Each clock continues from the time of the previous
-    /// clock.
-    async fn expire_by_clock<R: Runtime>(&mut self, time: LogTime) -> Result<()> {
-        let time = Arc::new(time);
-        let (noted, mut behind) = (self.earliest.take(), 0);
-        for (clock, now) in time.clocks().into_iter().enumerate() {
-            let since = clock.checked_sub(1).map_or(0, |step| time.steps[step].to);
-            let swept = self.swept_by_clock.entry(since).or_default();
-            let from = behind.max(std::mem::replace(swept, now));
-            self.expire_of_clock::<R>(&time, clock, from.min(noted), now).await?;
-            behind = now;
-        }
-        Ok(())
-    }
-
-    /// Deletes the keys with a deadline within the bounds, except those governed by an earlier clock.
-    async fn expire_of_clock<R: Runtime>(
-        &self,
-        time: &Arc<LogTime>,
-        clock: usize,
-        from: u64,
-        now: u64,
-    ) -> Result<()> {
+    async fn expire<R: Runtime>(&self, time: &Arc<LogTime>, clock: usize, from: u64, now: u64) -> Result<()> {
         let mut after: Option<Due> = None;
         loop {
             let time = time.clone();
