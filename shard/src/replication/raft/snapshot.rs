@@ -7,59 +7,31 @@
 //! not been read for a minute, and as long as the [`RetainPolicy`] requires; on a nearly full disk it is kept
 //! only while it is being read. All calls may block on disk I/O, so they must run off the runtime's threads.
 
-use std::fmt;
-use std::fs::Metadata;
+mod data;
+mod freeze;
+mod handle;
+
 use std::io::Read;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_storage::data::{ApplicationDataStorage, DataImport, DataView, SnapshotCapableStorage};
+use odgm_storage::data::{ApplicationDataStorage, DataView};
 use odgm_storage::log::LogPosition;
 use odgm_storage::snapshot::{RaftSnapshotStorage, RetainPolicy, SnapshotInfo, SnapshotMeta, checkpoints};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_storage::{Error, Result};
 use uuid::Uuid;
 
-use crate::state::ObjectTable;
+pub use data::{ReplicaData, describe};
+pub(crate) use freeze::Frozen;
+pub(crate) use handle::SnapshotHandle;
 
 /// Time without reads after which a superseded snapshot is removed.
 const LINGER: Duration = Duration::from_secs(60);
 /// The same timeout for its checkpoint, and for its file when the disk is nearly full.
 const SHORT_LINGER: Duration = Duration::from_secs(5);
-
-/// The data layer of a replica, and how a snapshot of it is taken.
-#[derive(Debug, Clone)]
-pub enum ReplicaData {
-    /// Takes an on-disk checkpoint without copying. The portable file is written from it when a follower
-    /// needs it.
-    Checkpointed(Arc<dyn SnapshotCapableStorage>),
-    /// Exports a view to the snapshot store immediately. Used for in-memory data.
-    Exported(Arc<dyn ApplicationDataStorage>),
-}
-
-impl ReplicaData {
-    /// Returns the data layer, regardless of its kind.
-    pub fn storage(&self) -> Arc<dyn ApplicationDataStorage> {
-        match self {
-            ReplicaData::Checkpointed(data) => data.clone(),
-            ReplicaData::Exported(data) => data.clone(),
-        }
-    }
-}
-
-/// Returns the snapshot metadata for `data`, for tools that open it while no replica is running. Returns
-/// `None` if no log was ever applied to it.
-///
-/// # Errors
-/// Same as [`ObjectTable::open`].
-pub fn describe(data: Arc<dyn ApplicationDataStorage>, id: Uuid) -> crate::Result<Option<SnapshotMeta>> {
-    let table = ObjectTable::open(data)?;
-    // Every log starts with a membership entry, and a membership can only come from a log.
-    Ok(table.membership().map(|membership| SnapshotMeta { id, position: table.applied(), membership }))
-}
 
 /// The last position that a restart can restore without the log. The log is never purged past it.
 #[derive(Debug, Clone, Default)]
@@ -72,53 +44,6 @@ impl DurablePosition {
 
     pub(crate) fn set(&self, position: Option<LogPosition>) {
         *self.0.lock().unpoisoned() = position;
-    }
-}
-
-/// The snapshot handle that openraft passes around.
-#[derive(Clone)]
-pub(crate) struct SnapshotHandle {
-    pub(crate) set: Arc<SnapshotSet>,
-    pub(crate) meta: SnapshotMeta,
-    staged: Arc<Mutex<Option<Box<dyn DataImport>>>>,
-}
-
-impl SnapshotHandle {
-    pub(crate) fn new(set: Arc<SnapshotSet>, meta: SnapshotMeta) -> Self {
-        SnapshotHandle { set, meta, staged: Arc::default() }
-    }
-
-    /// Reads a received snapshot into an import, so that installing it only has to switch over. If the disk
-    /// runs out of space, the snapshot is removed to leave space for a smaller one.
-    pub(crate) fn stage(&self) -> Result<()> {
-        let import = self.read_into(&self.set.data.storage());
-        if matches!(import, Err(Error::Full { .. })) && self.set.held(self.meta.id).is_none() {
-            self.set.store.delete(self.meta.id)?;
-        }
-        *self.staged.lock().unpoisoned() = Some(import?);
-        Ok(())
-    }
-
-    /// Replaces all of `data` with this snapshot.
-    pub(crate) fn install(&self, data: &Arc<dyn ApplicationDataStorage>) -> Result<()> {
-        let staged = self.staged.lock().unpoisoned().take();
-        let import = match staged {
-            Some(import) => import,
-            None => self.read_into(data)?,
-        };
-        import.finish()
-    }
-
-    fn read_into(&self, data: &Arc<dyn ApplicationDataStorage>) -> Result<Box<dyn DataImport>> {
-        let mut import = data.import()?;
-        import.read(&mut *self.set.content(self.meta.id)?)?;
-        Ok(import)
-    }
-}
-
-impl fmt::Debug for SnapshotHandle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("SnapshotHandle").field(&self.meta.id).finish()
     }
 }
 
@@ -221,49 +146,6 @@ impl SnapshotSet {
         self.state.lock().unpoisoned().current.as_ref().map(|held| held.meta.clone())
     }
 
-    /// Returns whether a new checkpoint would use less space than the current snapshot. It would if the
-    /// snapshot has a portable file, or retains files that the data no longer uses, such as after a table
-    /// merge.
-    pub(crate) fn takes_room(&self) -> Result<bool> {
-        let (ReplicaData::Checkpointed(data), Some(current)) = (&self.data, self.current()) else {
-            return Ok(false);
-        };
-        let bytes = data.size_bytes();
-        let has_file = self.store.list()?.iter().any(|info| info.meta.id == current.id);
-        // Merging tables that have no obsolete rows replaces their files without changing the size of the
-        // data.
-        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
-        let state = self.state.lock().unpoisoned();
-        Ok(has_file || state.checkpoint_bytes != Some(bytes) || unshared > state.unshared_bytes)
-    }
-
-    /// Returns the total file size of the current checkpoint.
-    pub(crate) fn checkpoint_bytes(&self) -> u64 {
-        let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
-        path.map_or(0, |path| directory_bytes(&path, |_| true))
-    }
-
-    /// Freezes the current data. There must be no concurrent writes. For in-memory data this only takes a
-    /// view, and [`Frozen::finish`] does the work.
-    pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
-        match &self.data {
-            ReplicaData::Checkpointed(data) => {
-                let target = checkpoints::path(&self.dir, meta.id);
-                let before = data.size_bytes();
-                data.checkpoint(&target)?;
-                let unshared = directory_bytes(&target, is_unshared);
-                let mut state = self.state.lock().unpoisoned();
-                (state.checkpoint_bytes, state.unshared_bytes) = (Some(before), unshared);
-                drop(state);
-                checkpoints::write_note(&self.dir, &meta)?;
-                Ok(Frozen { set: self.clone(), meta, data: FrozenData::Checkpoint(target) })
-            }
-            ReplicaData::Exported(data) => {
-                Ok(Frozen { set: self.clone(), meta, data: FrozenData::View(data.view()) })
-            }
-        }
-    }
-
     /// Returns the portable form of a snapshot, writing it from the checkpoint if it does not exist yet.
     pub(crate) fn portable(&self, id: Uuid, created_unix_ms: u64) -> Result<SnapshotInfo> {
         let _one = self.writing.lock().unpoisoned();
@@ -292,22 +174,6 @@ impl SnapshotSet {
     pub(crate) fn content(&self, id: Uuid) -> Result<Box<dyn Read + Send>> {
         self.portable(id, 0)?;
         self.store.read(id)
-    }
-
-    /// Makes an installed snapshot the current one. Copies it into this replica's store if it came from
-    /// another store.
-    pub(crate) fn adopt(&self, handle: &SnapshotHandle, now: Duration) -> Result<()> {
-        let id = handle.meta.id;
-        if self.held(id).is_none_or(|held| held.checkpoint.is_none())
-            && !self.store.list()?.iter().any(|info| info.meta.id == id)
-        {
-            let mut writer = self.store.create(handle.meta.clone(), 0)?;
-            std::io::copy(&mut *handle.set.content(id)?, &mut writer)
-                .map_err(|error| Error::io("copy", self.dir.clone(), error))?;
-            writer.finish()?;
-        }
-        self.supersede(HeldSnapshot { meta: handle.meta.clone(), checkpoint: None }, now);
-        Ok(())
     }
 
     /// Removes superseded snapshots that are no longer being read: their checkpoints, and the files that the
@@ -385,48 +251,6 @@ impl SnapshotSet {
         if let Some(old) = state.current.replace(by) {
             state.superseded.push((old, now));
         }
-    }
-}
-
-/// Returns whether a file has no other hard link.
-fn is_unshared(file: &Metadata) -> bool {
-    file.nlink() == 1
-}
-
-/// Returns the total size of the files under `dir` that match `counts`. Files removed concurrently count as
-/// zero.
-fn directory_bytes(dir: &Path, counts: fn(&Metadata) -> bool) -> u64 {
-    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => directory_bytes(&entry.path(), counts),
-        found => found.ok().filter(counts).map_or(0, |file| file.len()),
-    };
-    std::fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
-}
-
-enum FrozenData {
-    Checkpoint(PathBuf),
-    View(Box<dyn DataView>),
-}
-
-/// A frozen state that becomes the current snapshot when finished.
-pub(crate) struct Frozen {
-    set: Arc<SnapshotSet>,
-    meta: SnapshotMeta,
-    data: FrozenData,
-}
-
-impl Frozen {
-    /// Completes the snapshot and makes it the current one.
-    pub(crate) fn finish(self, now: Duration, created_unix_ms: u64) -> Result<SnapshotHandle> {
-        let checkpoint = match self.data {
-            FrozenData::Checkpoint(path) => Some(path),
-            FrozenData::View(view) => {
-                self.set.write_portable(&*view, self.meta.clone(), created_unix_ms)?;
-                None
-            }
-        };
-        self.set.supersede(HeldSnapshot { meta: self.meta.clone(), checkpoint }, now);
-        Ok(SnapshotHandle::new(self.set, self.meta))
     }
 }
 

@@ -1,0 +1,101 @@
+//! Takes a snapshot of the current data, and measures the disk space that its checkpoint holds.
+
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_storage::Result;
+use odgm_storage::data::DataView;
+use odgm_storage::snapshot::{SnapshotMeta, checkpoints};
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use super::{HeldSnapshot, ReplicaData, SnapshotHandle, SnapshotSet};
+
+impl SnapshotSet {
+    /// Freezes the current data. There must be no concurrent writes. For in-memory data this only takes a
+    /// view, and [`Frozen::finish`] does the work.
+    pub(crate) fn freeze(self: &Arc<Self>, meta: SnapshotMeta) -> Result<Frozen> {
+        match &self.data {
+            ReplicaData::Checkpointed(data) => {
+                let target = checkpoints::path(&self.dir, meta.id);
+                let before = data.size_bytes();
+                data.checkpoint(&target)?;
+                let unshared = directory_bytes(&target, is_unshared);
+                let mut state = self.state.lock().unpoisoned();
+                (state.checkpoint_bytes, state.unshared_bytes) = (Some(before), unshared);
+                drop(state);
+                checkpoints::write_note(&self.dir, &meta)?;
+                Ok(Frozen { set: self.clone(), meta, data: FrozenData::Checkpoint(target) })
+            }
+            ReplicaData::Exported(data) => {
+                Ok(Frozen { set: self.clone(), meta, data: FrozenData::View(data.view()) })
+            }
+        }
+    }
+
+    /// Returns whether a new checkpoint would use less space than the current snapshot. It would if the
+    /// snapshot has a portable file, or retains files that the data no longer uses, such as after a table
+    /// merge.
+    pub(crate) fn takes_room(&self) -> Result<bool> {
+        let (ReplicaData::Checkpointed(data), Some(current)) = (&self.data, self.current()) else {
+            return Ok(false);
+        };
+        let bytes = data.size_bytes();
+        let has_file = self.store.list()?.iter().any(|info| info.meta.id == current.id);
+        // Merging tables that have no obsolete rows replaces their files without changing the size of the
+        // data.
+        let unshared = directory_bytes(&checkpoints::path(&self.dir, current.id), is_unshared);
+        let state = self.state.lock().unpoisoned();
+        Ok(has_file || state.checkpoint_bytes != Some(bytes) || unshared > state.unshared_bytes)
+    }
+
+    /// Returns the total file size of the current checkpoint.
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        let path = self.state.lock().unpoisoned().current.as_ref().and_then(|held| held.checkpoint.clone());
+        path.map_or(0, |path| directory_bytes(&path, |_| true))
+    }
+}
+
+enum FrozenData {
+    Checkpoint(PathBuf),
+    View(Box<dyn DataView>),
+}
+
+/// A frozen state that becomes the current snapshot when finished.
+pub(crate) struct Frozen {
+    set: Arc<SnapshotSet>,
+    meta: SnapshotMeta,
+    data: FrozenData,
+}
+
+impl Frozen {
+    /// Completes the snapshot and makes it the current one.
+    pub(crate) fn finish(self, now: Duration, created_unix_ms: u64) -> Result<SnapshotHandle> {
+        let checkpoint = match self.data {
+            FrozenData::Checkpoint(path) => Some(path),
+            FrozenData::View(view) => {
+                self.set.write_portable(&*view, self.meta.clone(), created_unix_ms)?;
+                None
+            }
+        };
+        self.set.supersede(HeldSnapshot { meta: self.meta.clone(), checkpoint }, now);
+        Ok(SnapshotHandle::new(self.set, self.meta))
+    }
+}
+
+/// Returns whether a file has no other hard link.
+fn is_unshared(file: &Metadata) -> bool {
+    file.nlink() == 1
+}
+
+/// Returns the total size of the files under `dir` that match `counts`. Files removed concurrently count as
+/// zero.
+fn directory_bytes(dir: &Path, counts: fn(&Metadata) -> bool) -> u64 {
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => directory_bytes(&entry.path(), counts),
+        found => found.ok().filter(counts).map_or(0, |file| file.len()),
+    };
+    std::fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
+}
