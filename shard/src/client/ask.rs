@@ -4,10 +4,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use odgm_transport::session::{Call, Sample};
-use serde::Deserialize;
 
 use super::permissions::Action;
-use super::{ClientError, CollectionMeta, GridClient, Result, wire};
+use super::{ClientError, GridClient, Result};
 use crate::object::CollectionName;
 use crate::protocol::reply::{Answer, decode};
 use crate::protocol::{Code, Effect, Refusal};
@@ -38,13 +37,6 @@ pub(super) struct Question {
     /// Whether the request may have changed something even if there is no reply.
     pub(super) changes: bool,
     pub(super) repeats: Repeats,
-}
-
-/// The fields of `@meta` that do not describe the collection.
-#[derive(Deserialize)]
-struct Remembers {
-    /// How long request ids are remembered. Nodes of the first version do not report it.
-    rid_window_ms: Option<u64>,
 }
 
 /// The outcome of one attempt.
@@ -173,21 +165,10 @@ impl GridClient {
         }
     }
 
-    fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {
+    pub(super) fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {
         let mut call = self.call(self.options.keys.meta(collection), &[]);
         call.timeout = timeout;
         call
-    }
-
-    pub(super) async fn ask_meta(&self, collection: &CollectionName) -> Result<CollectionMeta> {
-        let call = self.meta_call(collection, self.options.attempt);
-        let repeats = Repeats::Harmless;
-        let question = Question { call, collection: None, rid: None, changes: false, repeats };
-        let answer = self.ask(&question).await?;
-        if let Some(window) = wire::json::<Remembers>(&answer)?.rid_window_ms {
-            self.rid_window_ms.store(window, Ordering::Relaxed);
-        }
-        wire::json(&answer)
     }
 }
 

@@ -2,6 +2,9 @@
 
 use crate::protocol::{Code, Refusal};
 
+/// The result of a client call.
+pub type Result<T, E = ClientError> = std::result::Result<T, E>;
+
 /// An error from a client operation.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
@@ -42,6 +45,10 @@ impl ClientError {
             _ => None,
         }
     }
+}
+
+pub(super) fn invalid(refusal: Refusal) -> ClientError {
+    ClientError::Invalid(refusal.message)
 }
 
 fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&str>) -> String {

@@ -6,8 +6,9 @@ use std::time::Instant;
 
 use odgm_transport::session::Call;
 
+use super::error::invalid;
 use super::permissions::Action;
-use super::{ClientError, Consistency, Found, GridClient, Result, invalid, wire};
+use super::{ClientError, Consistency, Found, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::reply::{Answer, End, decode};
 use crate::protocol::{Effect, Plane, Refusal};

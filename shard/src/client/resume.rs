@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use odgm_transport::session::{Call, Replies};
 
+use super::error::invalid;
 use super::permissions::Action;
-use super::{
-    ClientError, Consistency, Event, Found, GridClient, Lister, Result, Selected, Watch, invalid, wire,
-};
+use super::watch::unpack;
+use super::{ClientError, Consistency, Event, Found, GridClient, Lister, Result, Selected, Watch};
 use crate::object::{CollectionName, Partition};
 use crate::protocol::reply::{Answer, End, decode};
 use crate::protocol::{Code, Plane, Refusal};
@@ -259,7 +259,7 @@ impl Resumed<'_> {
             while let Some(reply) = replies.next().await {
                 match decode(reply) {
                     Answer::Sample(sample) => {
-                        events.extend(wire::events(&self.client.options.keys, &sample)?);
+                        events.extend(unpack(&self.client.options.keys, &sample)?);
                     }
                     Answer::End(end) if end.count == events.len() as u64 => return Ok((events, end)),
                     Answer::Refused(refused) if !refused.code.retry() => {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use odgm_transport::KeyExpr;
-use odgm_transport::session::{Declaration, Sample};
+use odgm_transport::session::{Declaration, Sample, Timestamp};
 use tokio::sync::mpsc;
 
+use super::error::invalid;
 use super::permissions::{Action, Permissions};
-use super::{ClientError, Found, GridClient, Result, invalid, wire};
-use crate::object::{CollectionName, ObjectKey, Partition};
-use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal};
+use super::{ClientError, Found, GridClient, Result, wire};
+use crate::object::{CollectionName, ObjectKey, Partition, Value};
+use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, pack};
+use crate::state::{Change, ChangeKind};
 
 /// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
 const QUEUE: usize = 65_536;
@@ -131,4 +133,33 @@ impl Watch {
     pub(super) fn reset(&mut self, partition: Partition) {
         self.seen.retain(|(of, _), _| *of != partition);
     }
+}
+
+/// Decodes the events of a pack.
+pub(super) fn unpack(keys: &Keys, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
+    let (partition, _) = wire::key(keys, Plane::Event, sample)?;
+    let incarnation = wire::attachment(sample)?.incarnation;
+    let clock = sample.timestamp.map(|timestamp| timestamp.clock);
+    let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));
+    let changes = sample.payload.as_ref().and_then(pack::decode).ok_or_else(malformed)?;
+    Ok(changes.into_iter().map(move |change| {
+        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
+        let deleted = kind == ChangeKind::Delete;
+        let value = match kind {
+            ChangeKind::Put(value) => value,
+            ChangeKind::Delete => Value::default(),
+        };
+        let found = Found {
+            value: value.payload,
+            encoding: value.encoding,
+            attachment: value.attachment.unwrap_or_default(),
+            revision,
+            created_revision,
+            version,
+            expires_unix_ms,
+            incarnation,
+            timestamp: clock.map(|clock| Timestamp { time, clock }),
+        };
+        Event { partition, key, deleted, found }
+    }))
 }

@@ -1,12 +1,11 @@
 //! Decodes and validates replies.
 
-use odgm_transport::session::{Sample, Timestamp};
+use odgm_transport::session::Sample;
 use serde::de::DeserializeOwned;
 
-use super::{ClientError, Event, Found, Result};
-use crate::object::{ObjectKey, Partition, Value};
-use crate::protocol::{Attachment, Keys, Plane, pack};
-use crate::state::{Change, ChangeKind};
+use super::{ClientError, Result};
+use crate::object::{ObjectKey, Partition};
+use crate::protocol::{Attachment, Keys, Plane};
 
 /// Generates a unique request id.
 pub(crate) fn generated_rid() -> String {
@@ -30,33 +29,4 @@ pub(crate) fn key(keys: &Keys, plane: Plane, sample: &Sample) -> Result<(Partiti
         .parse(plane, sample.key.as_str())
         .ok_or_else(|| ClientError::Malformed(format!("invalid key {}", sample.key)))?;
     Ok((partition, key))
-}
-
-/// Decodes the events of a pack.
-pub(crate) fn events(keys: &Keys, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
-    let (partition, _) = key(keys, Plane::Event, sample)?;
-    let incarnation = attachment(sample)?.incarnation;
-    let clock = sample.timestamp.map(|timestamp| timestamp.clock);
-    let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));
-    let changes = sample.payload.as_ref().and_then(pack::decode).ok_or_else(malformed)?;
-    Ok(changes.into_iter().map(move |change| {
-        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
-        let deleted = kind == ChangeKind::Delete;
-        let value = match kind {
-            ChangeKind::Put(value) => value,
-            ChangeKind::Delete => Value::default(),
-        };
-        let found = Found {
-            value: value.payload,
-            encoding: value.encoding,
-            attachment: value.attachment.unwrap_or_default(),
-            revision,
-            created_revision,
-            version,
-            expires_unix_ms,
-            incarnation,
-            timestamp: clock.map(|clock| Timestamp { time, clock }),
-        };
-        Event { partition, key, deleted, found }
-    }))
 }

@@ -1,0 +1,42 @@
+//! Administrative requests.
+
+use std::time::Duration;
+
+use super::ask::{Question, Repeats};
+use super::error::invalid;
+use super::{GridClient, Result, wire};
+
+/// Timeout of one attempt of an administrative request. Some requests reply only after the nodes have applied
+/// the change, which takes seconds.
+const ADMIN_ATTEMPT: Duration = Duration::from_secs(10);
+
+impl GridClient {
+    /// Sends an administrative request to a `path` such as `nodes/a`, with `op`, further parameters and a
+    /// payload. If a change has no `rid` parameter, one is generated and used for all retries.
+    ///
+    /// # Errors
+    /// Fails if the grid refuses the request or does not reply before the deadline.
+    pub async fn admin(
+        &self,
+        path: &str,
+        op: Option<&str>,
+        parameters: &[(&str, &str)],
+        payload: Option<bytes::Bytes>,
+    ) -> Result<serde_json::Value> {
+        let given = parameters.iter().find(|(name, _)| *name == "rid").map(|(_, rid)| (*rid).to_owned());
+        let generated = || op.filter(|op| *op != "status").map(|_| wire::generated_rid());
+        let rid = given.or_else(generated);
+        let mut asked = Vec::new();
+        asked.extend(op.map(|op| ("op", op)));
+        asked.extend(parameters.iter().filter(|(name, _)| *name != "rid"));
+        asked.extend(rid.as_deref().map(|rid| ("rid", rid)));
+        let key = self.options.keys.admin(&path.split('/').collect::<Vec<_>>()).map_err(invalid)?;
+        let mut call = self.call(key, &asked);
+        call.payload = payload;
+        call.timeout = ADMIN_ATTEMPT.max(self.options.attempt);
+        // Shard requests are safe to repeat: they compact, take a snapshot, or transfer leadership.
+        let repeats = if path.starts_with("shards/") { Repeats::Harmless } else { Repeats::Once };
+        let question = Question { call, collection: None, rid, changes: op.is_some(), repeats };
+        wire::json(&self.ask(&question).await?)
+    }
+}

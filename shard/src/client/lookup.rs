@@ -1,0 +1,53 @@
+//! Fetches and caches the metadata of collections, to find the partition of an object.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde::Deserialize;
+
+use super::ask::{Question, Repeats};
+use super::{CollectionMeta, GridClient, Result, wire};
+use crate::object::{CollectionName, ObjectId, Partition, partition_of};
+
+/// The fields of `@meta` that do not describe the collection.
+#[derive(Deserialize)]
+struct Remembers {
+    /// How long request ids are remembered. Nodes of the first version do not report it.
+    rid_window_ms: Option<u64>,
+}
+
+impl GridClient {
+    /// Fetches the metadata of a collection from the nodes, bypassing the cache.
+    ///
+    /// # Errors
+    /// `NO_COLLECTION` if the collection does not exist.
+    pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
+        let meta = Arc::new(self.ask_meta(collection).await?);
+        self.lock().insert(collection.clone(), meta.clone());
+        Ok(meta)
+    }
+
+    /// Returns the partition of an object. Queries `@meta` once per collection.
+    ///
+    /// # Errors
+    /// As [`GridClient::meta`].
+    pub async fn partition(&self, collection: &CollectionName, object: &ObjectId) -> Result<Partition> {
+        let known = self.lock().get(collection).cloned();
+        let meta = match known {
+            Some(meta) => meta,
+            None => self.meta(collection).await?,
+        };
+        Ok(partition_of(object, meta.partitions))
+    }
+
+    async fn ask_meta(&self, collection: &CollectionName) -> Result<CollectionMeta> {
+        let call = self.meta_call(collection, self.options.attempt);
+        let repeats = Repeats::Harmless;
+        let question = Question { call, collection: None, rid: None, changes: false, repeats };
+        let answer = self.ask(&question).await?;
+        if let Some(window) = wire::json::<Remembers>(&answer)?.rid_window_ms {
+            self.rid_window_ms.store(window, Ordering::Relaxed);
+        }
+        wire::json(&answer)
+    }
+}
