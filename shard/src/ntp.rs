@@ -4,3 +4,9 @@
 pub fn unix_ms(ntp64: u64) -> u64 {
     (ntp64 >> 32) * 1000 + (((ntp64 & 0xffff_ffff) * 1000) >> 32)
 }
+
+/// Converts a duration in milliseconds to NTP64.
+pub(crate) fn ntp64_ms(ms: u64) -> u64 {
+    let seconds = (ms / 1000).min(u64::from(u32::MAX));
+    (seconds << 32) | (((ms % 1000) << 32) / 1000)
+}

@@ -5,6 +5,7 @@
 
 pub mod change;
 pub mod command;
+pub(crate) mod counters;
 pub(crate) mod deletion;
 pub mod digest;
 pub(crate) mod executor;
@@ -15,6 +16,7 @@ pub(crate) mod layout;
 mod listing;
 pub(crate) mod overlay;
 pub(crate) mod recent;
+mod record;
 pub(crate) mod requests;
 pub mod selection;
 mod sequence;

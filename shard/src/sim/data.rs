@@ -17,13 +17,14 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::world;
+use crate::state::counters::{Counters, decode_counters};
 use crate::state::layout;
 
 /// Number of recent states that are kept for a crash to choose from.
 const REMEMBERED: usize = 32;
 
 /// Called after each change with the hash and the counters of the new state.
-pub(crate) type StateSink = Arc<dyn Fn(u64, layout::Counters) + Send + Sync>;
+pub(crate) type StateSink = Arc<dyn Fn(u64, Counters) + Send + Sync>;
 
 /// The data of one replica.
 pub(crate) struct CrashingData {
@@ -77,7 +78,7 @@ impl CrashingData {
     }
 
     /// Returns the hash and the counters of the current state.
-    pub(crate) fn fingerprint(&self) -> Result<(u64, layout::Counters)> {
+    pub(crate) fn fingerprint(&self) -> Result<(u64, Counters)> {
         Ok((self.kept.lock().hash, counters(&*self.inner.view())?))
     }
 }
@@ -88,10 +89,10 @@ fn export(view: &dyn DataView) -> Result<Remains> {
     Ok(Remains(bytes))
 }
 
-fn counters(view: &dyn DataView) -> Result<layout::Counters> {
+fn counters(view: &dyn DataView) -> Result<Counters> {
     match view.get(Keyspace::Meta, layout::COUNTERS)? {
-        None => Ok(layout::Counters::default()),
-        Some(bytes) => layout::decode_counters(&bytes).map_err(|_| odgm_storage::Error::Closed),
+        None => Ok(Counters::default()),
+        Some(bytes) => decode_counters(&bytes).map_err(|_| odgm_storage::Error::Closed),
     }
 }
 

@@ -209,7 +209,7 @@ impl Node {
             let remains = self.remains.get(&group);
             let (oracle, kind) = (around.oracle.clone(), around.plan.kind);
             let at = starting.at;
-            let sink = Arc::new(move |state, counters: crate::state::layout::Counters| {
+            let sink = Arc::new(move |state, counters: crate::state::counters::Counters| {
                 if let (Replication::Raft, Some(position)) = (kind, counters.applied) {
                     oracle.see(at, Seen::Applied { position, state, revision: counters.revision });
                 }

@@ -13,9 +13,10 @@ use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, RESERVED_PREFIX_END};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::counters::{Bounds, Counters, encode_counters, read_counters};
 use super::history;
-use super::layout::{self, Counters, HeadRow, Row, RowFormat};
-use super::view::{read_counters, read_settings};
+use super::index::read_settings;
+use super::layout::{self, HeadRow, Row, RowFormat};
 use crate::object::ObjectKey;
 use crate::state::{ChangeKind, Position};
 use crate::{Result, codec};
@@ -64,11 +65,11 @@ impl Digester {
             format: RowFormat::Separate,
             requests_start: 0,
             requests_end: 0,
-            history: history::Bounds::default(),
+            history: Bounds::default(),
             ..counters
         };
         let mut hasher = Box::<Hasher>::default();
-        hasher.record(b"counters", &layout::encode_counters(&logical));
+        hasher.record(b"counters", &encode_counters(&logical));
         hasher.record(b"settings", &layout::encode_record(&read_settings(view.as_ref())?));
         Ok(Digester { view, counters, cursor: Cursor::Objects(Bound::Unbounded), hasher })
     }

@@ -1,23 +1,21 @@
 //! The executor runs one operation on an overlay: it checks the conditions, assigns revisions and collects
 //! the changes.
 
+mod keys;
 mod removal;
+mod transaction;
+mod upkeep;
 
 use bytes::Bytes;
-use odgm_storage::data::Keyspace;
 
+use super::counters::Counters;
 use super::deletion::RemovalBudget;
 use super::index::StoredSettings;
-use super::layout::{self, Counters, Head, RowFormat, Stored};
+use super::layout::Head;
 use super::overlay::Overlay;
-use super::{expiry, usage};
 use crate::Result;
-use crate::ntp::unix_ms;
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{
-    Change, ChangeKind, Check, CheckKind, Condition, Done, Due, Operation, Outcome, Refusal, Share, Step,
-    StepDone, TxnDone, Upkeep,
-};
+use crate::state::{Change, Condition, Done, Operation, Outcome, Refusal, Share};
 
 /// Runs commands over an overlay, taking revisions and commit times from the counters.
 pub(crate) struct Executor<'run, 'view> {
@@ -148,92 +146,6 @@ impl Executor<'_, '_> {
         Ok(Ok(self.set(key, value, self.expires(ttl_ms))?))
     }
 
-    fn upkeep(&mut self, upkeep: Upkeep) -> Result<Done> {
-        match upkeep {
-            // The history performs the sweep, and also does a small part of it with every command.
-            Upkeep::Sweep => {}
-            Upkeep::Published(revision) => {
-                let published = revision.min(self.counters.revision);
-                self.counters.history.published = published.max(self.counters.history.published);
-            }
-            Upkeep::Configure(settings) => {
-                self.settings.configure(settings);
-                self.store_settings();
-            }
-            Upkeep::CombineRows => self.counters.format = RowFormat::Combined,
-            Upkeep::Limit(share) => {
-                self.counters.limits.get_or_insert_default().share = share;
-            }
-            Upkeep::RemoveEntries => self.continue_deletions()?,
-            Upkeep::IndexStep => {
-                if !self.settings.is_settled() {
-                    self.settings.step(self.overlay)?;
-                    self.store_settings();
-                }
-            }
-            Upkeep::Expire(due) => {
-                let now_ms = unix_ms(self.counters.log_time);
-                for Due { key, expires_unix_ms } in due {
-                    let is_due = (1..=now_ms).contains(&expires_unix_ms);
-                    if is_due && self.deadline(&key)? == expires_unix_ms {
-                        self.delete(key)?;
-                    } else if is_due && key.entry.is_some() {
-                        // The key may be an entry of a deleted object, whose deadline would otherwise stay at
-                        // the front of the queue.
-                        self.remove_if_deleted(&key)?;
-                    }
-                }
-            }
-        }
-        Ok(self.nothing_done(None))
-    }
-
-    fn store_settings(&mut self) {
-        let row = layout::encode_record(&*self.settings);
-        self.overlay.derived().put(Keyspace::Meta, layout::SETTINGS, row);
-    }
-
-    /// Updates the indexes for a key before its value is set. Reads nothing if no index covers the key.
-    fn update_indexes(&mut self, key: &ObjectKey, after: Option<&Stored>) -> Result<()> {
-        if !self.settings.indexes.iter().any(|index| index.spec.source.concerns(key)) {
-            return Ok(());
-        }
-        let before = if self.has_value(key)? { self.overlay.value(key)?.cloned() } else { None };
-        for index in self.settings.indexes.iter().filter(|index| index.spec.source.concerns(key)) {
-            index.update(self.overlay.derived(), key, before.as_ref(), after)?;
-        }
-        Ok(())
-    }
-
-    pub(crate) fn set(&mut self, key: ObjectKey, value: Value, expires_unix_ms: u64) -> Result<Done> {
-        self.settle_deletion(&key)?;
-        let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
-        let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
-        let (revision, time) = self.next();
-        let before = self.overlay.head(&key.object)?;
-        let mut head = next_head(before, revision);
-        let freed = replaced.map_or(0, |value| usage::key_bytes(&key, value.bytes));
-        let usage = &mut self.counters.usage;
-        usage.objects += u64::from(before.is_none());
-        usage.keys += u64::from(is_new);
-        usage.bytes = usage.bytes.saturating_sub(freed) + usage::key_bytes(&key, value.size() as u64);
-        match key.entry {
-            None => (head.has_value, head.expires_unix_ms) = (true, expires_unix_ms),
-            Some(_) => {
-                head.entries += u64::from(is_new);
-                head.expiring_entries += u64::from(expires_unix_ms > 0);
-                head.expiring_entries -= u64::from(deadline > 0);
-            }
-        }
-        expiry::change(self.overlay.derived(), &key, deadline, expires_unix_ms)?;
-        let stored = Stored { value: value.clone(), expires_unix_ms, time };
-        self.update_indexes(&key, Some(&stored))?;
-        self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
-        self.overlay.set_value(&key, Some(stored));
-        self.change(key, &head, expires_unix_ms, time, ChangeKind::Put(value));
-        Ok(done(&head, expires_unix_ms, time))
-    }
-
     fn delete(&mut self, key: ObjectKey) -> Result<Done> {
         let before = self.overlay.head(&key.object)?;
         let mut last = None;
@@ -277,33 +189,6 @@ impl Executor<'_, '_> {
         }
     }
 
-    /// Removes a key that has a value. Removing an object's last key also removes the object.
-    pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
-        let removed = self.overlay.summary(&key)?;
-        let deadline = removed.map_or(0, |value| value.expires_unix_ms);
-        let (revision, time) = self.next();
-        let mut head = next_head(self.overlay.head(&key.object)?, revision);
-        match key.entry {
-            None => (head.has_value, head.expires_unix_ms) = (false, 0),
-            Some(_) => {
-                head.entries = head.entries.saturating_sub(1);
-                head.expiring_entries -= u64::from(deadline > 0);
-            }
-        }
-        expiry::change(self.overlay.derived(), &key, deadline, 0)?;
-        let exists = head.has_value || head.entries > 0;
-        let freed = removed.map_or(0, |value| usage::key_bytes(&key, value.bytes));
-        let usage = &mut self.counters.usage;
-        usage.objects = usage.objects.saturating_sub(u64::from(!exists));
-        usage.keys = usage.keys.saturating_sub(1);
-        usage.bytes = usage.bytes.saturating_sub(freed);
-        self.update_indexes(&key, None)?;
-        self.overlay.set_head(&key.object, exists.then_some(head), self.counters.format)?;
-        self.overlay.set_value(&key, None);
-        self.change(key, &head, 0, time, ChangeKind::Delete);
-        Ok(done(&head, 0, time))
-    }
-
     fn increment(&mut self, key: ObjectKey, by: i64) -> Tried<Done> {
         let present = self.overlay.value(&key)?;
         let (number, encoding, attachment, expires_unix_ms) = match present {
@@ -326,94 +211,5 @@ impl Executor<'_, '_> {
         let value = Value { payload: payload.clone(), encoding, attachment };
         let done = self.set(key, value, expires_unix_ms)?;
         Ok(Ok(Done { value: Some(payload), ..done }))
-    }
-
-    fn transaction(&mut self, checks: &[Check], then: Vec<Step>, otherwise: Vec<Step>) -> Tried<TxnDone> {
-        let mut holds = true;
-        for check in checks {
-            holds = holds && self.check(check)?;
-        }
-        let before = self.counters.revision;
-        let mut results = Vec::new();
-        for step in if holds { then } else { otherwise } {
-            match self.step(step)? {
-                Ok(done) => results.push(done),
-                Err(refusal) => return Ok(Err(refusal)),
-            }
-        }
-        let changed = self.counters.revision > before;
-        let time = self.counters.commit_time;
-        let time = if changed { time } else { time.max(self.counters.log_time) };
-        Ok(Ok(TxnDone { then: holds, revision: self.counters.revision, time, results }))
-    }
-
-    fn check(&mut self, check: &Check) -> Result<bool> {
-        let head = self.overlay.head(&check.key.object)?;
-        let is_there = match check.key.entry {
-            None => head.is_some(),
-            Some(_) => self.has_value(&check.key)?,
-        };
-        Ok(match &check.kind {
-            CheckKind::Revision(wanted) => head.map_or(0, |head| head.revision) == *wanted,
-            CheckKind::Absent => !is_there,
-            CheckKind::Present => is_there,
-            CheckKind::Value(payload) => {
-                let stored = self.overlay.value(&check.key)?;
-                stored.is_some_and(|stored| stored.value.payload == payload)
-            }
-        })
-    }
-
-    fn step(&mut self, step: Step) -> Tried<StepDone> {
-        let (object, tried) = match step {
-            Step::Put { key, value, ttl_ms } => (key.object.clone(), Ok(self.put(key, value, ttl_ms)?)),
-            Step::Delete { key } => (key.object.clone(), Ok(self.delete(key)?)),
-            Step::Increment { key, by } => (key.object.clone(), self.increment(key, by)?),
-        };
-        Ok(tried.map(|done| StepDone { object, done }))
-    }
-
-    /// Assigns the next revision and a commit time greater than all earlier ones.
-    fn next(&mut self) -> (u64, u64) {
-        let counters = &mut *self.counters;
-        counters.revision += 1;
-        counters.commit_time = counters.log_time.max(counters.commit_time.saturating_add(1));
-        (counters.revision, counters.commit_time)
-    }
-
-    fn change(&mut self, key: ObjectKey, head: &Head, expires_unix_ms: u64, time: u64, kind: ChangeKind) {
-        self.changes.push(Change {
-            key,
-            revision: head.revision,
-            created_revision: head.created_revision,
-            version: head.version,
-            expires_unix_ms,
-            time,
-            kind,
-        });
-    }
-}
-
-fn next_head(head: Option<Head>, revision: u64) -> Head {
-    let fresh = Head {
-        revision,
-        created_revision: revision,
-        version: 1,
-        entries: 0,
-        has_value: false,
-        expires_unix_ms: 0,
-        expiring_entries: 0,
-    };
-    head.map_or(fresh, |head| Head { revision, version: head.version + 1, ..head })
-}
-
-fn done(head: &Head, expires_unix_ms: u64, time: u64) -> Done {
-    Done {
-        revision: head.revision,
-        created_revision: head.created_revision,
-        version: head.version,
-        expires_unix_ms,
-        time,
-        value: None,
     }
 }

@@ -18,11 +18,11 @@ use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 use serde::{Deserialize, Serialize};
 
-use super::layout::{self, Counters};
-use super::requests::ntp64_ms;
+use super::counters::{Block, Bounds, Counters};
+use super::layout;
 use super::sequence::{Sequence, SequenceWriter};
 use crate::Result;
-use crate::ntp::unix_ms;
+use crate::ntp::{ntp64_ms, unix_ms};
 use crate::object::{ObjectKey, Value};
 use crate::state::{Change, ChangeKind, Retain};
 
@@ -39,46 +39,6 @@ const BLOCKS: u64 = 16;
 
 const CHANGES: Sequence = Sequence { keyspace: Keyspace::History, prefix: b"" };
 const BLOCK_PREFIX: &[u8] = b"block/";
-
-/// Consecutive changes whose size and age are tracked together, and which are dropped together.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Block {
-    first: u64,
-    /// One past the last revision of the block.
-    end: u64,
-    bytes: u64,
-    /// Commit times, NTP64.
-    first_time: u64,
-    last_time: u64,
-}
-
-/// The bounds of the history, stored in the counters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bounds {
-    /// The oldest retained revision; one past the last revision if none is retained.
-    pub(crate) start: u64,
-    /// The revision of the oldest existing row, if there is one.
-    removed: u64,
-    /// One past the revision of the newest row.
-    end: u64,
-    /// The block that is still growing.
-    open: Option<Block>,
-    /// The last revision that a server reported as published.
-    pub(crate) published: u64,
-}
-
-impl Bounds {
-    /// Returns the revision below which rows are to be removed.
-    fn gone(&self) -> u64 {
-        self.start.min(self.end)
-    }
-}
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0 }
-    }
-}
 
 /// Writes the history.
 #[derive(Debug)]

@@ -9,10 +9,10 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use odgm_storage::data::index::{self, Hit, IndexSelect, IndexValue};
-use odgm_storage::data::{DataView, WriteBatch};
+use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 use serde::{Deserialize, Serialize};
 
-use super::layout::Stored;
+use super::layout::{self, Stored};
 use super::overlay::Overlay;
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey};
@@ -111,6 +111,11 @@ impl StoredSettings {
     pub(crate) fn is_settled(&self) -> bool {
         self.indexes.iter().all(|index| index.progress == Progress::Ready)
     }
+}
+
+pub(crate) fn read_settings(view: &dyn DataView) -> Result<StoredSettings> {
+    let row = view.get(Keyspace::Meta, layout::SETTINGS)?;
+    row.map_or_else(|| Ok(StoredSettings::default()), |row| layout::decode_record("settings", &row))
 }
 
 /// An index as stored in the state.

@@ -1,14 +1,14 @@
-//! The layout of objects in the data layer. Defines every key and record that the state machine writes.
+//! The layout of objects in the data layer. Lists every row that the state machine writes.
 //!
 //! | keyspace | key | value |
 //! |---|---|---|
 //! | `Data` | object `00 00` | head: version byte 2, then bincode of [`Head`] |
 //! | `Data` | object `00 01` | own value: version byte 2, bincode of the record's header, then the payload |
 //! | `Data` | object `00 02` entry | an entry's value, with the same layout |
-//! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of [`Remembered`], in order of age |
+//! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of the [outcome](super::requests), in order of age |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
-//! | `Meta` | `counters` | version byte 2, then bincode of [`Counters`] |
-//! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [`Usage`] at that revision |
+//! | `Meta` | `counters` | version byte 2, then bincode of the [counters](super::counters) |
+//! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [usage](super::usage) at that revision |
 //! | `Meta` | `deletion/` object | version byte 2, then bincode of a [deletion](super::deletion) |
 //! | `Meta` | `settings` | version byte 2, then bincode of [`Settings`](crate::state::Settings) |
 //! | `History`, `Meta` | | see [`history`](super::history) |
@@ -29,18 +29,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use odgm_storage::data::{DataView, Direction, Keyspace};
 use serde::{Deserialize, Serialize};
 
-use super::history::Bounds;
 use crate::codec;
 use crate::object::{EntryName, ObjectId, ObjectKey, Value};
-use crate::state::{Outcome, Position, Share, Usage};
 use crate::{Error, Result};
 
 /// The format version of every record written here.
-const VERSION: u8 = 2;
+pub(super) const VERSION: u8 = 2;
 /// The first byte of a row with several records, and of the counters of a partition that may have such rows.
 pub(super) const COMBINED: u8 = 3;
-/// The first byte of the counters of a partition that has [`Limits`].
-const LIMITED: u8 = 4;
 /// Maximum size of a value in a head row. A larger value gets its own row, because each write reads its
 /// object's head.
 const COMBINED_VALUE_BYTES: usize = 2 << 10;
@@ -141,56 +137,6 @@ struct StoredHeader<T, A> {
     attachment: Option<A>,
 }
 
-/// The outcome of a command that had a request id.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Remembered {
-    pub(crate) rid: Bytes,
-    /// xxh3-128 of the operation's encoding.
-    pub(crate) operation: u128,
-    /// The log time at which the command was applied, NTP64.
-    pub(crate) time: u64,
-    pub(crate) outcome: Outcome,
-}
-
-/// The counters of a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Counters {
-    pub(crate) applied: Option<Position>,
-    pub(crate) revision: u64,
-    pub(crate) log_time: u64,
-    pub(crate) commit_time: u64,
-    /// The first position in the queue of remembered requests.
-    pub(crate) requests_start: u64,
-    /// One past the last position in that queue.
-    pub(crate) requests_end: u64,
-    /// The bounds of the retained history.
-    pub(crate) history: Bounds,
-    /// Stored as the version byte, so that a program that cannot read the rows rejects the partition.
-    #[serde(skip)]
-    pub(crate) format: RowFormat,
-    /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored after the other fields.
-    #[serde(skip)]
-    pub(crate) limits: Option<Limits>,
-    /// Stored in a separate row. Only the writer of a partition loads it into this field.
-    #[serde(skip)]
-    pub(crate) usage: Usage,
-}
-
-impl Counters {
-    /// Returns whether entries of deleted objects remain to be removed.
-    pub(crate) fn has_deletions(&self) -> bool {
-        self.limits.is_some_and(|limits| limits.deletions > 0)
-    }
-}
-
-/// The state of a partition whose commands are bounded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Limits {
-    pub(crate) share: Share,
-    /// The number of objects that have a [deletion](super::deletion).
-    pub(crate) deletions: u64,
-}
-
 /// The parsed key of a row of `Data`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Row {
@@ -256,29 +202,6 @@ fn parse_row_checked(key: &[u8]) -> Option<Row> {
     }
 }
 
-pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
-    if let Some(limits) = &counters.limits {
-        let combines_rows = counters.format == RowFormat::Combined;
-        return codec::encode_versioned(LIMITED, &(counters, combines_rows, limits)).into();
-    }
-    let version = match counters.format {
-        RowFormat::Separate => VERSION,
-        RowFormat::Combined => COMBINED,
-    };
-    codec::encode_versioned(version, counters).into()
-}
-
-pub(crate) fn decode_counters(row: &[u8]) -> Result<Counters> {
-    if let Some((counters, combines_rows, limits)) = codec::decode_versioned(LIMITED, row) {
-        let format = if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
-        return Ok(Counters { format, limits: Some(limits), ..counters });
-    }
-    match codec::decode_versioned(COMBINED, row) {
-        Some(counters) => Ok(Counters { format: RowFormat::Combined, ..counters }),
-        None => decode_record("counters", row),
-    }
-}
-
 pub(crate) fn encode_head_row(head: &Head, value: Option<&Stored>) -> Bytes {
     let Some(stored) = value else { return encode_record(head) };
     codec::encode_versioned_before(COMBINED, &(head, VERSION, stored.header()), &stored.value.payload).into()
@@ -324,6 +247,23 @@ pub(crate) fn decode_stored(bytes: &Bytes) -> Result<Stored> {
     let (header, payload): (StoredHeader<String, Bytes>, Bytes) = decode_with_payload("value", bytes)?;
     let value = Value { payload, encoding: header.encoding, attachment: header.attachment };
     Ok(Stored { value, expires_unix_ms: header.expires_unix_ms, time: header.time })
+}
+
+pub(crate) fn read_head(view: &dyn DataView, object: &ObjectId) -> Result<Option<Head>> {
+    Ok(read_head_row(view, object)?.map(|row| row.head))
+}
+
+pub(crate) fn read_head_row(view: &dyn DataView, object: &ObjectId) -> Result<Option<HeadRow>> {
+    let row = view.get(Keyspace::Data, &head_key(object))?;
+    row.map(|row| decode_head_row(&row)).transpose()
+}
+
+/// Reads the value of a key from whichever row holds it.
+pub(crate) fn read_value(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
+    if key.entry.is_some() {
+        return read_value_row(view, key);
+    }
+    read_head_row(view, &key.object)?.map_or(Ok(None), |row| read_value_beside(view, &row, key))
 }
 
 /// Reads the value of a key whose head row was already read.

@@ -10,7 +10,7 @@ use odgm_storage::data::{DataView, Direction, Keyspace, Row as DataRow};
 
 use super::deletion::Deletion;
 use super::layout::{self, Head, Row};
-use super::view::Record;
+use super::record::Record;
 use super::visibility::{Remaining, Visibility};
 use crate::object::{ObjectId, ObjectKey};
 use crate::state::Selection;

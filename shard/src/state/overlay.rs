@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, HashMap};
 
 use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 
+use super::counters::Counters;
 use super::deletion::{self, Deletion, RemovalBudget};
-use super::layout::{self, Counters, Head, RowFormat, Stored, Summary};
+use super::layout::{self, Head, RowFormat, Stored, Summary, read_head_row, read_value};
 use super::recent::{RecentHeads, StoredHead};
-use super::view::{read_head_row, read_value};
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey};
 

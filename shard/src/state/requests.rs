@@ -10,12 +10,16 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
+use super::counters::Counters;
 use super::executor::Executor;
-use super::layout::{self, Counters, Remembered};
+use super::layout;
 use super::sequence::{Sequence, SequenceWriter};
+use crate::ntp::ntp64_ms;
 use crate::state::{Command, Operation, Outcome, Refusal};
 use crate::{Error, Result, codec};
 
@@ -23,6 +27,17 @@ use crate::{Error, Result, codec};
 const FORGET_PER_COMMAND: usize = 2;
 
 const ANSWERS: Sequence = Sequence { keyspace: Keyspace::Index, prefix: b"q" };
+
+/// The outcome of a command that had a request id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Remembered {
+    rid: Bytes,
+    /// xxh3-128 of the operation's encoding.
+    operation: u128,
+    /// The log time at which the command was applied, NTP64.
+    time: u64,
+    outcome: Outcome,
+}
 
 /// The positions of the outcomes in the queue.
 #[derive(Debug)]
@@ -146,10 +161,4 @@ fn fingerprint(operation: &Operation) -> u128 {
     let mut hasher = Hasher(Xxh3::new());
     codec::encode_into(operation, &mut hasher);
     hasher.0.digest128()
-}
-
-/// Converts a duration in milliseconds to NTP64.
-pub(crate) fn ntp64_ms(ms: u64) -> u64 {
-    let seconds = (ms / 1000).min(u64::from(u32::MAX));
-    (seconds << 32) | (((ms % 1000) << 32) / 1000)
 }

@@ -10,24 +10,24 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
 
+use super::counters::{self, Counters, read_counters};
 use super::executor::Executor;
 use super::history::{self, History};
-use super::index::StoredSettings;
-use super::layout::{self, Counters};
+use super::index::{StoredSettings, read_settings};
+use super::layout;
 use super::overlay::Overlay;
 use super::recent::RecentHeads;
 use super::requests::Requests;
 use super::usage;
-use super::view::{ObjectView, ViewSource, read_counters, read_settings};
+use super::view::{ObjectView, ViewSource};
 use crate::ntp::unix_ms;
 use crate::state::{Batch, Change, Operation, Outcome, Upkeep};
 use crate::{Error, Result};
 
+pub use super::counters::Position;
+
 /// The number of changes after which [`ObjectTable::apply_some`] stops consuming inputs.
 const BATCH_CHANGES: usize = 10_000;
-
-/// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
-pub type Position = odgm_storage::log::LogPosition;
 
 /// An input from the log to the state machine.
 #[derive(Debug, Clone)]
@@ -100,7 +100,7 @@ pub(crate) fn load_counters(storage: &dyn ApplicationDataStorage) -> Result<Coun
 
 /// Adds the counters to the batch that changes them from `before` to `after`.
 pub(crate) fn store_counters(batch: &mut WriteBatch, before: &Counters, after: &Counters) {
-    batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(after));
+    batch.put(Keyspace::Meta, layout::COUNTERS, counters::encode_counters(after));
     if after.revision != before.revision {
         usage::write(batch, after.revision, after.usage);
     }

@@ -4,59 +4,24 @@ use std::fmt;
 use std::sync::Arc;
 
 use odgm_storage::data::index::IndexValue;
-use odgm_storage::data::{ApplicationDataStorage, DataView, Direction, Keyspace};
+use odgm_storage::data::{ApplicationDataStorage, DataView, Direction};
 
+use super::counters::{Counters, read_counters};
 use super::history::{self, HistoryBounds};
-use super::index::{self, Found, IndexQuery, Progress, StoredSettings};
-use super::layout::{self, Counters, HeadRow, RowFormat, Stored, read_value_beside, read_value_row};
+use super::index::{self, Found, IndexQuery, Progress, read_settings};
+use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
 use super::{expiry, usage};
-use crate::object::{ObjectId, ObjectKey, Value};
+use crate::object::{ObjectId, ObjectKey};
 use crate::state::{Change, Due, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
 pub use super::layout::Head;
+pub use super::record::Record;
 
 /// Maximum number of entries read to determine whether all entries of an object have expired.
 const EXPIRED_ENTRIES: usize = 1000;
-
-/// A key's value with the metadata of its object.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
-    /// The stored value.
-    pub value: Value,
-    /// The revision of the object's last change.
-    pub revision: u64,
-    /// The revision of the object's first change.
-    pub created_revision: u64,
-    /// The number of changes to the object.
-    pub version: u64,
-    /// Expiry time of the key in Unix milliseconds; 0 means never.
-    pub expires_unix_ms: u64,
-    /// The key's commit time, NTP64.
-    pub time: u64,
-}
-
-impl Record {
-    pub(crate) fn new(head: &Head, stored: Stored) -> Self {
-        Record {
-            value: stored.value,
-            revision: head.revision,
-            created_revision: head.created_revision,
-            version: head.version,
-            expires_unix_ms: stored.expires_unix_ms,
-            time: stored.time,
-        }
-    }
-
-    /// Returns the record listed for an object that has entries but no value. The listing sets its time from
-    /// the entries that it scans.
-    pub(crate) fn of_none(head: &Head) -> Self {
-        let stored = Stored { value: Value::none(), expires_unix_ms: 0, time: 0 };
-        Record::new(head, stored)
-    }
-}
 
 /// Creates views without locking the table. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -326,7 +291,8 @@ impl ObjectView {
 
     /// Iterates lazily over the selected keys after `after`, in key order: objects by id, each with its own
     /// value first and then its entries by name. An object that has entries but no value is listed with
-    /// [`Value::NONE_ENCODING`] if a wildcard selects it but none of its entries. Stops after an error.
+    /// [`Value::NONE_ENCODING`](crate::object::Value::NONE_ENCODING) if a wildcard selects it but none of its
+    /// entries. Stops after an error.
     pub fn list<'a>(
         &'a self,
         selection: &'a Selection,
@@ -353,31 +319,4 @@ impl fmt::Debug for ObjectView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ObjectView").field("revision", &self.revision).finish_non_exhaustive()
     }
-}
-
-pub(crate) fn read_head(view: &dyn DataView, object: &ObjectId) -> Result<Option<Head>> {
-    Ok(read_head_row(view, object)?.map(|row| row.head))
-}
-
-pub(crate) fn read_head_row(view: &dyn DataView, object: &ObjectId) -> Result<Option<HeadRow>> {
-    let row = view.get(Keyspace::Data, &layout::head_key(object))?;
-    row.map(|row| layout::decode_head_row(&row)).transpose()
-}
-
-/// Reads the value of a key from whichever row holds it.
-pub(crate) fn read_value(view: &dyn DataView, key: &ObjectKey) -> Result<Option<Stored>> {
-    if key.entry.is_some() {
-        return read_value_row(view, key);
-    }
-    read_head_row(view, &key.object)?.map_or(Ok(None), |row| read_value_beside(view, &row, key))
-}
-
-pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
-    let row = view.get(Keyspace::Meta, layout::COUNTERS)?;
-    row.map_or_else(|| Ok(Counters::default()), |row| layout::decode_counters(&row))
-}
-
-pub(crate) fn read_settings(view: &dyn DataView) -> Result<StoredSettings> {
-    let row = view.get(Keyspace::Meta, layout::SETTINGS)?;
-    row.map_or_else(|| Ok(StoredSettings::default()), |row| layout::decode_record("settings", &row))
 }

@@ -19,14 +19,14 @@ use crate::Result;
 use crate::object::ObjectId;
 use crate::runtime::unix_ms;
 use crate::state::Change;
+use crate::state::counters::Counters;
 use crate::state::executor::Executor;
 use crate::state::history::History;
 use crate::state::index::StoredSettings;
-use crate::state::layout::{self, Counters, Row, Stored};
+use crate::state::layout::{self, Row, Stored, read_value};
 use crate::state::overlay::Overlay;
 use crate::state::requests::Requests;
 use crate::state::table::Derived;
-use crate::state::view::read_value;
 
 /// An item before and after the batch.
 #[derive(Debug, Clone, Copy)]

@@ -24,10 +24,11 @@ use super::item::{self, AGREEMENT, Entry};
 use super::tree::{Delta, Fingerprint, Range, Tree};
 use crate::object::{ObjectKey, ReplicaId};
 use crate::runtime::ntp64;
-use crate::state::index::StoredSettings;
-use crate::state::layout::{self, Counters};
+use crate::state::counters::Counters;
+use crate::state::index::{StoredSettings, read_settings};
+use crate::state::layout;
 use crate::state::table::{Derived, load_counters, store_counters};
-use crate::state::view::{ViewSource, read_settings};
+use crate::state::view::ViewSource;
 use crate::state::{Change, Command, ObjectView, Outcome, Position};
 use crate::{Error, Result};
 

@@ -14,7 +14,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use super::encode::encode_batch;
 use super::types::Payload;
 use crate::Result;
-use crate::state::view::read_counters;
+use crate::state::counters::read_counters;
 use crate::state::{Batch, Position};
 
 /// Maximum number of views in a pin. A pin sees more than one marker only when several checks overlap.

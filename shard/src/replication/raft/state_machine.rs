@@ -31,8 +31,9 @@ use super::types::{
 use crate::planted::{Bug, planted};
 use crate::replication::ChangeSink;
 use crate::runtime::{Runtime, unix_ms};
+use crate::state::counters::{encode_counters, read_counters};
 use crate::state::layout;
-use crate::state::view::{ViewSource, read_counters};
+use crate::state::view::ViewSource;
 use crate::state::{Applied, Input, ObjectTable, ObjectView, Position};
 
 /// Maximum number of entries in one data layer batch.
@@ -322,7 +323,7 @@ fn forget_requests(data: &dyn ApplicationDataStorage) -> crate::Result<()> {
     let mut counters = read_counters(&*data.view())?;
     let mut batch = WriteBatch::default();
     counters.requests_start = counters.requests_end;
-    batch.put(Keyspace::Meta, layout::COUNTERS, layout::encode_counters(&counters));
+    batch.put(Keyspace::Meta, layout::COUNTERS, encode_counters(&counters));
     Ok(data.write(batch, Durability::Now)?)
 }
 

@@ -1,0 +1,56 @@
+//! Runs the maintenance commands that a replica proposes.
+
+use odgm_storage::data::Keyspace;
+
+use super::Executor;
+use crate::Result;
+use crate::ntp::unix_ms;
+use crate::state::layout::{self, RowFormat};
+use crate::state::{Done, Due, Upkeep};
+
+impl Executor<'_, '_> {
+    pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Result<Done> {
+        match upkeep {
+            // The history performs the sweep, and also does a small part of it with every command.
+            Upkeep::Sweep => {}
+            Upkeep::Published(revision) => {
+                let published = revision.min(self.counters.revision);
+                self.counters.history.published = published.max(self.counters.history.published);
+            }
+            Upkeep::Configure(settings) => {
+                self.settings.configure(settings);
+                self.store_settings();
+            }
+            Upkeep::CombineRows => self.counters.format = RowFormat::Combined,
+            Upkeep::Limit(share) => {
+                self.counters.limits.get_or_insert_default().share = share;
+            }
+            Upkeep::RemoveEntries => self.continue_deletions()?,
+            Upkeep::IndexStep => {
+                if !self.settings.is_settled() {
+                    self.settings.step(self.overlay)?;
+                    self.store_settings();
+                }
+            }
+            Upkeep::Expire(due) => {
+                let now_ms = unix_ms(self.counters.log_time);
+                for Due { key, expires_unix_ms } in due {
+                    let is_due = (1..=now_ms).contains(&expires_unix_ms);
+                    if is_due && self.deadline(&key)? == expires_unix_ms {
+                        self.delete(key)?;
+                    } else if is_due && key.entry.is_some() {
+                        // The key may be an entry of a deleted object, whose deadline would otherwise stay at
+                        // the front of the queue.
+                        self.remove_if_deleted(&key)?;
+                    }
+                }
+            }
+        }
+        Ok(self.nothing_done(None))
+    }
+
+    fn store_settings(&mut self) {
+        let row = layout::encode_record(&*self.settings);
+        self.overlay.derived().put(Keyspace::Meta, layout::SETTINGS, row);
+    }
+}
