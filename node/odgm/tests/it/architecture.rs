@@ -59,6 +59,27 @@ fn each_library_is_used_in_its_own_place_alone() {
 }
 
 #[test]
+fn the_hidden_api_of_fjall_is_used_only_in_its_workarounds() {
+    let hidden = [
+        "AbstractTree",
+        ".supervisor",
+        ".into_config(",
+        ".worker_threads_unchecked(",
+        "rotate_memtable",
+        "sealed_memtable_count",
+        "table_count(",
+        "major_compact",
+    ];
+    for (path, text) in sources("storage/src") {
+        let used: Vec<_> = hidden.iter().filter(|name| text.contains(**name)).collect();
+        assert!(
+            used.is_empty() || path.starts_with("storage/src/data/fjall/workarounds/"),
+            "{path} uses {used:?}"
+        );
+    }
+}
+
+#[test]
 fn dependencies_go_down_only() {
     let below = [
         ("storage/src", vec!["odgm_transport", "odgm_shard", "odgm_node"]),
@@ -86,7 +107,8 @@ fn what_needs_no_network_waits_for_none() {
 
 #[test]
 fn no_files_use_each_other_in_a_circle() {
-    let shard = ["cluster", "protocol", "replication", "shard", "sim"].map(|part| format!("crate::{part}"));
+    let shard = ["client", "cluster", "protocol", "replication", "shard", "sim", "state"]
+        .map(|part| format!("crate::{part}"));
     let others = ["node/src", "storage/src", "transport/src"].map(|folder| (folder, "crate"));
     for (folder, part) in others.into_iter().chain(shard.iter().map(|part| ("shard/src", part.as_str()))) {
         let files = uses(folder);
