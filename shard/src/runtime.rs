@@ -54,13 +54,12 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
         Self::blocking(call)
     }
 
-    /// Runs a call that occasionally blocks on disk I/O on the task's own thread, without first waking
-    /// another thread. Other tasks continue on other threads; other futures of the same task wait for the
-    /// call.
+    /// Like [`Runtime::seldom_blocking`], but a runtime may block the calling task's thread. Other tasks
+    /// continue on other threads; other futures of the same task may have to wait for the call.
     fn in_place<T: Send + 'static>(
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
-        Self::blocking(call)
+        Self::seldom_blocking(call)
     }
 }
 
@@ -77,7 +76,7 @@ const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Boottime;
 #[cfg(not(any(target_os = "linux", target_os = "android")))]
 const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
 
-/// Runs everything on the caller's tokio runtime.
+/// Runs everything on the caller's tokio runtime. Nodes use [`CoreRuntime`] instead.
 pub type TokioRuntime = openraft_rt_tokio::TokioRuntime;
 
 impl Runtime for TokioRuntime {

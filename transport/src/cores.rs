@@ -40,9 +40,8 @@ pub struct Cores {
 }
 
 impl Cores {
-    /// Starts the core threads of this process, unless they are already running. Nodes started afterwards use
-    /// them; without this call, nodes run on the caller's tokio runtime and use more CPU time. A node on the
-    /// core threads does not stop with the caller's runtime and must be stopped explicitly.
+    /// Starts the core threads of this process, unless they are already running. A node calls this itself. Its
+    /// tasks do not stop with the caller's tokio runtime, so it must be stopped explicitly.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -54,6 +53,14 @@ impl Cores {
         }
         let cores = Cores::new(std::thread::available_parallelism().map_or(1, NonZero::get))?;
         Ok(CORES.get_or_init(|| cores))
+    }
+
+    /// Returns the core threads of this process, and starts them on first use.
+    ///
+    /// # Panics
+    /// Panics if a thread cannot be started. Call [`Cores::start`] first to handle that error.
+    pub fn global() -> &'static Cores {
+        CORES.get().unwrap_or_else(|| Cores::start().expect("the process can start a thread"))
     }
 
     /// Returns the core threads of this process, if they were started.

@@ -1,5 +1,4 @@
-//! The runtime of a node. Tasks run on the core threads of the process, or on tokio if there are none. Timers
-//! and channels are always tokio's.
+//! The runtime of a node. Tasks run on the core threads of the process. Timers and channels are tokio's.
 
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -16,7 +15,7 @@ use tokio::sync::oneshot;
 use super::channel::BoxedChannel;
 use super::{Runtime, TokioRuntime};
 
-/// Runs tasks on the [`Cores`] once they are started. Until then it behaves like [`TokioRuntime`].
+/// Runs tasks on the [`Cores`] of the process, which start on first use.
 #[derive(Debug)]
 pub struct CoreRuntime(TokioRuntime);
 
@@ -51,10 +50,7 @@ fn spawn<T: Send + 'static>(task: BoxFuture<'static, T>) -> JoinHandle<T> {
         // The owner may have stopped waiting.
         let _ = done.send(result.map_err(|_| JoinError::Panicked));
     });
-    match Cores::running() {
-        Some(cores) => cores.spawn(task),
-        None => drop(tokio::spawn(task)),
-    }
+    Cores::global().spawn(task);
     JoinHandle(result)
 }
 
@@ -77,10 +73,7 @@ fn on_blocking_thread(call: Box<dyn FnOnce() + Send>) {
 }
 
 fn on_core_thread(call: Box<dyn FnOnce() + Send>) {
-    match Cores::running() {
-        Some(cores) => cores.call(call),
-        None => on_blocking_thread(call),
-    }
+    Cores::global().call(call);
 }
 
 impl Runtime for CoreRuntime {
@@ -106,13 +99,6 @@ impl Runtime for CoreRuntime {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send {
         call_by(on_core_thread, Box::new(call))
-    }
-
-    async fn in_place<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-        match Cores::running() {
-            Some(_) => Self::seldom_blocking(call).await,
-            None => TokioRuntime::in_place(call).await,
-        }
     }
 }
 
@@ -180,8 +166,8 @@ impl AsyncRuntime for CoreRuntime {
 mod tests {
     use super::*;
 
-    /// Returns the name of the thread that a task ran on.
-    async fn results_and_panics_reach_their_owner() -> Option<String> {
+    #[tokio::test]
+    async fn results_and_panics_reach_their_owner() {
         let calls = CoreRuntime::spawn(async {
             [
                 CoreRuntime::blocking(|| 1).await,
@@ -193,13 +179,11 @@ mod tests {
         let panics =
             CoreRuntime::spawn(async { CoreRuntime::seldom_blocking(|| resume_unwind(Box::new(()))).await });
         assert_eq!(panics.await, Err::<(), _>(JoinError::Panicked));
-        CoreRuntime::spawn(async { std::thread::current().name().map(str::to_owned) }).await.unwrap()
     }
 
     #[tokio::test]
-    async fn tasks_run_on_tokio_until_the_core_threads_are_started() {
-        assert_eq!(results_and_panics_reach_their_owner().await.as_deref(), std::thread::current().name());
-        Cores::start().unwrap();
-        assert_eq!(results_and_panics_reach_their_owner().await.as_deref(), Some("core"));
+    async fn the_first_task_starts_the_core_threads() {
+        let thread = CoreRuntime::spawn(async { std::thread::current().name().map(str::to_owned) });
+        assert_eq!(thread.await.unwrap().as_deref(), Some("core"));
     }
 }
