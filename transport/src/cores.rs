@@ -55,6 +55,12 @@ impl Cores {
         Ok(CORES.get_or_init(|| cores))
     }
 
+    /// Like [`Cores::start`], with the error type of this crate.
+    pub(crate) fn for_session() -> crate::Result<&'static Cores> {
+        Cores::start()
+            .map_err(|error| crate::Error::Session(format!("failed to start the core threads: {error}")))
+    }
+
     /// Returns the core threads of this process, and starts them on first use.
     ///
     /// # Panics

@@ -57,6 +57,7 @@ use self::stats::Counters;
 pub use self::stats::LinkStats;
 use self::waiting::Waiting;
 pub use self::window::{LEAST_RATE, longest_way};
+use crate::cores::Cores;
 use crate::session::Declaration;
 use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
@@ -70,23 +71,28 @@ pub struct Links {
 }
 
 impl Links {
-    /// Declares the inbox, announces this node and starts watching for its peers.
+    /// Declares the inbox, announces this node and starts watching for its peers. The senders are tasks of
+    /// `timer`, or of the [`Cores`] if the session may block them and `timer` does not allow that.
     ///
     /// # Errors
-    /// Fails if the options are invalid or zenoh rejects a declaration.
+    /// Fails if the options are invalid, zenoh rejects a declaration or the core threads cannot be started.
     pub fn open(
         session: Arc<dyn Session>,
         timer: Arc<dyn Timer>,
         options: LinkOptions,
     ) -> Result<Arc<Links>> {
         options.validate()?;
+        let senders: Arc<dyn Timer> = match session.blocks() && !timer.tasks_may_block() {
+            true => Arc::new(Cores::for_session()?),
+            false => timer.clone(),
+        };
         let counters = Arc::new(Counters::default());
         let peers = Arc::new(Peers::default());
         let inner = Arc::new(Inner {
             pending: Pending::new(options.epoch, options.max_pending),
             // The combined capacity of a well-behaved sender's log and bulk queues.
             joiner: Joiner::new(options.max_message_bytes, options.queue_bytes.saturating_mul(2)),
-            lanes: Lanes::new(session.clone(), timer.clone(), &options, peers.clone(), counters.clone()),
+            lanes: Lanes::new(session.clone(), senders, &options, peers.clone(), counters.clone()),
             peers,
             timer,
             cluster: RwLock::new(Uuid::nil()),
@@ -186,8 +192,8 @@ impl Links {
         self.inner.counters.snapshot()
     }
 
-    /// Ends this node's presence, rejects later messages and fails requests in flight. Waits for the sending
-    /// threads, each of which may be blocked for seconds by a peer that is not reading.
+    /// Ends this node's presence, rejects later messages and fails requests in flight. Waits for the senders,
+    /// each of which may be blocked for seconds by a peer that is not reading.
     pub fn close(&self) {
         self.shut_down();
         self.inner.lanes.join();

@@ -265,7 +265,7 @@ pub trait Session: Send + Sync + Debug {
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>>;
 
     /// Returns whether sending may block the thread for seconds: true for a real network, false for a
-    /// simulation, where senders are tasks rather than threads.
+    /// simulation.
     fn blocks(&self) -> bool {
         true
     }

@@ -14,7 +14,7 @@ use super::stats::Counters;
 use super::{Class, Flow, LinkOptions, Message, PeerId};
 use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
-use crate::{Error, Result, Session};
+use crate::{Result, Session};
 
 /// All senders of a node.
 #[derive(Debug)]
@@ -28,6 +28,7 @@ pub(super) struct Lanes {
 }
 
 impl Lanes {
+    /// The senders run on `timer`, whose tasks must be allowed to block if `session` blocks.
     pub(super) fn new(
         session: Arc<dyn Session>,
         timer: Arc<dyn Timer>,
@@ -54,7 +55,7 @@ impl Lanes {
     }
 
     pub(super) fn post(&self, to: PeerId, class: Class, line: Line, message: Message) -> Result<()> {
-        self.outbox(to, Lane::of(class))?.push(class, line, message, self.shared.queue_bytes)
+        self.outbox(to, Lane::of(class)).push(class, line, message, self.shared.queue_bytes)
     }
 
     /// Handles a peer's acknowledgement of a mark.
@@ -83,18 +84,18 @@ impl Lanes {
         self.open.lock().unpoisoned().get(&(to, lane)).cloned()
     }
 
-    fn outbox(&self, to: PeerId, lane: Lane) -> Result<Arc<Outbox>> {
+    fn outbox(&self, to: PeerId, lane: Lane) -> Arc<Outbox> {
         let mut open = self.open.lock().unpoisoned();
         if let Some(outbox) = open.get(&(to, lane)) {
-            return Ok(outbox.clone());
+            return outbox.clone();
         }
         let outbox = Arc::new(Outbox::new(to));
-        self.start(lane, outbox.clone())?;
+        self.start(lane, outbox.clone());
         open.insert((to, lane), outbox.clone());
-        Ok(outbox)
+        outbox
     }
 
-    fn start(&self, lane: Lane, outbox: Arc<Outbox>) -> Result<()> {
+    fn start(&self, lane: Lane, outbox: Arc<Outbox>) {
         let sender = Sender {
             session: self.session.clone(),
             timer: self.timer.clone(),
@@ -103,29 +104,17 @@ impl Lanes {
             outbox,
             publishers: [None, None, None],
         };
-        if !self.session.blocks() {
-            self.timer.spawn(Box::pin(sender.run_task()));
-            return Ok(());
-        }
         let (runs, ended) = mpsc::channel();
-        if self.timer.tasks_may_block() {
-            self.timer.spawn(Box::pin(async move {
-                sender.run_task().await;
-                drop(runs);
-            }));
-        } else {
-            let what = if lane == Lane::Control { "control" } else { "data" };
-            let thread = std::thread::Builder::new().name(format!("link-{}-{what}", sender.outbox.to));
-            let started = thread.spawn(move || {
-                sender.run_thread();
-                drop(runs);
-            });
-            started.map_err(|error| Error::Session(format!("failed to start link thread: {error}")))?;
+        self.timer.spawn(Box::pin(async move {
+            sender.run().await;
+            drop(runs);
+        }));
+        // A simulation has a single thread, which cannot wait for its own tasks.
+        if self.session.blocks() {
+            let mut running = self.running.lock().unpoisoned();
+            running.retain(|sender| sender.try_recv() == Err(TryRecvError::Empty));
+            running.push(ended);
         }
-        let mut running = self.running.lock().unpoisoned();
-        running.retain(|sender| sender.try_recv() == Err(TryRecvError::Empty));
-        running.push(ended);
-        Ok(())
     }
 
     /// Discards the messages queued for a peer and stops its senders.

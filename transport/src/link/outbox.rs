@@ -1,6 +1,6 @@
 //! Outgoing messages for a peer: a bounded queue per class, and the scheduling between classes.
 
-use std::sync::{Condvar, Mutex, MutexGuard};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,8 +39,8 @@ impl Lane {
 pub(super) struct Outbox {
     pub(super) to: PeerId,
     state: Mutex<State>,
-    pub(super) thread: Condvar,
-    pub(super) task: Notify,
+    /// Wakes the sender.
+    pub(super) changed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ pub(super) enum Step {
 
 impl Outbox {
     pub(super) fn new(to: PeerId) -> Self {
-        Outbox { to, state: Mutex::default(), thread: Condvar::new(), task: Notify::new() }
+        Outbox { to, state: Mutex::default(), changed: Notify::new() }
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
@@ -87,7 +87,7 @@ impl Outbox {
         let rests = std::mem::take(&mut state.rests);
         drop(state);
         if rests {
-            self.wake();
+            self.changed.notify_one();
         }
         Ok(())
     }
@@ -98,13 +98,8 @@ impl Outbox {
         let held = std::mem::take(&mut state.held);
         drop(state);
         if held {
-            self.wake();
+            self.changed.notify_one();
         }
-    }
-
-    fn wake(&self) {
-        self.thread.notify_one();
-        self.task.notify_one();
     }
 
     pub(super) fn close(&self) {
@@ -112,7 +107,7 @@ impl Outbox {
         state.closed = true;
         state.queues = Default::default();
         drop(state);
-        self.wake();
+        self.changed.notify_one();
     }
 }
 

@@ -1,13 +1,12 @@
-//! Sends the queued messages for a peer in frames. zenoh may block a sender, so the sender runs as a task
-//! only if tasks may block or the session never blocks; otherwise it runs on its own thread.
+//! The task that sends the queued messages for a peer in frames. zenoh may block it.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::select;
 use uuid::Uuid;
 
-use super::outbox::{Lane, Outbox, State, Step};
+use super::outbox::{Lane, Outbox, Step};
 use super::peers::Peers;
 use super::stats::Counters;
 use super::{Class, Header, Message, PeerId, encode, key};
@@ -43,40 +42,20 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Returns the next step together with the state lock, so that nothing can be queued in between.
-    fn next<'a>(&self, outbox: &'a Outbox) -> (Step, MutexGuard<'a, State>) {
-        let parts = self.lane == Lane::Data && self.shared.peers.reads_parts(outbox.to);
+    fn next(&self) -> Step {
+        let parts = self.lane == Lane::Data && self.shared.peers.reads_parts(self.outbox.to);
         let now = self.timer.now();
-        let mut state = outbox.lock();
-        let step = state.next(self.lane, parts, self.shared.frame_bytes, now);
-        (step, state)
+        self.outbox.lock().next(self.lane, parts, self.shared.frame_bytes, now)
     }
 
-    pub(super) fn run_thread(mut self) {
+    pub(super) async fn run(mut self) {
         let outbox = self.outbox.clone();
         loop {
-            let (step, state) = self.next(&outbox);
-            match step {
-                Step::Send(class, messages) => {
-                    drop(state);
-                    self.send(class, &messages);
-                }
-                Step::Rest => drop(outbox.thread.wait(state)),
-                Step::Hold(time) => drop(outbox.thread.wait_timeout(state, time)),
-                Step::End => return,
-            }
-        }
-    }
-
-    pub(super) async fn run_task(mut self) {
-        let outbox = self.outbox.clone();
-        loop {
-            let step = self.next(&outbox).0;
-            match step {
+            match self.next() {
                 Step::Send(class, messages) => self.send(class, &messages),
-                Step::Rest => outbox.task.notified().await,
+                Step::Rest => outbox.changed.notified().await,
                 Step::Hold(time) => {
-                    let woken = std::pin::pin!(outbox.task.notified());
+                    let woken = std::pin::pin!(outbox.changed.notified());
                     drop(select(woken, self.timer.sleep(time)).await);
                 }
                 Step::End => return,
