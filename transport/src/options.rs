@@ -11,8 +11,8 @@ use zenoh::config::EndPoint;
 
 use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
 use crate::node_identity::NodeIdentity;
+use crate::redact::strip_source_locations;
 use crate::relay::{LOCAL_PROTOCOL, Route};
-use crate::zenoh::strip_source_locations;
 use crate::{Error, Result, endpoint, features, redact};
 
 /// The role of a session in the network.

@@ -37,6 +37,18 @@ pub fn without_private_keys(text: &str) -> String {
     kept + rest
 }
 
+/// Returns the message of a zenoh error without its source locations and without private keys.
+pub(crate) fn strip_source_locations(error: &dyn std::fmt::Display) -> String {
+    let text = without_private_keys(&error.to_string());
+    let mut parts = text.split(" at /");
+    let mut message = parts.next().unwrap_or_default().trim_end().to_owned();
+    for part in parts {
+        // `…/file.rs:7. - Caused by …`
+        message.push_str(part.split_once(". - ").map_or("", |(_, cause)| cause));
+    }
+    message
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -32,7 +32,7 @@ use zenoh::sample::Locality;
 
 use self::clients::{ClientWatch, ConnectionLimits};
 use self::delivery::Delivery;
-pub(crate) use self::error::{session_error, strip_source_locations};
+use self::error::session_error;
 use self::large::LargeSamples;
 use self::links::{Follower, TransportGuard};
 use self::opening::Started;

@@ -17,7 +17,7 @@ use zenoh::key_expr::OwnedKeyExpr;
 use zenoh::pubsub::Subscriber;
 use zenoh::sample::SampleKind;
 
-use super::session_error;
+use super::error::session_error;
 use crate::session::{Declaration, LivenessHandler};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result};

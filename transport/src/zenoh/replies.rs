@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use zenoh::Wait;
 
-use super::{convert, session_error};
+use super::convert;
+use super::error::session_error;
 use crate::cores::Cores;
 use crate::session::{Query, Reply, Responder};
 use crate::timer::Timer;
