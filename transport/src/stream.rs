@@ -1,6 +1,8 @@
 //! Streams: the receiver pulls ranges of a named object from a peer over the bulk class of the links, in
 //! order, in 1 MiB steps with a small window. Nothing is pushed, so a slow receiver costs its peer nothing. A
 //! receiver that knows its offset can resume, from the same peer or from another one that has the object.
+//!
+//! Snapshots travel this way, with the requests of the Raft protocol ([`Pull::with_requests`]).
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,14 +12,14 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::link::{Class, Links, PeerId};
+use crate::link::{Class, Flow, Links, PeerId};
 use crate::timer::BoxFuture;
 use crate::{Error, Result};
 
 /// Number of bytes per request; the last request of a stream covers the remainder.
 pub const STEP_BYTES: u32 = 1 << 20;
 
-/// Prefix of a range request. No other message of the bulk class may start with it.
+/// Prefix of a range request in the default encoding. No other message of the bulk class may start with it.
 pub const RANGE_MAGIC: [u8; 4] = *b"oRg1";
 
 /// A request for a range of a named object, as the server decodes it from [`crate::link::Incoming::payload`].
@@ -83,6 +85,8 @@ pub struct Pull {
     links: Arc<Links>,
     from: PeerId,
     options: PullOptions,
+    flow: Flow,
+    encode: Box<dyn Fn(&RangeRequest) -> Bytes + Send>,
     /// Offset up to which data has been requested.
     asked: u64,
     in_flight: VecDeque<(u32, BoxFuture<'static, Result<Bytes>>)>,
@@ -91,7 +95,14 @@ pub struct Pull {
 impl Pull {
     /// Creates a pull that starts at `options.offset`. Nothing is requested before the first [`Pull::next`].
     pub fn new(links: Arc<Links>, from: PeerId, options: PullOptions) -> Self {
-        Pull { links, from, asked: options.offset, options, in_flight: VecDeque::new() }
+        let (flow, encode) = (Class::Bulk.into(), Box::new(RangeRequest::encode));
+        Pull { links, from, asked: options.offset, options, flow, encode, in_flight: VecDeque::new() }
+    }
+
+    /// Sends the requests in `flow`, encoded by `encode` instead of [`RangeRequest::encode`], for a protocol
+    /// that has its own message for a range.
+    pub fn with_requests(self, flow: Flow, encode: impl Fn(&RangeRequest) -> Bytes + Send + 'static) -> Self {
+        Pull { flow, encode: Box::new(encode), ..self }
     }
 
     /// Returns the offset up to which parts have been returned, which is where to resume.
@@ -117,7 +128,6 @@ impl Pull {
             Ok(part) => {
                 self.in_flight.pop_front();
                 self.options.offset += u64::from(length);
-                self.ask();
                 Ok(Some(part))
             }
             Err(error) => {
@@ -133,7 +143,8 @@ impl Pull {
             let left = self.options.total - self.asked;
             let length = u32::try_from(left).unwrap_or(STEP_BYTES).min(STEP_BYTES);
             let request = RangeRequest { name: self.options.name.clone(), offset: self.asked, length };
-            let answer = self.links.request(self.from, Class::Bulk, request.encode(), self.options.timeout);
+            let answer =
+                self.links.request(self.from, self.flow, (self.encode)(&request), self.options.timeout);
             self.in_flight.push_back((length, Box::pin(answer)));
             self.asked += u64::from(length);
         }

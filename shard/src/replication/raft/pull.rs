@@ -8,18 +8,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesOrdered;
 use odgm_storage::snapshot::{SnapshotMeta as StoredMeta, SnapshotReceiver};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, PeerId};
+use odgm_transport::stream::{Pull, PullOptions, RangeRequest};
 use openraft::vote::RaftVote;
 use openraft_rt::{Instant, WatchReceiver};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::encode::encode_membership;
-use super::message::{self, Header, Install, InstallState, Kind, Pull};
+use super::message::{self, Header, Install, InstallState, Kind};
 use super::router::RaftRouter;
 use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::state_machine::Raft;
@@ -28,8 +27,6 @@ use crate::object::GroupId;
 use crate::replication::room::SnapshotRoom;
 use crate::runtime::Runtime;
 
-/// Size of a range, in bytes.
-const RANGE_BYTES: u32 = 1 << 20;
 /// Maximum number of ranges in flight.
 const RANGES: usize = 3;
 /// Timeout for a peer to read one range.
@@ -221,18 +218,12 @@ impl<R: Runtime> Job<R> {
         id: Uuid,
         total: u64,
     ) -> (Box<dyn SnapshotReceiver>, Result<(), Failure>) {
-        let mut next = receiver.offset();
-        let mut ranges = FuturesOrdered::new();
+        let mut ranges = self.ranges(id, receiver.offset(), total);
         loop {
-            while ranges.len() < RANGES && next < total {
-                let len = u32::try_from((total - next).min(u64::from(RANGE_BYTES))).unwrap_or(RANGE_BYTES);
-                ranges.push_back(self.range(Pull { id, offset: next, len }));
-                next += u64::from(len);
-            }
-            let bytes: Bytes = match ranges.next().await {
-                None => return (receiver, Ok(())),
-                Some(Ok(bytes)) => bytes,
-                Some(Err(reason)) => return (receiver, Err(Failure::Other(reason))),
+            let bytes = match ranges.next().await {
+                Ok(None) => return (receiver, Ok(())),
+                Ok(Some(bytes)) => bytes,
+                Err(error) => return (receiver, Err(Failure::Other(error.to_string()))),
             };
             let (back, written) = R::blocking(move || {
                 let written = receiver.write(&bytes);
@@ -247,18 +238,16 @@ impl<R: Runtime> Job<R> {
         }
     }
 
-    async fn range(&self, pull: Pull) -> Result<Bytes, String> {
-        let message = message::encode_pull(self.header, pull);
-        let answer = self
-            .router
-            .links()
-            .request(self.from, Class::Bulk.flow(self.header.group.0), message, RANGE_TIMEOUT)
-            .await;
-        let bytes = answer.map_err(|error| error.to_string())?;
-        if bytes.len() != pull.len as usize {
-            return Err(format!("requested {} bytes of a snapshot, received {}", pull.len, bytes.len()));
-        }
-        Ok(bytes)
+    /// Returns the stream of a snapshot file from `offset` on.
+    fn ranges(&self, id: Uuid, offset: u64, total: u64) -> Pull {
+        let header = self.header;
+        let encode = move |range: &RangeRequest| {
+            message::encode_pull(header, message::Pull { id, offset: range.offset, len: range.length })
+        };
+        let options =
+            PullOptions { name: Bytes::new(), offset, total, window: RANGES, timeout: RANGE_TIMEOUT };
+        Pull::new(self.router.links().clone(), self.from, options)
+            .with_requests(Class::Bulk.flow(header.group.0), encode)
     }
 
     async fn stage(&self, install: &Install) -> Result<SnapshotHandle, Failure> {
