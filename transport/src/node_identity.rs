@@ -6,16 +6,10 @@
 
 use std::fmt;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, Mac};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use serde_json::json;
 use sha2::Sha256;
-
-use crate::options::SessionOptions;
-use crate::{Error, Result};
 
 /// Prefix of the user names of all nodes.
 pub const NODE_USER: &str = "odgm-node";
@@ -63,17 +57,17 @@ impl NodeIdentity {
     /// Returns the self-signed certificate and its private key.
     pub(crate) fn certificate(
         &self,
-    ) -> std::result::Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), rcgen::Error> {
+    ) -> Result<(CertificateDer<'static>, PrivatePkcs8KeyDer<'static>), rcgen::Error> {
         let (certificate, key) = self.sign()?;
         Ok((certificate.into(), key.serialize_der().into()))
     }
 
     /// Returns the certificate and its private key in PEM format.
-    fn certificate_pem(&self) -> std::result::Result<(String, String), rcgen::Error> {
+    pub(crate) fn certificate_pem(&self) -> Result<(String, String), rcgen::Error> {
         self.sign().map(|(certificate, key)| (certificate.pem(), key.serialize_pem()))
     }
 
-    fn sign(&self) -> std::result::Result<(rcgen::Certificate, KeyPair), rcgen::Error> {
+    fn sign(&self) -> Result<(rcgen::Certificate, KeyPair), rcgen::Error> {
         let key = KeyPair::try_from([&PKCS8_HEAD[..], &self.private_key].concat())?;
         let mut certificate = CertificateParams::new(Vec::new())?;
         certificate.distinguished_name = DistinguishedName::new();
@@ -92,55 +86,10 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-impl SessionOptions {
-    /// Restricts the session to nodes with one of these identities, using mutual TLS. `tcp` endpoints become
-    /// `tls` endpoints. An endpoint with zenoh link options bypasses the [relay](crate::relay) and becomes a
-    /// `quic` endpoint, because zenoh's own TLS link is unsafe under load.
-    ///
-    /// # Errors
-    /// Fails if `identities` is empty or a certificate cannot be generated.
-    pub fn between(mut self, identities: &[NodeIdentity]) -> Result<Self> {
-        let made: std::result::Result<Vec<_>, _> =
-            identities.iter().map(NodeIdentity::certificate_pem).collect();
-        let made = made.map_err(|error| {
-            Error::Configuration(format!("failed to generate the node certificate: {error}"))
-        })?;
-        let Some((certificate, key)) = made.first() else {
-            return Err(Error::Configuration(
-                "no cluster secret is configured to authenticate the nodes".into(),
-            ));
-        };
-        let known: String = made.iter().map(|(certificate, _)| certificate.as_str()).collect();
-        let (certificate, key) = (STANDARD.encode(certificate), STANDARD.encode(key));
-        self.set(
-            "transport/link/tls",
-            json!({
-                "enable_mtls": true,
-                // All nodes share one certificate, regardless of their address.
-                "verify_name_on_connect": false,
-                "root_ca_certificate_base64": STANDARD.encode(known),
-                "listen_certificate_base64": &certificate,
-                "listen_private_key_base64": &key,
-                "connect_certificate_base64": &certificate,
-                "connect_private_key_base64": &key,
-            }),
-        );
-        // On outbound connections, zenoh trusts any certificate signed by a public authority.
-        self.certified = identities.iter().map(|identity| identity.user.clone()).collect();
-        self.identities = identities.to_vec();
-        for endpoint in self.listen.iter_mut().chain(&mut self.connect) {
-            if let Some(address) = endpoint.strip_prefix("tcp/") {
-                let protocol = if address.contains(['?', '#']) { "quic" } else { "tls" };
-                *endpoint = format!("{protocol}/{address}");
-            }
-        }
-        Ok(self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::options::SessionOptions;
 
     #[test]
     fn an_identity_belongs_to_one_secret_and_does_not_show_it() {

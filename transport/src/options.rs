@@ -3,6 +3,8 @@
 //! This crate's options are applied first, and raw zenoh keys (`config`) override them. A key or value that
 //! zenoh does not know is rejected with its path before anything is opened.
 
+mod between;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -12,7 +14,7 @@ use zenoh::config::EndPoint;
 use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
 use crate::node_identity::NodeIdentity;
 use crate::redact::strip_source_locations;
-use crate::relay::{LOCAL_PROTOCOL, Route};
+use crate::relay::LOCAL_PROTOCOL;
 use crate::{Error, Result, endpoint, features, redact};
 
 /// The role of a session in the network.
@@ -143,14 +145,6 @@ impl SessionOptions {
     /// Whether only nodes may connect: see [`SessionOptions::between`].
     pub(crate) fn is_between_nodes(&self) -> bool {
         !self.certified.is_empty() && !self.identities.is_empty()
-    }
-
-    /// Returns the listen and connect endpoints that use zenoh's own links instead of the
-    /// [relay](crate::relay).
-    pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {
-        let listen = self.listen.iter().filter(|endpoint| Route::listened(self, endpoint).is_none());
-        let connect = self.others().filter(|endpoint| Route::dialed(self, endpoint).is_none());
-        (listen.collect(), connect.collect())
     }
 
     /// Returns the maximum number of concurrent handshakes.

@@ -71,6 +71,16 @@ impl std::fmt::Display for Route {
     }
 }
 
+impl SessionOptions {
+    /// Returns the listen and connect endpoints that use zenoh's own links instead of the
+    /// [relay](crate::relay).
+    pub fn unrelayed_endpoints(&self) -> (Vec<&String>, Vec<&String>) {
+        let listen = self.listen.iter().filter(|endpoint| Route::listened(self, endpoint).is_none());
+        let connect = self.others().filter(|endpoint| Route::dialed(self, endpoint).is_none());
+        (listen.collect(), connect.collect())
+    }
+}
+
 /// Returns whether a session works without zenoh seeing its real links. Gossip announces only zenoh's own
 /// listeners; nodes with access control never dial through gossip, and their rules match on users.
 fn is_relayed(options: &SessionOptions) -> bool {
