@@ -228,8 +228,8 @@ impl SessionOptions {
 
     /// Returns overrides for the zenoh defaults that do not suit a node.
     fn defaults(&self, listen: Vec<String>, connect: Vec<String>) -> Vec<(&'static str, Value)> {
-        // Both peers dial each other within the first second of their transport (`zenoh/links.rs`), even if
-        // one of them was down for a long time.
+        // Both peers dial each other within the first second of their transport
+        // (`zenoh/workarounds/links.rs`), even if one of them was down for a long time.
         let retry = json!({
             "period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2,
         });

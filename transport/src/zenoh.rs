@@ -8,16 +8,11 @@
 mod clients;
 mod convert;
 mod delivery;
-mod dialing;
 mod error;
-mod large;
-mod links;
 mod opening;
-mod presence;
 mod publisher;
 mod replies;
-mod runtime;
-mod succession;
+mod workarounds;
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,13 +28,15 @@ use zenoh::sample::Locality;
 use self::clients::{ClientWatch, ConnectionLimits};
 use self::delivery::Delivery;
 use self::error::session_error;
-use self::large::LargeSamples;
-use self::links::{Follower, TransportGuard};
 use self::opening::Started;
 use self::publisher::ZenohPublisher;
 use self::replies::ReplyPool;
 pub use self::replies::ReplyStats;
-pub use self::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
+use self::workarounds::follower::Follower;
+use self::workarounds::large::LargeSamples;
+use self::workarounds::links::TransportGuard;
+pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
+use self::workarounds::{dialing, presence};
 use crate::options::{Mode, SessionOptions};
 use crate::relay::{Aliases, Gateway, LOCAL_PROTOCOL, LocalSocket, Tunnels};
 use crate::session::{

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use zenoh_protocol::core::WhatAmI;
 
-use super::links::{self, TransportGuard};
+use super::workarounds::links::{self, TransportGuard};
 use crate::{Error, Result};
 
 /// Interval between checks of the client connections.

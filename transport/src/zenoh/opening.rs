@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
 
 use super::error::session_error;
-use super::links::TransportGuard;
+use super::workarounds::links::TransportGuard;
 use crate::options::{Mode, SessionOptions};
 use crate::redact::{strip_source_locations, without_private_keys};
 use crate::relay::{LOCAL_PROTOCOL, LocalSocket, Route, SocketDirectory, Tunnels, single_stream};

@@ -3,16 +3,17 @@
 //! When the queue is full, the reply is dropped and the query ends, so the caller notices immediately instead
 //! of at its deadline. A server that could send a smaller reply instead first checks for capacity.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use zenoh::Wait;
 
 use super::convert;
 use super::error::session_error;
+use super::workarounds::turns::{Turn, Turns};
 use crate::cores::Cores;
 use crate::session::{Query, Reply, Responder};
 use crate::timer::Timer;
@@ -54,7 +55,7 @@ pub(super) struct ReplyPool {
     name: String,
     queue: Mutex<Queue>,
     ready: Condvar,
-    turns: Mutex<HashMap<usize, Weak<Turn>>>,
+    turns: Turns,
     sent: AtomicU64,
     lost: AtomicU64,
     failed: AtomicU64,
@@ -104,7 +105,7 @@ impl ReplyPool {
             name: name.to_owned(),
             queue: Mutex::default(),
             ready: Condvar::new(),
-            turns: Mutex::default(),
+            turns: Turns::default(),
             sent: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -291,28 +292,6 @@ fn send(query: &zenoh::query::Query, reply: Reply) -> Result<()> {
     .map_err(session_error)
 }
 
-/// Serializes the streams of the queryables that one query reaches. If the caller stops reading, zenoh would
-/// make each stream wait for the full timeout in sequence. With this lock only the first waits, and the
-/// others find that the caller is gone.
-type Turn = Mutex<()>;
-
-impl ReplyPool {
-    fn turn(&self, query: &zenoh::query::Query) -> Arc<Turn> {
-        // The clones of a query share its key expression, and each keeps it alive while it holds the turn.
-        let shared = std::ptr::from_ref(query.key_expr()).addr();
-        let mut turns = self.turns.lock().unpoisoned();
-        if let Some(turn) = turns.get(&shared).and_then(Weak::upgrade) {
-            return turn;
-        }
-        if turns.len() == turns.capacity() {
-            turns.retain(|_, turn| turn.strong_count() > 0);
-        }
-        let turn = Arc::default();
-        turns.insert(shared, Arc::downgrade(&turn));
-        turn
-    }
-}
-
 /// Converts a zenoh query.
 pub(super) fn query(query: zenoh::query::Query, pool: &Arc<ReplyPool>) -> Query {
     Query {
@@ -353,7 +332,7 @@ impl Responder for ZenohResponder {
     fn send(&self, reply: Reply) -> Result<()> {
         let query = self.query.as_ref().ok_or_else(|| Error::Session("the query has ended".into()))?;
         self.streamed.store(true, Ordering::Relaxed);
-        let turn = self.turn.get_or_init(|| self.pool.turn(query));
+        let turn = self.turn.get_or_init(|| self.pool.turns.of(query));
         let _turn = turn.lock().unpoisoned();
         self.pool.send(query, reply)
     }

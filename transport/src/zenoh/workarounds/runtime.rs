@@ -1,4 +1,7 @@
-//! Configures zenoh's thread counts, which zenoh reads once from the environment.
+//! Configures zenoh's thread counts.
+//!
+//! Upstream cause: zenoh-runtime reads them once from the environment, and has no API to set them. Its defaults are two
+//! receiving threads and one sending thread, which a few blocked links occupy.
 
 use std::io;
 
@@ -39,4 +42,32 @@ pub fn prepare_runtime() -> io::Result<()> {
     }
     #[cfg(not(unix))]
     Err(io::Error::new(io::ErrorKind::Unsupported, "set ZENOH_RUNTIME before starting the program"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use zenoh::internal::runtime::ZRuntime;
+
+    use super::*;
+
+    /// Set in the processes that the test starts: the thread counts that they expect.
+    const EXPECTED: &str = "ODGM_EXPECTED_ZENOH_THREADS";
+
+    #[test]
+    fn zenoh_has_few_threads_unless_the_variable_is_set() {
+        if let Ok(expected) = std::env::var(EXPECTED) {
+            let threads =
+                [ZRuntime::RX, ZRuntime::TX, ZRuntime::Net].map(|pool| pool.metrics().num_workers());
+            return assert_eq!(format!("{threads:?}"), expected);
+        }
+        for (value, expected) in [(None, "[2, 1, 1]"), (Some(RUNTIME_VALUE), "[16, 16, 16]")] {
+            let mut test = Command::new(std::env::current_exe().unwrap());
+            test.arg("zenoh_has_few_threads_unless_the_variable_is_set").env(EXPECTED, expected);
+            test.env_remove(RUNTIME_VARIABLE).envs(value.map(|value| (RUNTIME_VARIABLE, value)));
+            let output = String::from_utf8(test.output().unwrap().stdout).unwrap();
+            assert!(output.contains("ok. 1 passed"), "{output}");
+        }
+    }
 }

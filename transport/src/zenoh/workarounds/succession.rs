@@ -10,6 +10,10 @@
 //!
 //! So a transport carries nothing until zenoh has released all its predecessors, and only if it is still registered then
 //! ([`Succession::begin`]). Before a transport is released, its routes are removed a second time ([`supervise`]).
+//!
+//! Upstream cause: `delete` (zenoh-transport, unicast/universal/transport.rs) does not check whether it has already run,
+//! and `del_transport_unicast` (unicast/manager.rs) removes a transport by the peer's id alone. zenoh's dispatcher accepts
+//! declarations for a face after `send_close` (net/routing/dispatcher/face.rs).
 
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,9 @@
 //! The two ends then map the same id to different keys, and a request for one key reaches the queryable of
 //! another. Observed with zenoh 1.10.2 after nodes stalled for longer than the lease, and after network
 //! partitions (docs/known-issues.md).
+//!
+//! Upstream cause (zenoh issue 2806): `init_existing_transport_unicast` (zenoh-transport, unicast/manager.rs) adds
+//! a link to the transport that has the peer's id, without checking that the peer still has that transport.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -29,6 +32,7 @@ use zenoh_transport::{
     TransportEventHandler, TransportMulticastEventHandler, TransportPeer, TransportPeerEventHandler,
 };
 
+use super::follower::Follower;
 use super::succession::{self, Succession, Tenure};
 use crate::relay::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
@@ -48,14 +52,14 @@ type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
 
 /// The links of a transport that has just opened, or that gained another link right after opening.
 #[derive(Debug)]
-pub(super) struct Opened {
-    pub(super) peer: u128,
-    pub(super) links: Vec<Link>,
+pub(crate) struct Opened {
+    pub(crate) peer: u128,
+    pub(crate) links: Vec<Link>,
 }
 
 /// Watches the links of every transport of a runtime.
 #[derive(Default)]
-pub(super) struct TransportGuard {
+pub(crate) struct TransportGuard {
     last: Arc<Last>,
     succession: Arc<Succession>,
     /// Accepted names in peer certificates. If empty, any name is accepted.
@@ -71,32 +75,6 @@ pub(super) struct TransportGuard {
 
 type Followers = Mutex<Vec<(Follower, Arc<TransportGuard>)>>;
 
-/// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
-/// bit, which identifies the session.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Follower {
-    /// The session that clients connect to.
-    Clients,
-    /// The session that connects to the client sessions of other processes, if the client sessions do not
-    /// dial each other.
-    Dialer,
-}
-
-impl Follower {
-    /// Maps a leader's id to the id of this follower, and vice versa.
-    pub(super) fn of(self, leader: u128) -> u128 {
-        match self {
-            Follower::Clients => leader ^ 1,
-            Follower::Dialer => leader ^ 2,
-        }
-    }
-}
-
-/// Returns the id of the other follower in the same process.
-pub(super) fn sibling(follower: u128) -> u128 {
-    Follower::Dialer.of(Follower::Clients.of(follower))
-}
-
 /// Returns the transport with the given peer, if it still has links.
 fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, Instant)> {
     let last = last.lock().unpoisoned();
@@ -107,7 +85,7 @@ fn standing(last: &Last, id: u128) -> Option<(ZenohIdProto, TransportUnicast, In
 
 /// Closes a transport link by link. zenoh's own `close` can block on a stalled link, and deletes a transport a second time
 /// if it is closing already, which costs its successor the connection (see [`succession`]).
-pub(super) async fn end(transport: &TransportUnicast) {
+pub(crate) async fn end(transport: &TransportUnicast) {
     for link in transport.get_links().unwrap_or_default() {
         // An error means that the link is already closed.
         let _ = transport.close_link(link).await;
@@ -119,29 +97,29 @@ fn number(peer: &ZenohIdProto) -> u128 {
 }
 
 impl TransportGuard {
-    pub(super) fn new(opened: Option<UnboundedSender<Opened>>, certified: Vec<String>) -> Self {
+    pub(crate) fn new(opened: Option<UnboundedSender<Opened>>, certified: Vec<String>) -> Self {
         TransportGuard { opened, certified: certified.into(), ..TransportGuard::default() }
     }
 
     /// See [`Succession::attach`].
-    pub(super) fn attach(&self, runtime: &Runtime) {
+    pub(crate) fn attach(&self, runtime: &Runtime) {
         self.succession.attach(runtime);
     }
 
     /// Returns the transports that are open or were recently open.
-    pub(super) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
+    pub(crate) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
         let last = self.last.lock().unpoisoned();
         last.iter().map(|(peer, (transport, _))| (*peer, transport.clone())).collect()
     }
 
     /// Returns whether there is a transport with the given peer.
-    pub(super) fn is_connected(&self, id: u128) -> bool {
+    pub(crate) fn is_connected(&self, id: u128) -> bool {
         standing(&self.last, id).is_some()
     }
 
     /// Makes `followers`, which connect to the `peers` sessions of other processes, drop any peer that this
     /// session loses. Replaces the previous followers for `peers`.
-    pub(super) fn lead(self: &Arc<Self>, followers: Arc<TransportGuard>, peers: Follower) {
+    pub(crate) fn lead(self: &Arc<Self>, followers: Arc<TransportGuard>, peers: Follower) {
         followers.leader.get_or_init(|| (peers, Arc::downgrade(self)));
         let mut led = self.followers.lock().unpoisoned();
         led.retain(|(known, _)| *known != peers);
@@ -149,7 +127,7 @@ impl TransportGuard {
     }
 
     /// Closes the transport with the given peer.
-    pub(super) async fn end_with(&self, id: u128) {
+    pub(crate) async fn end_with(&self, id: u128) {
         if let Some((_, transport, _)) = standing(&self.last, id) {
             end(&transport).await;
         }
@@ -157,7 +135,7 @@ impl TransportGuard {
 
     /// Returns whether the leading session is connected to this peer's node, or `None` if there is no leading
     /// session.
-    pub(super) fn leader_has(&self, id: u128) -> Option<bool> {
+    pub(crate) fn leader_has(&self, id: u128) -> Option<bool> {
         let (peers, leader) = self.leader.get()?;
         Some(leader.upgrade().is_some_and(|leader| leader.is_connected(peers.of(id))))
     }

@@ -4,6 +4,11 @@
 //! A link that is still sending one large sample drops the next. The publisher therefore waits until all
 //! links have sent it, for at most the time that a typical link needs. This also preserves order, since later
 //! samples have a lower priority. A short pause before a large sample lets earlier samples go out first.
+//!
+//! Upstream cause: with `Drop`, zenoh gives up a fragmented sample after `max_wait_before_drop_fragments` (50 ms by
+//! default), and with `Block` the slowest link delays the publisher. `BlockFirst` drops a sample if the link is still
+//! busy with the previous one after `wait_before_drop` (1 ms), and does not report when a link has finished
+//! (`internal_schedule` in zenoh-transport, unicast/universal/tx.rs).
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +31,7 @@ const USUAL_BITS_PER_SECOND: u64 = 50_000_000;
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Sends large samples one at a time.
-pub(super) struct LargeSamples {
+pub(crate) struct LargeSamples {
     started: Instant,
     /// Time of the last small sample, in ms since `started`.
     small_ms: AtomicU64,
@@ -34,7 +39,7 @@ pub(super) struct LargeSamples {
 }
 
 /// A guard that prevents other large samples from being published.
-pub(super) struct Turn<'a> {
+pub(crate) struct Turn<'a> {
     _sending: MutexGuard<'a, ()>,
     /// Disconnects when the last link has taken the sample.
     taken: Receiver<Infallible>,
@@ -43,7 +48,7 @@ pub(super) struct Turn<'a> {
 
 impl Turn<'_> {
     /// Waits, after the sample is sent, until all links have taken it or the timeout expires.
-    pub(super) fn end(self) {
+    pub(crate) fn end(self) {
         let _ = self.taken.recv_timeout(self.timeout);
     }
 }
@@ -61,7 +66,7 @@ impl AsRef<[u8]> for Payload {
 }
 
 impl LargeSamples {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         LargeSamples { started: Instant::now(), small_ms: AtomicU64::new(0), sending: Mutex::new(()) }
     }
 
@@ -70,7 +75,7 @@ impl LargeSamples {
     }
 
     /// Waits for the turn of a large sample. Returns `None` for a small one.
-    pub(super) fn turn(&self, sample: &mut Sample) -> Option<Turn<'_>> {
+    pub(crate) fn turn(&self, sample: &mut Sample) -> Option<Turn<'_>> {
         let size = sample.size();
         if size < LARGE {
             self.small_ms.store(self.now_ms(), Ordering::Relaxed);

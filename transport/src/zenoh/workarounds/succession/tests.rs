@@ -19,7 +19,8 @@ use zenoh_transport::{
 };
 
 use crate::options::SessionOptions;
-use crate::zenoh::{ZenohSession, links};
+use crate::zenoh::ZenohSession;
+use crate::zenoh::workarounds::links;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 /// A key that the dialing session serves.

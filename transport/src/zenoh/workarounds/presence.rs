@@ -1,10 +1,11 @@
 //! Presence tracking that tolerates lost events.
 //!
-//! zenoh reports each token that appears or disappears, but an event can be lost: a declaration read from a
-//! transport that is being closed stays in the tables under a face that no longer exists, and the removal of
-//! that token is never reported (zenoh 1.10.2: `send_close` and `declare_token` of routing/dispatcher). Query
-//! results are collected from the existing faces, so every watch also polls once per second. Between peers
-//! this causes no network traffic.
+//! Every watch also polls once per second, because query results are collected from the existing faces. Between
+//! peers this causes no network traffic.
+//!
+//! Upstream cause: a declaration read from a transport that is being closed stays in the tables under a face that no
+//! longer exists, and the removal of that token is never reported (`send_close` and `declare_token` in zenoh's
+//! net/routing/dispatcher).
 
 use std::collections::HashSet;
 use std::fmt;
@@ -17,9 +18,9 @@ use zenoh::key_expr::OwnedKeyExpr;
 use zenoh::pubsub::Subscriber;
 use zenoh::sample::SampleKind;
 
-use super::error::session_error;
 use crate::session::{Declaration, LivenessHandler};
 use crate::unpoisoned::Unpoisoned;
+use crate::zenoh::error::session_error;
 use crate::{Error, KeyExpr, Result};
 
 /// Interval at which a watch polls.
@@ -29,7 +30,7 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Declares a watch that reports events as they arrive, plus any discrepancy that two consecutive polls
 /// confirm.
-pub(super) fn watch(
+pub(crate) fn watch(
     session: &zenoh::Session,
     key: &KeyExpr<'static>,
     handler: LivenessHandler,

@@ -9,7 +9,11 @@
 //!
 //! Nodes that found each other through gossip are on no list, so zenoh would not redial. The node that dialed
 //! before therefore redials. This applies only to nodes, that is, to peers whose other session is connected
-//! to the session that [leads](super::ZenohSession::lead) this one.
+//! to the session that [leads](crate::zenoh::ZenohSession::lead) this one.
+//!
+//! Upstream cause: `closed_link` and `closed_session` (zenoh, net/runtime/orchestrator.rs) redial every lost
+//! endpoint that is in the connect list, at both ends, and no other endpoint. The functions that dial with retries
+//! are private, and only `Runtime::start` calls them for a new endpoint.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +26,8 @@ use tokio::time::MissedTickBehavior;
 use zenoh::internal::runtime::Runtime;
 use zenoh_link::{Link, Locator};
 
-use super::links::{Opened, TransportGuard, sibling};
+use super::follower::sibling;
+use super::links::{Opened, TransportGuard};
 use crate::endpoint;
 
 const ENDPOINTS: &str = "connect/endpoints";
@@ -51,7 +56,7 @@ struct Unlisted {
 }
 
 /// Tracks the transports of a session until it closes.
-pub(super) async fn follow(
+pub(crate) async fn follow(
     runtime: Runtime,
     mut opened: UnboundedReceiver<Opened>,
     links: Arc<TransportGuard>,
@@ -200,7 +205,7 @@ async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Un
 }
 
 /// Makes zenoh dial an additional endpoint, and redial it whenever the connection is lost.
-pub(super) async fn dial(runtime: &Runtime, endpoint: String) {
+pub(crate) async fn dial(runtime: &Runtime, endpoint: String) {
     let endpoints = vec![endpoint];
     dial_again(runtime, Unlisted { endpoints, was_listed: true, is_node: true, missed: 0, is_awake: true })
         .await;

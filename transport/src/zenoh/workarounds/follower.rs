@@ -1,0 +1,31 @@
+//! Relates the sessions of one process by their zenoh ids, so that [`links`](super::links) and
+//! [`dialing`](super::dialing) can tell which transports lead to the same node.
+//!
+//! Upstream cause: zenoh describes the other end of a transport (`TransportPeer`) by its id, mode and links, but
+//! not by its process.
+
+/// The sessions of a process that follow its leading session. Each id differs from the leader's id in one
+/// bit, which identifies the session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Follower {
+    /// The session that clients connect to.
+    Clients,
+    /// The session that connects to the client sessions of other processes, if the client sessions do not
+    /// dial each other.
+    Dialer,
+}
+
+impl Follower {
+    /// Maps a leader's id to the id of this follower, and vice versa.
+    pub(crate) fn of(self, leader: u128) -> u128 {
+        match self {
+            Follower::Clients => leader ^ 1,
+            Follower::Dialer => leader ^ 2,
+        }
+    }
+}
+
+/// Returns the id of the other follower in the same process.
+pub(crate) fn sibling(follower: u128) -> u128 {
+    Follower::Dialer.of(Follower::Clients.of(follower))
+}
