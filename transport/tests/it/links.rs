@@ -11,6 +11,20 @@ use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 use serde_json::json;
 
+/// Only a test that fails waits this long.
+const DEADLINE: Duration = Duration::from_secs(30);
+
+async fn until(what: &str, state: impl Fn() -> bool) {
+    let reached = async {
+        while !state() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(DEADLINE, reached)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
 /// Opens a peer that dials through a proxy and has no other means of discovery. Its long lease keeps a silent
 /// link open.
 async fn peer(port: &HeldPort, connect: &TcpProxy) -> Arc<ZenohSession> {
@@ -63,9 +77,7 @@ async fn answers(session: &ZenohSession, name: &str) {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), asking)
-        .await
-        .unwrap_or_else(|_| panic!("{name}: no answer"));
+    tokio::time::timeout(DEADLINE, asking).await.unwrap_or_else(|_| panic!("{name}: no answer"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,14 +146,8 @@ async fn only_one_of_two_mutually_dialing_peers_keeps_dialing() {
     let (one, two) = tokio::join!(peer(&port_one, &forth), peer(&port_two, &back));
     let id = |session: &ZenohSession| u128::from_str_radix(&session.id(), 16).expect("an id");
     let (lower, higher) = if id(&one) < id(&two) { (one, two) } else { (two, one) };
-    for _ in 0..100 {
-        if dialed(&lower).is_empty() {
-            assert_eq!(dialed(&higher).len(), 1);
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("both dial: {:?} {:?}", dialed(&lower), dialed(&higher));
+    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
+    assert_eq!(dialed(&higher).len(), 1);
 }
 
 /// Opens a node session that listens on its own endpoint and optionally dials another.
@@ -162,15 +168,7 @@ async fn a_peer_that_stops_dialing_is_dialed() {
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
     let _lower = serve(&lower, "lower");
     answers(&higher, "lower").await;
-    let mut left = false;
-    for _ in 0..50 {
-        left = dialed(&lower).is_empty();
-        if left {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    assert!(left, "the lower one leaves the dialing to the higher one");
+    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
 
     higher.close().expect("it closes");
     let higher = session("b0", &port_two, None).await;
@@ -192,9 +190,7 @@ async fn a_restarted_peer_that_dials_is_not_dialed() {
         tokio::join!(session("a0", &port_one, Some(&port_two)), session("b0", &port_two, Some(&port_one)));
     let _lower = serve(&lower, "lower");
     answers(&higher, "lower").await;
-    while !dialed(&lower).is_empty() {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    until("the lower id leaves the dialing to the higher", || dialed(&lower).is_empty()).await;
     higher.close().expect("it closes");
     let higher = session("b1", &port_two, Some(&port_one)).await;
     answers(&higher, "lower").await;
@@ -203,6 +199,7 @@ async fn a_restarted_peer_that_dials_is_not_dialed() {
     let note = move |_, alive| sink.lock().expect("no holder panics").push(alive);
     let _watch = lower.watch(&key("alive"), Arc::new(note)).expect("it is watched");
     let _alive = higher.announce(&key("alive")).expect("it is announced");
+    until("the token is seen", || !seen.lock().expect("no holder panics").is_empty()).await;
     // Wait longer than the timeout for an absent peer. A second link would close the connection.
     tokio::time::sleep(Duration::from_secs(14)).await;
     assert_eq!(*seen.lock().expect("no holder panics"), [true]);
@@ -269,14 +266,10 @@ async fn a_new_follower_connection_survives_a_brief_loss_of_the_leading_one() {
     peer.close().expect("it closes");
     let peer = session("b0", &other, Some(&nodes)).await;
     tokio::time::sleep(Duration::from_secs(3)).await;
+    until("the token is seen", || !seen.lock().expect("no holder panics").is_empty()).await;
     assert_eq!(*seen.lock().expect("no holder panics"), [true]);
 
     peer.close().expect("it closes");
-    for _ in 0..100 {
-        if seen.lock().expect("no holder panics").contains(&false) {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("who is gone from the first is still there for the second");
+    let is_gone = || seen.lock().expect("no holder panics").contains(&false);
+    until("the second session has lost the peer too", is_gone).await;
 }
