@@ -7,6 +7,9 @@
 //! task may therefore call zenoh or the data layer, which rarely block, without a hop to another thread.
 //!
 //! Timers and calls that are known to block use a tokio runtime that lives as long as the process.
+//!
+//! Replies to clients are sent by a second pool of the same kind, because a client that does not read blocks the
+//! sending thread for many seconds.
 
 mod pool;
 
@@ -17,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
-use self::pool::Pool;
+use self::pool::{Monitoring, Pool, Settings};
 use crate::timer::{BoxFuture, Timer};
 use crate::unpoisoned::Unpoisoned;
 
@@ -27,12 +30,18 @@ const SLOW_CALL: Duration = Duration::from_micros(500);
 const DETOUR_FACTOR: u32 = 8;
 const LONGEST_DETOUR: Duration = Duration::from_secs(1);
 
+/// Number of reply threads that may work in parallel even on fewer processors, because they also wait for links.
+const MIN_PARALLEL_REPLIES: usize = 4;
+/// Maximum number of reply threads while slow clients block them.
+const MAX_REPLY_THREADS: usize = 512;
+
 static CORES: OnceLock<Cores> = OnceLock::new();
 
 /// The core threads.
 #[derive(Debug)]
 pub struct Cores {
     pool: Arc<Pool>,
+    replies: Arc<Pool>,
     runtime: Runtime,
     started: Instant,
     /// No call runs on a core thread before this time.
@@ -78,10 +87,23 @@ impl Cores {
         // zenoh refuses to be called within a current-thread runtime.
         let runtime =
             Builder::new_multi_thread().worker_threads(1).thread_name("core-waits").enable_time().build()?;
-        match Pool::start(runtime.handle().clone(), processors) {
-            Ok(pool) => {
+        let core = Settings {
+            name: "core",
+            parallel: processors,
+            max_threads: usize::MAX,
+            monitoring: Monitoring::Polling,
+        };
+        let reply = Settings {
+            name: "reply",
+            parallel: processors.max(MIN_PARALLEL_REPLIES),
+            max_threads: MAX_REPLY_THREADS,
+            monitoring: Monitoring::OnDemand,
+        };
+        let start = |settings| Pool::start(runtime.handle().clone(), settings);
+        match start(reply).and_then(|replies| Ok((replies, start(core)?))) {
+            Ok((replies, pool)) => {
                 let started = Instant::now();
-                Ok(Cores { pool, runtime, started, detour_until: Mutex::new(started) })
+                Ok(Cores { pool, replies, runtime, started, detour_until: Mutex::new(started) })
             }
             Err(error) => {
                 runtime.shutdown_background();
@@ -105,6 +127,11 @@ impl Cores {
                 *self.detour_until() = begun + took + (took * DETOUR_FACTOR).min(LONGEST_DETOUR);
             }
         }));
+    }
+
+    /// Starts tasks in order on the reply threads, where they may block without delaying the core threads.
+    pub(crate) fn spawn_replies(&self, tasks: impl Iterator<Item = BoxFuture<'static, ()>>) {
+        self.replies.spawn_all(tasks);
     }
 
     fn detour_until(&self) -> MutexGuard<'_, Instant> {
@@ -182,6 +209,29 @@ mod tests {
         let since = Instant::now();
         while thread_of_call(cores) != "core" {
             assert!(since.elapsed() < TIMEOUT);
+        }
+    }
+
+    #[test]
+    fn blocked_replies_delay_neither_other_replies_nor_the_core_threads() {
+        const BLOCKED: usize = 3 * MIN_PARALLEL_REPLIES;
+        let (cores, all, (tell, told)) = (cores(), Arc::new(Barrier::new(BLOCKED + 1)), mpsc::channel());
+        for _ in 0..2 {
+            let since = Instant::now();
+            while !cores.replies.is_monitor_sleeping() {
+                assert!(since.elapsed() < TIMEOUT);
+                std::thread::park_timeout(Duration::from_millis(1));
+            }
+            cores.spawn_replies((0..BLOCKED).map(|_| -> BoxFuture<'static, ()> {
+                let (all, tell) = (all.clone(), tell.clone());
+                Box::pin(async move {
+                    tell.send(thread_name()).unwrap();
+                    all.wait();
+                })
+            }));
+            (0..BLOCKED).for_each(|_| assert_eq!(told.recv_timeout(TIMEOUT).unwrap(), "reply"));
+            assert!(!cores.pool.has_blocked_thread());
+            all.wait();
         }
     }
 

@@ -1,7 +1,7 @@
 //! The zenoh implementation of a session.
 //!
 //! Handlers run on zenoh's receiving threads. Because zenoh blocks a sender whose receiver is not reading,
-//! replies and the end of each query are sent by a small thread pool with a queue bounded in bytes. Payloads
+//! replies and the end of each query are sent by other threads, through a queue bounded in bytes. Payloads
 //! above 16 KiB share zenoh's buffers; smaller ones are copied, so that a long-lived small value does not pin
 //! a whole receive buffer.
 
@@ -30,13 +30,14 @@ use self::delivery::Delivery;
 use self::error::session_error;
 use self::opening::Started;
 use self::publisher::ZenohPublisher;
-use self::replies::ReplyPool;
+use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
 use self::workarounds::follower::Follower;
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
 pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
 use self::workarounds::{dialing, presence};
+use crate::cores::Cores;
 use crate::options::{Mode, SessionOptions};
 use crate::relay::{Aliases, Gateway, LOCAL_PROTOCOL, LocalSocket, Tunnels};
 use crate::session::{
@@ -60,7 +61,7 @@ pub struct ZenohSession {
     name: String,
     runtime: Runtime,
     session: zenoh::Session,
-    replies: Arc<ReplyPool>,
+    replies: Arc<ReplyQueue>,
     /// Cloned for each call in flight.
     calls: Arc<()>,
     large: LargeSamples,
@@ -133,7 +134,7 @@ impl ZenohSession {
             _dialing: AbortOnDropHandle::new(dialing),
             runtime,
             session,
-            replies: ReplyPool::new(name),
+            replies: Arc::default(),
             calls: Arc::default(),
             large: LargeSamples::new(),
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
@@ -270,12 +271,14 @@ impl Session for ZenohSession {
         complete: bool,
         handler: QueryHandler,
     ) -> Result<Box<dyn Declaration>> {
-        let pool = self.replies.clone();
+        // Replies are sent from these threads.
+        Cores::for_session()?;
+        let queue = self.replies.clone();
         let queryable = self
             .session
             .declare_queryable(wire::carried(key)?)
             .complete(complete)
-            .callback(move |query| handler(replies::query(query, &pool)))
+            .callback(move |query| handler(replies::query(query, &queue)))
             .wait()
             .map_err(session_error)?;
         Ok(declared(queryable))

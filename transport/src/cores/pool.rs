@@ -3,7 +3,7 @@
 //! A task that becomes ready wakes a thread only if none is working. The monitor checks the queue every few
 //! milliseconds. If no task was dequeued since the last check, the working threads are considered blocked and
 //! another thread takes over. If a task has been waiting since the last check, one more thread is added, up
-//! to one per processor.
+//! to [`Settings::parallel`].
 
 use std::collections::VecDeque;
 use std::io;
@@ -23,8 +23,31 @@ const BUSY_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum interval between monitor checks. A blocking task delays the others by up to this plus
 /// [`BUSY_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_millis(32);
+/// How long a monitor sleeps if no task wakes it.
+const LONGEST_SLEEP: Duration = Duration::from_secs(3600);
 /// A thread exits after being idle this long, unless it is the last idle thread.
 const KEEP_IDLE: Duration = Duration::from_secs(10);
+
+/// What differs between pools.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Settings {
+    /// The name of the threads.
+    pub(super) name: &'static str,
+    /// Maximum number of working threads.
+    pub(super) parallel: usize,
+    /// Maximum number of threads, including blocked ones.
+    pub(super) max_threads: usize,
+    pub(super) monitoring: Monitoring,
+}
+
+/// What the monitor does while the pool is idle.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Monitoring {
+    /// It slows down to [`IDLE_INTERVAL`], and no task has to wake it. For tasks that rarely block.
+    Polling,
+    /// It sleeps until a task wakes it, so a blocking task is always detected within two [`BUSY_INTERVAL`]s.
+    OnDemand,
+}
 
 /// Runs tasks until the process exits.
 #[derive(Debug)]
@@ -32,7 +55,7 @@ pub(super) struct Pool {
     state: Mutex<State>,
     /// Provides timers to the tasks.
     runtime: Handle,
-    processors: usize,
+    settings: Settings,
 }
 
 #[derive(Debug, Default)]
@@ -50,42 +73,69 @@ struct State {
     takeovers: u64,
     /// Idle threads. The last one is woken first, because its memory is still in the CPU cache.
     idle: Vec<Thread>,
+    /// The monitor, while it sleeps until the next task.
+    sleeping_monitor: Option<Thread>,
 }
 
 impl Pool {
-    pub(super) fn start(runtime: Handle, processors: usize) -> io::Result<Arc<Pool>> {
-        let pool = Arc::new(Pool { state: Mutex::default(), runtime, processors });
+    pub(super) fn start(runtime: Handle, settings: Settings) -> io::Result<Arc<Pool>> {
+        let pool = Arc::new(Pool { state: Mutex::default(), runtime, settings });
         let monitored = pool.clone();
-        thread::Builder::new().name("core-monitor".to_owned()).spawn(move || monitored.monitor())?;
+        thread::Builder::new()
+            .name(format!("{}-monitor", settings.name))
+            .spawn(move || monitored.monitor())?;
         Ok(pool)
     }
 
     /// Spawns a task and runs it to completion.
     pub(super) fn spawn(self: &Arc<Self>, task: BoxFuture<'static, ()>) {
+        self.schedule([self.runnable(task)]);
+    }
+
+    /// Spawns several tasks, and wakes a thread only after all of them are queued.
+    pub(super) fn spawn_all(self: &Arc<Self>, tasks: impl Iterator<Item = BoxFuture<'static, ()>>) {
+        self.schedule(tasks.map(|task| self.runnable(task)));
+    }
+
+    fn runnable(self: &Arc<Self>, task: BoxFuture<'static, ()>) -> Runnable {
         let pool = self.clone();
-        let (runnable, task) = async_task::spawn(task, move |runnable| pool.schedule(runnable));
+        let (runnable, task) = async_task::spawn(task, move |runnable| pool.schedule([runnable]));
         task.detach();
-        runnable.schedule();
+        runnable
     }
 
     pub(super) fn has_blocked_thread(&self) -> bool {
         self.lock().blocked > 0
     }
 
+    #[cfg(test)]
+    pub(super) fn is_monitor_sleeping(&self) -> bool {
+        self.lock().sleeping_monitor.is_some()
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unpoisoned()
     }
 
-    fn schedule(self: &Arc<Self>, runnable: Runnable) {
+    fn schedule(self: &Arc<Self>, runnables: impl IntoIterator<Item = Runnable>) {
         let mut state = self.lock();
-        state.ready.push_back(runnable);
-        if state.working + state.waking == 0 {
-            self.wake(state);
+        state.ready.extend(runnables);
+        let monitor = state.sleeping_monitor.take();
+        match state.working + state.waking {
+            0 => self.wake(state),
+            _ => drop(state),
+        }
+        if let Some(monitor) = monitor {
+            monitor.unpark();
         }
     }
 
     /// Wakes or starts one more thread.
     fn wake(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+        if state.waking + state.working + state.blocked >= self.settings.max_threads {
+            // A thread that returns from a blocking task continues with the queue.
+            return;
+        }
         state.waking += 1;
         let idle = state.idle.pop();
         drop(state);
@@ -93,14 +143,16 @@ impl Pool {
             return thread.unpark();
         }
         let pool = self.clone();
-        if let Err(error) = thread::Builder::new().name("core".to_owned()).spawn(move || pool.run()) {
+        if let Err(error) =
+            thread::Builder::new().name(self.settings.name.to_owned()).spawn(move || pool.run())
+        {
             // The monitor will retry.
             self.lock().waking -= 1;
-            tracing::debug!(%error, "failed to start another core thread");
+            tracing::debug!(%error, pool = self.settings.name, "failed to start another core thread");
         }
     }
 
-    /// Main loop of a core thread.
+    /// Main loop of a thread.
     fn run(&self) {
         let _timers = self.runtime.enter();
         let mut woken = Some(self.lock());
@@ -155,15 +207,24 @@ impl Pool {
         loop {
             thread::park_timeout(interval);
             let mut state = self.lock();
+            let is_idle = state.taken == taken && state.ready.is_empty();
             let is_busy = state.working > 0;
-            interval = if is_busy { BUSY_INTERVAL } else { (interval * 2).min(IDLE_INTERVAL) };
+            interval = match self.settings.monitoring {
+                Monitoring::Polling if !is_busy => (interval * 2).min(IDLE_INTERVAL),
+                Monitoring::OnDemand if is_idle => {
+                    state.sleeping_monitor = Some(thread::current());
+                    LONGEST_SLEEP
+                }
+                _ => BUSY_INTERVAL,
+            };
             if is_busy && state.taken == taken {
                 state.blocked += std::mem::take(&mut state.working);
                 state.takeovers += 1;
             }
             let has_waited = state.taken < queued;
             (taken, queued) = (state.taken, state.taken + state.ready.len() as u64);
-            let wanted = if has_waited { self.processors } else { usize::from(!state.ready.is_empty()) };
+            let wanted =
+                if has_waited { self.settings.parallel } else { usize::from(!state.ready.is_empty()) };
             if state.waking == 0 && state.working < wanted {
                 self.wake(state);
             }
