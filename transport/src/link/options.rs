@@ -13,7 +13,7 @@ pub struct LinkOptions {
     pub me: PeerId,
     /// The name of this node, shown to its peers: one chunk of a key expression.
     pub name: String,
-    /// A random number that distinguishes this start of the node from all others.
+    /// A number that distinguishes this start of the node from all others.
     pub epoch: u64,
     /// The cluster secrets. If any are set, frames without a valid MAC from one of them are rejected.
     pub secrets: Secrets,
