@@ -6,7 +6,7 @@ RUN cargo build --profile dist --locked -p odgm && mkdir /data
 
 FROM gcr.io/distroless/cc-debian12:nonroot
 COPY --from=build /odgm/target/dist/odgm /usr/local/bin/odgm
-# A new volume takes its owner from here.
+# A new volume inherits its owner from this directory.
 COPY --from=build --chown=10001:10001 /data /var/lib/odgm
 WORKDIR /var/lib/odgm
 USER 10001:10001

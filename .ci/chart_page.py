@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""The commands of helm/README.md, and of the notes that `helm install` prints, as a reader runs them, but without Kubernetes.
+"""Runs the commands of helm/README.md and of the `helm install` notes as a reader would, but without Kubernetes.
 
-`helm` renders the chart, and what it renders is validated. `kubectl`, `docker` and `odgm` are stand-ins: they do what the
-next commands need, and refuse names that the chart does not have and manifests that are not valid. Needs `helm` and
+`helm` renders the chart, and the output is validated. `kubectl`, `docker` and `odgm` are stubs: they do what the
+next commands need, and reject invalid manifests and names that the chart does not define. Needs `helm` and
 `kubernetes-validate` on the path.
 """
 
@@ -44,7 +44,7 @@ def helm(verb: str, *arguments: str) -> None:
 
 
 def known_names() -> set[str]:
-    """What there is of the release: the chart's objects, the pods of its StatefulSet and their claims."""
+    """The existing objects of the release: the chart's objects, the pods of its StatefulSet and their claims."""
     objects = [one for one in yaml.safe_load_all(render(*RELEASE)) if one]
     # Under `helm template` the names of Jobs end in a hash.
     names = {re.sub(r"-[0-9a-f]{8}$", "", one["metadata"]["name"]) for one in objects}
@@ -95,7 +95,7 @@ def docker(verb: str, *arguments: str) -> None:
 
 
 def notes() -> str:
-    """As `helm install` prints them. `helm template` leaves them out, so a copy of the chart has them in an object."""
+    """Returns the `helm install` notes. `helm template` omits them, so a chart copy wraps them in an object."""
     with tempfile.TemporaryDirectory() as copied:
         chart = shutil.copytree(ROOT / "helm", pathlib.Path(copied) / "helm")
         shutil.move(chart / "templates/NOTES.txt", chart / "notes")
@@ -105,7 +105,7 @@ def notes() -> str:
 
 
 def check_values(page: str) -> None:
-    """The values that the page names are values of the chart."""
+    """Checks that the values mentioned on the page exist in the chart."""
     values = yaml.safe_load((ROOT / "helm/values.yaml").read_text())
     named = [
         name for row in re.findall(r"^\| (`.+?) \|", page, re.MULTILINE) for name in re.findall(r"`([\w.]+)`", row)
@@ -119,7 +119,7 @@ def check_values(page: str) -> None:
 
 
 def check_secrets(directory: pathlib.Path) -> None:
-    """Those of the page: one at the install, then both, both the other way round, and the new one."""
+    """Checks the secrets on the page: one at installation, then both, both in reverse order, and the new one."""
     first, *files = [base64.b64decode(line) for line in (directory / SECRETS).read_text().split()]
     old, new = (b"base64:%s\n" % base64.b64encode(secret) for secret in (first, files[-1]))
     assert files[:-1] == [old + new, new + old] and first != files[-1], files
@@ -155,5 +155,5 @@ def main() -> None:
 
 if len(sys.argv) == 1:
     main()
-elif sys.argv[1] != "odgm":  # the tests of the command line read what the page gives to it
+elif sys.argv[1] != "odgm":  # the CLI tests parse the page's odgm commands
     {"helm": helm, "kubectl": kubectl, "docker": docker}[sys.argv[1]](*sys.argv[2:])

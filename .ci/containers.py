@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The chart's pods as containers, under writes: none that was acknowledged may be missing.
+"""Runs the chart's pods as containers under a write load, and checks that no acknowledged write is lost.
 
-containers.py PROGRAM: needs `helm` on the path and a Docker engine; without one nothing is done.
+containers.py PROGRAM: needs `helm` on the path and a Docker engine; without an engine, the test is skipped.
 """
 
 import contextlib
@@ -19,12 +19,12 @@ from stateful_set import NAME, StatefulSet, build_image, has_engine, run
 
 IMAGE = "odgm-test"
 WRITERS = 4
-# How long a client repeats a write. Nodes remember its request id a little longer.
+# How long a client retries a write. Nodes remember its request id slightly longer.
 PATIENCE = 45.0
 
 
 class Client:
-    """Talks to one ready pod, as through the chart's service, and to another one when that does not answer."""
+    """Connects to one ready pod, as through the chart's service, and fails over if that pod does not reply."""
 
     def __init__(self, pods: StatefulSet) -> None:
         self.pods = pods
@@ -47,7 +47,7 @@ class Client:
         return self.sessions.get(address)
 
     def put(self, name: str) -> None:
-        """Returns when it is acknowledged."""
+        """Returns when the write is acknowledged."""
         selector, begun = f"odgm/@cmd/default/*/{name}?op=put;rid={uuid.uuid4().hex}", time.monotonic()
         while time.monotonic() - begun < PATIENCE:
             session = self.session()
@@ -59,7 +59,7 @@ class Client:
 
 
 class Writer(threading.Thread):
-    """Puts one object after the other, and notes which were acknowledged."""
+    """Puts objects sequentially and records which were acknowledged."""
 
     def __init__(self, pods: StatefulSet) -> None:
         super().__init__(daemon=True)
@@ -87,14 +87,14 @@ class Writer(threading.Thread):
 
 
 class Grid:
-    """The release `grid`, and what was ever written to it."""
+    """The release `grid` and all writes made to it."""
 
     def __init__(self, pods: StatefulSet) -> None:
         self.pods = pods
         self.written: set[str] = set()
 
     def under_writes(self, title: str, step: Callable[[], object]) -> None:
-        """Does the step while clients write, and looks for everything that was ever acknowledged."""
+        """Runs the step while clients write, then verifies every acknowledged write."""
         writers, begun = [Writer(self.pods) for _ in range(WRITERS)], time.monotonic()
         for writer in writers:
             writer.start()
@@ -132,7 +132,7 @@ class Grid:
         self.pods.await_ready(*new)
 
     def shrink(self, before: int, after: int) -> None:
-        """As the chart does before an upgrade to fewer pods."""
+        """Prepares a scale-down as the chart does before an upgrade to fewer pods."""
         self.pods.configure(f"replicaCount={after}")
         removed = self.pods.run_job(self.pods.jobs["prepare"])
         assert removed.returncode == 0, removed.stderr
@@ -172,7 +172,7 @@ def test(pods: StatefulSet) -> None:
 
 
 def test_access(pods: StatefulSet) -> None:
-    """With access control, where the program logs in as the chart tells it."""
+    """Tests access control; the CLI logs in with the settings from the chart."""
     Grid(pods).grow(0, 1, 2)
     for pod in (0, 1, 2):
         pods.odgm(pod, "put", f"default/from-{pod}", "hello")

@@ -1,15 +1,15 @@
 #!/usr/bin/env python3
-"""The chart on a real Kubernetes, under writes: no acknowledged write may be lost, and no partition left unserved.
+"""Tests the chart on Kubernetes under a write load: no acknowledged write may be lost, and no partition left unserved.
 
-pods.py [plain] [access]: which releases to try; both by default. Each gets a namespace of its own, which is deleted.
+pods.py [plain] [access]: the releases to test; both by default. Each gets its own namespace, deleted afterwards.
 
-ODGM_TEST_CONTEXT          a context of kubectl; without it nothing is done
+ODGM_TEST_CONTEXT          a kubectl context; without it, the test is skipped
 ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.2.0 by default
 ODGM_TEST_PREVIOUS_CHART   the directory of the previous chart, and
-ODGM_TEST_PREVIOUS_IMAGE   its image: with both, an upgrade from them is tried too
+ODGM_TEST_PREVIOUS_IMAGE   its image: if both are set, an upgrade from them is also tested
 ODGM_TEST_STEPS            which of helm, manifests and previous to run; all by default
 
-Needs `helm` and `kubectl` on the path, and `odgm` to try `kubectl port-forward`.
+Needs `helm` and `kubectl` on the path, and `odgm` to test `kubectl port-forward`.
 """
 
 import base64
@@ -35,7 +35,7 @@ PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")
 PREVIOUS_IMAGE = os.environ.get("ODGM_TEST_PREVIOUS_IMAGE", "")
 STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests previous").split()
 NODES = "app.kubernetes.io/name=odgm,statefulset.kubernetes.io/pod-name"
-# Seconds after which a write that is repeated counts as failed.
+# Seconds after which a retried write counts as failed.
 WRITE_TIMEOUT = 60.0
 
 
@@ -66,7 +66,7 @@ def image(name: str) -> str:
 
 
 class Release:
-    """The release `grid` in a namespace of its own, and what was ever written to it."""
+    """The release `grid` in its own namespace, and all writes made to it."""
 
     def __init__(self, access: bool) -> None:
         self.access = access
@@ -96,7 +96,7 @@ class Release:
         done(*self.kubectl("apply", "-f", "-"), given=rendered)
 
     def pods(self) -> dict[str, bool]:
-        """By the uid of each pod of the StatefulSet: whether it is ready, and not terminating."""
+        """Maps the uid of each pod of the StatefulSet to whether the pod is ready and not terminating."""
         listed = json.loads(done(*self.kubectl("get", "pods", "-l", NODES, "-o", "json")))["items"]
         return {
             pod["metadata"]["uid"]: "deletionTimestamp" not in pod["metadata"]
@@ -112,7 +112,7 @@ class Release:
         return base64.b64decode(found["data"][key])
 
     def start_client(self, protocol: str) -> None:
-        """A pod that stays, for `kubectl exec`: a node without peers, since the image has no other program."""
+        """A long-running pod for `kubectl exec`: a node without peers, since the image has no other program."""
         container: dict[str, Any] = {"name": "client", "image": IMAGE, "args": ["start"], "workingDir": "/tmp"}
         volumes: list[dict[str, Any]] = [{"name": "tmp", "emptyDir": {}}]
         environment = {"ODGM_CONNECT": f"{protocol}/grid-odgm:7447"}
@@ -127,7 +127,7 @@ class Release:
         done(*self.kubectl("wait", "--for=condition=Ready", "pod/client", "--timeout=2m"))
 
     def check(self, title: str, count: int) -> None:
-        """The members are the pods, each partition has three replicas and is served, and no write is missing."""
+        """Checks that the members match the pods, each partition is served by three replicas, no write is lost."""
         self.await_pods(count)
 
         def is_settled() -> bool:
@@ -142,7 +142,7 @@ class Release:
         assert not missing, f"{title}: {len(missing)} of {len(self.written)} acknowledged writes are missing"
 
     def under_writes(self, title: str, count: int, step: Callable[[], object]) -> None:
-        """Does a step that ends with `count` pods, while a client writes through the Service."""
+        """Runs a step that ends with `count` pods, while a client writes through the Service."""
         writer, begun = Writer(self), time.monotonic()
         writer.start()
         step()
@@ -158,7 +158,7 @@ class Release:
 
 
 class Writer(threading.Thread):
-    """Puts one object after the other, each with a new connection, and notes which were acknowledged."""
+    """Puts objects sequentially, each over a new connection, and records which were acknowledged."""
 
     def __init__(self, release: Release) -> None:
         super().__init__(daemon=True)

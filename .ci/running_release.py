@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""The checks of the chart that look at what runs: rendered against a server that answers as a cluster with one release does.
+"""Exercises the chart's checks of the running release by rendering against a mock of a cluster with one release.
 
-running_release.py REPLICAS VALUE…: prints what `helm template` renders for an upgrade of a release with so many replicas.
+running_release.py REPLICAS VALUE…: prints what `helm template` renders for an upgrade of a release of that size.
 """
 
 import http.server
@@ -18,7 +18,7 @@ RESOURCES = {"groupVersion": "apps/v1", "resources": [{"name": "statefulsets", "
 
 
 def answers(replicas: int) -> dict[str, object]:
-    """What the server knows, by path."""
+    """Returns the server's responses by path."""
     version = {"groupVersion": "apps/v1", "version": "v1"}
     return {
         "/version": {"major": "1", "minor": "31", "gitVersion": "v1.31.0"},
@@ -39,7 +39,7 @@ def answers(replicas: int) -> dict[str, object]:
 
 
 def serve(known: dict[str, object]) -> http.server.ThreadingHTTPServer:
-    """A server for these answers, in a thread of its own."""
+    """Starts a server for these responses in a separate thread."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -1,6 +1,6 @@
-"""The pods of the chart as containers of a Docker engine, each with a name, an address and a volume of its own.
+"""Runs the chart's pods as Docker containers, each with its own name, address and volume.
 
-What runs is what `helm template` renders: user, limits, environment, files and arguments. The image is the last stage of the
+The user, limits, environment, files and arguments come from `helm template`. The image is the last stage of the
 Dockerfile. No registry is needed: the program's libraries stand in for the base image.
 """
 
@@ -55,7 +55,7 @@ def build_image(program: pathlib.Path, tag: str) -> None:
 
 
 def render(*values: str) -> dict[str, list[dict[str, Any]]]:
-    """The chart's objects by their kind."""
+    """Returns the chart's objects by kind."""
     settings = [argument for value in values for argument in ("--set", value)]
     rendered = done("helm", "template", "grid", str(ROOT / "helm"), "--namespace", "grid", *settings)
     objects: dict[str, list[dict[str, Any]]] = {}
@@ -65,7 +65,7 @@ def render(*values: str) -> dict[str, list[dict[str, Any]]]:
 
 
 class StatefulSet:
-    """Starts, stops and replaces pods as Kubernetes does, when it is told to."""
+    """Starts, stops and replaces pods on request, as Kubernetes does."""
 
     def __init__(self, image: str, *values: str) -> None:
         self.image = image
@@ -76,7 +76,7 @@ class StatefulSet:
         done("docker", "network", "create", self.id)
 
     def configure(self, *values: str) -> None:
-        """Renders the chart: for the pods that start from now on."""
+        """Renders the chart for the pods that start from now on."""
         objects = render(*values)
         self.template = objects["StatefulSet"][0]["spec"]["template"]
         self.facts = objects["ConfigMap"][0]["data"]
@@ -94,7 +94,7 @@ class StatefulSet:
         assert started.returncode == 0, started.stderr
 
     def run_job(self, job: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-        """Runs the containers of a Job, one after the other, up to the first that fails."""
+        """Runs the containers of a Job sequentially, stopping at the first failure."""
         spec = job["spec"]["template"]["spec"]
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
             alone = {**job["spec"]["template"], "spec": {**spec, "containers": [container]}}
@@ -104,7 +104,7 @@ class StatefulSet:
         return result
 
     def run_pod(self, pod: dict[str, Any], about: dict[str, str], *options: str) -> subprocess.CompletedProcess[str]:
-        """Runs the one container of a pod. Its fields of the downward API are in `about`."""
+        """Runs the single container of a pod. `about` holds its downward API fields."""
         [container] = pod["spec"]["containers"]
         user, limits = pod["spec"]["securityContext"], container["securityContext"]
         assert limits["readOnlyRootFilesystem"] and not limits["allowPrivilegeEscalation"]
@@ -161,7 +161,7 @@ class StatefulSet:
         return f"{self.id}-{ordinal}"
 
     def delete(self, *ordinals: int, kill: bool = False, removed: bool = False) -> None:
-        """Ends these pods, all at the same time. Their volumes stay. A node that was removed may have ended by itself, with 1."""
+        """Stops these pods concurrently and keeps their volumes. A removed node may have exited with status 1."""
         containers = [self.container(ordinal) for ordinal in ordinals]
         done("docker", *(["kill"] if kill else ["stop", "--time", "60"]), *containers)
         codes = done("docker", "inspect", "--format", "{{.State.ExitCode}}", *containers).split()
@@ -200,12 +200,12 @@ class StatefulSet:
                 time.sleep(0.1)
 
     def odgm(self, ordinal: int, *arguments: str, given: str = "") -> str:
-        """What the program prints, run in a pod as `kubectl exec -i` does."""
+        """Runs the program in a pod, as `kubectl exec -i` does, and returns its output."""
         command = ["docker", "exec", "--interactive", self.container(ordinal), "/usr/local/bin/odgm"]
         return done(*command, *arguments, given=given)
 
     def close(self) -> None:
-        """Removes everything of these pods."""
+        """Removes all resources of these pods."""
         for thing, listed in (("container", ["ls", "--all"]), ("volume", ["ls"])):
             names = done("docker", thing, *listed, "--quiet", "--filter", f"name={self.id}").split()
             if names:

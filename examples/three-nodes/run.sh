@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Three nodes on this machine: run.sh [directory for their data, by default a new temporary one].
+# Starts three nodes on this machine: run.sh [data directory, by default a new temporary directory].
 # Clients connect to tcp/127.0.0.1:7447, 7457 or 7467. Ctrl-C stops all three.
-# ODGM names the program; by default it is built here.
+# ODGM is the path of the binary; by default, this script builds it.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 if [[ -z ${ODGM:-} ]]; then
@@ -30,7 +30,7 @@ for n in 0 1 2; do
     pids+=($!)
 done
 
-ready() { # over bash's own /dev/tcp, so that nothing needs to be installed
+ready() { # uses bash's built-in /dev/tcp, so that nothing needs to be installed
     exec 3<>"/dev/tcp/127.0.0.1/$1" || return 1
     printf 'GET /readyz HTTP/1.0\r\n\r\n' >&3
     read -r _ status _ <&3

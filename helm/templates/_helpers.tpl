@@ -1,12 +1,12 @@
 {{- define "odgm.fullname" -}}
-{{- /* `--reuse-values` leaves out what is new in a chart. This name is what Helm asks for first. */ -}}
+{{- /* `--reuse-values` omits values that are new in a chart. Helm evaluates this name first. */ -}}
 {{- if not (and (hasKey .Values "access") (hasKey .Values "httpToken")) -}}
 {{- fail "the values are those of an earlier chart: run helm upgrade with --reset-then-reuse-values in place of --reuse-values" -}}
 {{- end -}}
 {{- $name := default .Chart.Name .Values.nameOverride -}}
 {{- $full := ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) -}}
 {{- $full = default $full .Values.fullnameOverride -}}
-{{- /* The names of services begin with a letter. */ -}}
+{{- /* Service names must begin with a letter. */ -}}
 {{- ternary $full (printf "odgm-%s" $full) (regexMatch "^[a-z]" $full) | trunc 40 | trimSuffix "-" -}}
 {{- end -}}
 
@@ -30,8 +30,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- default (ternary (include "odgm.fullname" .) "default" .Values.serviceAccount.create) .Values.serviceAccount.name -}}
 {{- end -}}
 
-{{/* Where a pod finds those with lower numbers, as a list that the node reads from its environment. It is the same for
-all pods and for every number of them, so that a pod does not restart when others come or go. Argument: a list of the root
+{{/* The endpoints of the pods with lower ordinals, as a list that the node reads from its environment. It is the same for
+all pods and replica counts, so that scaling does not restart existing pods. Argument: a list of the root
 context, the port and the protocol. */}}
 {{- define "odgm.endpoints" -}}
 {{- $root := index . 0 -}}{{- $port := index . 1 -}}
@@ -39,8 +39,8 @@ context, the port and the protocol. */}}
 {{- toJson (list (printf "%s/%s-{ordinal}.%s-nodes.%s.svc.%s:%d" (index . 2) $name $name $root.Release.Namespace $root.Values.clusterDomain (int $port))) -}}
 {{- end -}}
 
-{{/* The node's configuration file as a volume. It travels in the pod's own annotation, not in a ConfigMap: a pod that is
-restarted during an upgrade reads the configuration that it was made with. */}}
+{{/* The node's configuration file as a volume. It is stored in a pod annotation, not in a ConfigMap, so that a pod that is
+restarted during an upgrade reads the configuration that it was created with. */}}
 {{- define "odgm.configVolume" -}}
 name: config
 downwardAPI:
@@ -48,7 +48,7 @@ downwardAPI:
     - { path: odgm.yaml, fieldRef: { fieldPath: "metadata.annotations['odgm-config']" } }
 {{- end -}}
 
-{{/* Pods of the chart that are clients, so that a NetworkPolicy can let them in. */}}
+{{/* Identifies the chart's client pods, so that a NetworkPolicy can admit them. */}}
 {{- define "odgm.clientLabels" -}}
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: tool
@@ -58,12 +58,12 @@ app.kubernetes.io/component: tool
 {{ printf "%s/%s:%d" (include "odgm.protocol" .) (include "odgm.fullname" .) (int .Values.ports.client) | quote }}
 {{- end -}}
 
-{{/* Over what clients talk to the nodes. */}}
+{{/* The protocol that clients use to connect to the nodes. */}}
 {{- define "odgm.protocol" -}}
 {{- ternary "tls" "tcp" .Values.access.enabled -}}
 {{- end -}}
 
-{{/* Not empty when the client port accepts QUIC beside TLS. `--reuse-values` leaves this value and the next one out. */}}
+{{/* Not empty when the client port accepts QUIC in addition to TLS. `--reuse-values` omits this value and the next one. */}}
 {{- define "odgm.usesQuic" -}}
 {{- if and .Values.access.enabled (dig "quic" true .Values.access) }}yes{{ end -}}
 {{- end -}}
@@ -73,7 +73,7 @@ app.kubernetes.io/component: tool
 {{- if dig "create" true (default dict .Values.rbac) }}yes{{ end -}}
 {{- end -}}
 
-{{/* The client ports of a Service. The targets are numbers: the pods of the previous chart gave the name to a UDP port. */}}
+{{/* The client ports of a Service. The targets are numeric because pods of the previous chart use the name for a UDP port. */}}
 {{- define "odgm.clientPorts" -}}
 {{- $port := .Values.ports.client -}}
 {{- if include "odgm.usesQuic" . -}}
@@ -82,7 +82,7 @@ app.kubernetes.io/component: tool
 - { name: tcp-client, port: {{ $port }}, targetPort: {{ $port }}, protocol: TCP }
 {{- end -}}
 
-{{/* The node's configuration: `config`, with what `access` adds. It names files, and holds no secret. */}}
+{{/* The node's configuration: `config` plus the settings from `access`. It refers to files and contains no secrets. */}}
 {{- define "odgm.config" -}}
 {{- $config := deepCopy .Values.config -}}
 {{- with .Values.access -}}
@@ -103,7 +103,7 @@ app.kubernetes.io/component: tool
 {{- toYaml $config -}}
 {{- end -}}
 
-{{/* What all nodes read from their environment, also where the configuration is checked. */}}
+{{/* Environment variables shared by all nodes and by the configuration check. */}}
 {{- define "odgm.environment" -}}
 {{- $name := include "odgm.fullname" . -}}
 {{- $protocol := include "odgm.protocol" . -}}
@@ -134,7 +134,7 @@ app.kubernetes.io/component: tool
 {{- end }}
 {{- end -}}
 
-{{/* How the command line logs in as `admin`, in the nodes' own pods too. */}}
+{{/* Settings with which the CLI logs in as `admin`, including in the nodes' own pods. */}}
 {{- define "odgm.login" -}}
 - { name: ODGM_USER, value: admin }
 - { name: ODGM_PASSWORD_FILE, value: /etc/odgm-access/admin }
@@ -159,8 +159,8 @@ app.kubernetes.io/component: tool
 {{ default (printf "%s-tls" (include "odgm.fullname" .)) .Values.access.tls.secret }}
 {{- end -}}
 
-{{/* Ends the installation or upgrade when `access` lacks something, when a Secret that the values name lacks a key, and an
-upgrade also when there is no such Secret: pods would wait for it. Before an installation it may still come. Helm asks the cluster, `helm template` does not. */}}
+{{/* Aborts an installation or upgrade if `access` is incomplete or a referenced Secret lacks a key. An upgrade also aborts if
+the Secret is missing, because pods would wait for it; an installation allows it to be created later. Helm queries the cluster; `helm template` does not. */}}
 {{- define "odgm.checkSecrets" -}}
 {{- $needed := list (list "clusterSecret" .Values.clusterSecret.name (list .Values.clusterSecret.key)) (list "httpToken" .Values.httpToken.name (list .Values.httpToken.key)) -}}
 {{- with .Values.access -}}
@@ -183,7 +183,7 @@ upgrade also when there is no such Secret: pods would wait for it. Before an ins
 {{- end -}}
 {{- end -}}
 
-{{/* What the pods and containers of jobs have in common. */}}
+{{/* Settings shared by the pods and containers of Jobs. */}}
 {{- define "odgm.jobPod" -}}
 restartPolicy: Never
 enableServiceLinks: false
@@ -199,7 +199,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
-{{/* The account of a Job that uses the Kubernetes API. */}}
+{{/* The service account of a Job that uses the Kubernetes API. */}}
 {{- define "odgm.jobAccount" -}}
 {{- if include "odgm.usesApi" . -}}
 serviceAccountName: {{ include "odgm.fullname" . }}-hooks
@@ -217,13 +217,13 @@ annotations:
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end -}}
 
-{{/* Not empty under `helm template`. Its output may go to `kubectl apply`, which knows no hooks and cannot change a Job: there
-each set of values gets Jobs of its own, which expire. Only names depend on this. */}}
+{{/* Not empty under `helm template`. Its output may go to `kubectl apply`, which ignores hooks and cannot change a Job, so
+each set of values gets separate Jobs, which expire. Only names depend on this. */}}
 {{- define "odgm.isRenderedOffline" -}}
 {{- if not (or .Release.IsUpgrade (lookup "v1" "ServiceAccount" .Release.Namespace "default")) }}yes{{ end -}}
 {{- end -}}
 
-{{/* Argument: a list of the root context and what the Job does. */}}
+{{/* Argument: a list of the root context and the purpose of the Job. */}}
 {{- define "odgm.jobName" -}}
 {{- $root := index . 0 -}}
 {{ include "odgm.fullname" $root }}-{{ index . 1 }}
@@ -237,7 +237,7 @@ ttlSecondsAfterFinished: {{ ternary 600 86400 (eq (include "odgm.isRenderedOffli
 {{- define "odgm.jobContainer" -}}
 image: {{ include "odgm.image" . | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
-# The limits of the nodes: what is checked must fit into their memory.
+# Uses the limits of the nodes, because the checked configuration must fit into their memory.
 resources:
   requests: { cpu: 10m, memory: 16Mi }
   {{- with .Values.resources.limits }}
@@ -246,7 +246,7 @@ resources:
 securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 {{- end -}}
 
-{{/* The same for one that is a client of the nodes. */}}
+{{/* The same for a Job that is a client of the nodes. */}}
 {{- define "odgm.clientContainer" -}}
 {{ include "odgm.jobContainer" . }}
 {{- if .Values.access.enabled }}

@@ -2,7 +2,7 @@
 {{- if lt (list (int .client) (int .cluster) (int .http) | uniq | len) 3 }}{{ fail "ports: client, cluster and http must be different" }}{{ end }}
 {{- end }}
 {{- include "odgm.checkSecrets" . }}
-# A wrong configuration stops an install, an upgrade or a rollback before any pod has it. The Job's log says what is wrong.
+# An invalid configuration aborts an install, upgrade or rollback before it reaches any pod. The Job's log shows the error.
 apiVersion: batch/v1
 kind: Job
 metadata:

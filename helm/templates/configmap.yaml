@@ -4,8 +4,8 @@ metadata:
   name: {{ include "odgm.fullname" . }}
   labels: {{- include "odgm.labels" . | nindent 4 }}
 data:
-  # How many nodes the cluster begins with. Later it tells the next upgrade whether that is a scale-down.
+  # The initial number of nodes. The next upgrade also uses it to detect a scale-down.
   expectedNodes: {{ .Values.replicaCount | quote }}
-  # Pods of chart 0.1.0 read it here while they are replaced.
+  # Pods of chart 0.1.0 read this entry while they are being replaced.
   odgm.yaml: |
     {{- include "odgm.config" . | nindent 4 }}

@@ -9,7 +9,7 @@ spec:
     matchLabels: {{- include "odgm.selectorLabels" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
-    # The nodes among themselves.
+    # Traffic between nodes.
     - from:
         - podSelector:
             matchLabels: {{- include "odgm.selectorLabels" . | nindent 14 }}
@@ -17,11 +17,11 @@ spec:
         - { port: {{ .Values.ports.cluster }} }
         - { port: {{ .Values.ports.client }} }
         {{- if .Values.access.enabled }}
-        # Nodes of the previous version talk by QUIC.
+        # Nodes of the previous version use QUIC.
         - { port: {{ .Values.ports.cluster }}, protocol: UDP }
         - { port: {{ .Values.ports.client }}, protocol: UDP }
         {{- end }}
-    # The chart's own jobs and tests, and whoever may be a client.
+    # The chart's own Jobs and tests, and the allowed clients.
     - from:
         - podSelector:
             matchLabels: {{- include "odgm.clientLabels" . | nindent 14 }}

@@ -1,6 +1,6 @@
 {{- $name := include "odgm.fullname" . }}
-# Before an upgrade or a rollback: refuses an unsafe change, and removes the nodes whose pods will be deleted. It looks at
-# what is running, not at what was rendered. The Job's log says why a change was refused.
+# Before an upgrade or a rollback: rejects an unsafe change, and removes the nodes whose pods will be deleted. It inspects
+# the running release, not the rendered manifests. The Job's log shows why a change was rejected.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -31,12 +31,12 @@ spec:
             {{- if .Values.access.enabled }}
             - --access
             - {{ printf "--service-ports=%s" (include "odgm.clientPorts" . | fromYamlArray | toJson) | quote }}
-            # Pods of the previous chart listen on QUIC alone.
+            # Pods of the previous chart listen only on QUIC.
             - --connect=tls/{{ $name }}:{{ .Values.ports.client }},quic/{{ $name }}:{{ .Values.ports.client }}
             {{- else }}
             - --connect=tcp/{{ $name }}:{{ .Values.ports.client }}
             {{- end }}
       {{- if .Values.access.enabled }}
-      # Optional: Argo CD runs this Job before the first sync too, when cert-manager has issued nothing yet.
+      # Optional: Argo CD also runs this Job before the first sync, when cert-manager has not issued a certificate yet.
       volumes: {{- include "odgm.loginVolumes" . | replace "defaultMode" "optional: true, defaultMode" | nindent 8 }}
       {{- end }}

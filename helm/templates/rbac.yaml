@@ -1,6 +1,6 @@
 {{- if include "odgm.usesApi" . }}
 {{- $name := include "odgm.fullname" . }}
-# A pod that is told to stop asks whether its StatefulSet was scaled down.
+# A terminating pod checks whether its StatefulSet was scaled down.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -18,7 +18,7 @@ roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }} }
 subjects:
   - { kind: ServiceAccount, name: {{ include "odgm.serviceAccountName" . | quote }}, namespace: {{ .Release.Namespace | quote }} }
 ---
-# The account of the Jobs. Under Helm it exists only while they run.
+# The service account of the Jobs. Under Helm it exists only while they run.
 apiVersion: v1
 kind: ServiceAccount
 metadata: {{- include "odgm.hookAccountMetadata" . | nindent 2 }}
@@ -32,7 +32,7 @@ rules:
   - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}], verbs: [get] }
   {{- if .Values.access.enabled }}
   - { apiGroups: [""], resources: [secrets], resourceNames: [{{ $name }}-access, {{ $name }}-ca, {{ $name }}-tls], verbs: [get, patch] }
-  # Kubernetes cannot limit this verb to names.
+  # Kubernetes cannot restrict this verb by resource name.
   - { apiGroups: [""], resources: [secrets], verbs: [create] }
   {{- end }}
 ---

@@ -1,4 +1,4 @@
-# Names of the pods, for each other: also before they are ready, or none could ever become it.
+# DNS names for traffic between pods. They are published before the pods are ready; otherwise no pod could become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -8,7 +8,7 @@ spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicaCount }}
   minReadySeconds: {{ .Values.minReadySeconds }}
-  # The first members wait for each other, and after a full stop a quorum must come up together.
+  # The initial members wait for each other, and after a full shutdown a quorum must start together.
   podManagementPolicy: Parallel
   updateStrategy: { type: RollingUpdate }
   persistentVolumeClaimRetentionPolicy: { whenDeleted: Retain, whenScaled: Retain }
@@ -78,15 +78,15 @@ spec:
             - name: ODGM_NODE__NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - { name: ODGM_NODE__DATA_DIR, value: /var/lib/odgm/data }
-            # A pod that comes back on the claim of a removed node joins anew.
+            # A pod that starts on the volume claim of a removed node joins as a new node.
             - name: ODGM_NODE__INSTALLATION
               valueFrom: { fieldRef: { fieldPath: metadata.uid } }
             {{- if not (dig "node" "zone" "" .Values.config) }}
-            # Kubernetes copies this label from the machine since 1.35; before that it is empty, which is no zone.
+            # Kubernetes 1.35 and later copies this label from the machine; otherwise it is empty, which means no zone.
             - name: ODGM_NODE__ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             {{- end }}
-            # Not in the template itself: with it a pod would restart whenever others come or go.
+            # Not stored in the pod template, because scaling would then restart every pod.
             - name: ODGM_CLUSTER__EXPECTED_NODES
               valueFrom: { configMapKeyRef: { name: {{ $name }}, key: expectedNodes } }
             {{- include "odgm.environment" . | nindent 12 }}
@@ -105,7 +105,7 @@ spec:
           readinessProbe:
             httpGet: { path: /readyz, port: http }
             {{- toYaml .Values.probes.readiness | nindent 12 }}
-          # Kubernetes takes the pod out of the client service now, and not every machine knows it at once.
+          # Kubernetes removes the pod from the client service now, but the change takes time to reach every machine.
           {{- if include "odgm.usesApi" . }}
           # After a scale-down the node also leaves the cluster before it stops.
           lifecycle:

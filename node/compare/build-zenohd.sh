@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Builds zenohd with its storage manager and two persistent backends: build-zenohd.sh DIRECTORY.
 #
-# A plugin must be built with the compiler, versions and features of the zenohd that loads it: so all four are members of
-# one workspace, made in DIRECTORY from the sources that crates.io has. Needs a C++ compiler and libclang.
-# ROCKSDB=system links the system's RocksDB, 7.8 or newer, instead of building 9.9 from C++, which takes two processors half
+# A plugin must be built with the compiler, versions and features of the zenohd that loads it, so all four are members of
+# one workspace, created in DIRECTORY from the sources on crates.io. Needs a C++ compiler and libclang.
+# ROCKSDB=system links the system's RocksDB, 7.8 or newer, instead of building 9.9 from C++, which on two cores takes half
 # an hour or more (Debian: apt-get install g++ libclang-dev librocksdb-dev); the sources of the backends are the same.
-# JOBS is how many to run at a time, 2 unless it is set. At the end DIRECTORY/target/release has zenohd and the plugins.
+# JOBS is the number of parallel jobs (default: 2). zenohd and the plugins are written to DIRECTORY/target/release.
 set -euo pipefail
 version=1.10.2
 crates=(zenohd zenoh-plugin-storage-manager zenoh-backend-rocksdb zenoh-backend-filesystem)
@@ -27,7 +27,7 @@ for crate in "${crates[@]}"; do
     rm -f "$dir/members/$crate/rust-toolchain.toml"
 done
 if [[ ${ROCKSDB:-} == system ]]; then
-    # Bindings that ask for no function that is newer than Debian 12's library.
+    # These bindings require no function newer than Debian 12's library.
     for backend in zenoh-backend-rocksdb zenoh-backend-filesystem; do
         python3 - "$dir/members/$backend/Cargo.toml" <<'PY'
 import pathlib, re, sys
@@ -40,7 +40,7 @@ PY
     done
     export ROCKSDB_LIB_DIR=${ROCKSDB_LIB_DIR:-/usr/lib/$(uname -m)-linux-gnu} ROCKSDB_INCLUDE_DIR=${ROCKSDB_INCLUDE_DIR:-/usr/include}
 fi
-# The versions with which the backend was published: newer ones of zenoh's dependencies are not what it was tested with.
+# Use the versions that the backend was published with; it was not tested with newer versions of zenoh's dependencies.
 [[ -e $dir/Cargo.lock ]] || cp "$dir/members/zenoh-backend-rocksdb/Cargo.lock" "$dir/Cargo.lock"
 cat >"$dir/Cargo.toml" <<'TOML'
 [workspace]

@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_problems_follow_from_the_snapshot() {
+    fn problems_are_derived_from_the_snapshot() {
         let cases: [(Change, &[&str]); 7] = [
             (|_| {}, &[]),
             (|node| drop(node.peers.remove(&NodeId(3))), &[]),

@@ -49,7 +49,7 @@ mod tests {
     static LOCK: Mutex<()> = Mutex::new(());
 
     #[test]
-    fn a_panic_in_any_thread_ends_the_process_and_says_where() {
+    fn panic_in_any_thread_exits_the_process_and_reports_its_location() {
         if std::env::var_os(CHILD).is_some() {
             end_on_panic();
             let held = std::thread::Builder::new().name("rx-7".into()).spawn(|| {
@@ -60,7 +60,7 @@ mod tests {
             let _ = held.unwrap().join();
             std::process::exit(0);
         }
-        let name = "crash::tests::a_panic_in_any_thread_ends_the_process_and_says_where";
+        let name = "crash::tests::panic_in_any_thread_exits_the_process_and_reports_its_location";
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--nocapture"])
             .env(CHILD, "1")

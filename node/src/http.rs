@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn connections_that_say_nothing_are_closed_and_keep_nobody_out() {
+    async fn idle_connections_are_closed_and_do_not_block_others() {
         let bounds = Bounds { connections: 4, head: Duration::from_millis(50), ..Bounds::default() };
         let server = HttpServer::bounded("127.0.0.1:0", router(views()), bounds).await.unwrap();
         let mut silent = Vec::new();
@@ -282,7 +282,7 @@ mod tests {
 
     /// Runs on a single thread, so that a blocking call would stall all other requests.
     #[tokio::test]
-    async fn a_status_that_waits_for_the_disk_keeps_no_probe_waiting() {
+    async fn status_request_blocked_on_the_disk_does_not_delay_probes() {
         let (answer, disk) = std::sync::mpsc::channel::<()>();
         let disk = std::sync::Mutex::new(disk);
         let hanging = move || {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_than_this_machine_show_the_token_for_all_but_the_probes() {
+    async fn remote_clients_need_the_token_except_for_probes() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("token");
         std::fs::write(&file, "short").unwrap();
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn each_path_answers_with_what_the_node_says() {
+    async fn each_path_returns_the_state_reported_by_the_node() {
         let ready = Arc::new(AtomicBool::new(false));
         let asked = ready.clone();
         let views = Views {

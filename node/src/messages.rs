@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_words_of_earlier_versions_stay() {
+    fn wire_names_of_earlier_versions_are_unchanged() {
         let cluster = Uuid::nil();
         let words = [
             (NodeRequest::Bootstrap { cluster, members: Vec::new() }, r#"{"found":{"cluster":"#),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_the_wire_and_garbage_does_not_pass() {
+    fn messages_round_trip_and_garbage_is_rejected() {
         let bootstrap = NodeRequest::Bootstrap { cluster: Uuid::from_u128(1), members: Vec::new() };
         assert_eq!(decode::<NodeRequest>(&encode(&bootstrap)), Some(bootstrap));
         for garbage in [&b""[..], b"\x02", b"\x02{}", b"\x01{\"hello\":1}", b"\x02\"hell\""] {

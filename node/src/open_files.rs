@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_files_to_the_others() {
+    fn clients_cannot_use_up_all_file_descriptors() {
         for (files, sessions) in
             [(0, 1), (256, 1), (1_024, 256), (4_096, 1_485), (20_000, 10_000), (1 << 20, 10_000)]
         {

@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_that_are_no_text_are_shown_in_base64() {
+    fn binary_data_is_shown_in_base64() {
         assert_eq!(value_json("é".as_bytes()), ("value", json!("é")));
         for (bytes, text) in
             [(&b"\xff"[..], "/w=="), (&b"\xff\xfe"[..], "//4="), (&b"\xff\xfe\xfd"[..], "//79")]
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_tell_refused_usage_and_unreachable_apart() {
+    fn exit_codes_distinguish_refused_usage_and_unreachable() {
         let unknown = ClientError::Unknown { waited: std::time::Duration::ZERO, last: None, rid: None };
         assert_eq!(Failure::Client(unknown).code(), UNREACHABLE);
         assert_eq!(Failure::Client(ClientError::Invalid("x".into())).code(), USAGE);

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_machine_stopped_stays_who_it_is_and_marks_its_replicas_until_they_are_complete() {
+    fn node_keeps_its_identity_after_a_machine_crash_and_flags_incomplete_replicas() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         let stores = Stores::open(&config).unwrap();
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_process_loses_nothing_that_the_system_was_given() {
+    fn process_exit_loses_no_data_passed_to_the_operating_system() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         let stores = Stores::open(&config).unwrap();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_stops_after_a_clean_stop_and_a_start_may_have_lost_something() {
+    fn machine_crash_after_a_clean_restart_may_lose_data() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path());
         let stores = Stores::open(&config).unwrap();
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn who_syncs_its_log_loses_nothing_with_its_machine() {
+    fn node_that_syncs_its_log_loses_nothing_in_a_machine_crash() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = config(dir.path());
         config.storage.log.sync = SyncPolicy::Batch;
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn data_are_found_in_use_and_set_aside() {
+    fn existing_data_is_detected_whether_in_use_or_set_aside() {
         for below in ["shards/7-1", "damaged/shards/7-1"] {
             let dir = tempfile::tempdir().unwrap();
             std::fs::create_dir_all(dir.path().join(below)).unwrap();

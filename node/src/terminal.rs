@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_terminal_would_obey_is_spelled_out_and_text_stays() {
+    fn terminal_control_characters_are_escaped_and_text_is_unchanged() {
         for (given, expected) in [
             ("a\u{1b}[31mred\u{7}".as_bytes(), "a\\u001b[31mred\\u0007"),
             ("\u{9b}2J \u{7f}".as_bytes(), "\\u009b2J \\u007f"),
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_gets_the_bytes_as_they_are() {
+    fn file_receives_the_raw_bytes() {
         let file = tempfile::tempfile().unwrap();
         assert_eq!(*escaped_for(b"\x1b[2J\xff", &file), *b"\x1b[2J\xff");
     }

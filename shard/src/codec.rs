@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_that_claims_more_than_could_have_come_is_refused() {
+    fn implausibly_large_length_is_rejected() {
         // A byte string that declares 2^40 bytes but contains one.
         let mut claims = vec![253];
         claims.extend_from_slice(&(1_u64 << 40).to_le_bytes());

@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_in_every_documented_form() {
+    fn sizes_parse_in_every_documented_form() {
         for (text, bytes) in [
             ("64MiB", 64 << 20),
             ("64Mi", 64 << 20),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_read_in_every_documented_form() {
+    fn durations_parse_in_every_documented_form() {
         for (text, milliseconds) in
             [("100ms", 100), ("30s", 30_000), ("7d", 604_800_000), ("1h 30m", 5_400_000)]
         {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_printed_reads_back_as_the_same() {
+    fn printed_values_round_trip() {
         for bytes in [0, 1, 1023, 1024, 1_000_000_000, 64 << 20, 10 << 30] {
             let size = Size(bytes);
             assert_eq!(size.to_string().parse(), Ok(size));

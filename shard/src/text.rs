@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_in_every_form_that_editors_save() {
+    fn text_is_read_in_every_common_editor_format() {
         let text = "name: ü 😀\r\nzone: b\n";
         let marked = format!("\u{feff}{text}");
         for bytes in [
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused_with_its_line() {
+    fn invalid_text_is_rejected_with_its_line() {
         let mut cut = utf_16_of("\u{feff}a\nb", u16::to_le_bytes);
         cut.pop();
         let utf_32: Vec<u8> = "\u{feff}a".chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();

@@ -22,7 +22,7 @@ pub mod disk;
 pub mod doctor;
 pub mod error;
 pub mod log;
-mod mend;
+mod repair;
 #[cfg(feature = "engines")]
 pub mod snapshot;
 pub mod unpoisoned;

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_and_timers_go_on_while_other_tasks_block() {
+    fn tasks_and_timers_continue_while_other_tasks_block() {
         let (cores, all, (tell, told)) = (cores(), Arc::new(Barrier::new(8)), mpsc::channel());
         for _ in 0..8 {
             let (all, tell) = (all.clone(), tell.clone());

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn an_own_address_is_found_however_it_is_spelled() {
+    fn local_address_is_detected_in_any_notation() {
         for (listen, endpoint) in [
             ("tcp/127.0.0.1:7448", "tcp/127.0.0.1:7448"),
             ("tcp/127.0.0.1:7448", "tcp/127.0.0.1:7448#iface=lo"),
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn another_port_protocol_or_machine_is_not_the_own() {
+    fn different_port_protocol_or_host_is_not_the_local_address() {
         for (listen, endpoint) in [
             ("tcp/127.0.0.1:7448", "tcp/127.0.0.1:7449"),
             ("tcp/0.0.0.0:7448", "tcp/127.0.0.1:7449"),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_looked_up_counts_by_its_addresses() {
+    fn host_name_is_compared_by_its_resolved_addresses() {
         let listen = ["tcp/0.0.0.0:7448".to_owned()];
         let found = |ip: &str| vec![ip.parse().unwrap()];
         assert!(leads_to(&listen, "tcp/node.example:7448", |_| found("127.0.0.1")));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_built_in_or_does_harm_is_refused_by_name() {
+    fn unsupported_or_harmful_settings_are_rejected_by_name() {
         for (config, expected) in [
             (json!({"plugins": {"rest": {"http_port": 8000}}}), "plugins"),
             (json!({"plugins_loading": {"enabled": true}}), "plugins_loading/enabled"),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_turned_off_or_works_is_taken() {
+    fn disabled_or_supported_settings_are_accepted() {
         for config in [
             json!({"plugins": {}, "plugins_loading": {"enabled": false}, "stats": {"filters": []}}),
             json!({"transport": {"unicast": {"lowlatency": false, "max_links": 1, "compression": {"enabled": true}}}}),

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_is_taken_by_zenoh_and_keeps_its_password_to_itself() {
+    fn login_is_accepted_by_zenoh_and_hides_its_password() {
         let login = Login {
             user: Some(("alice".into(), "correct horse".into())),
             authorities: Some("ca.pem".into()),

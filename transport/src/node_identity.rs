@@ -92,7 +92,7 @@ mod tests {
     use crate::options::SessionOptions;
 
     #[test]
-    fn an_identity_belongs_to_one_secret_and_does_not_show_it() {
+    fn identity_is_specific_to_one_secret_and_does_not_reveal_it() {
         let (one, same, other) =
             (NodeIdentity::derive(b"one"), NodeIdentity::derive(b"one"), NodeIdentity::derive(b"other"));
         assert_eq!(one, same);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn zenoh_takes_the_settings_of_a_session_between_nodes() {
+    fn zenoh_accepts_the_settings_of_a_session_between_nodes() {
         let options = SessionOptions::cluster(vec!["tcp/127.0.0.1:1".into()], vec!["tcp/a:2".into()]);
         let options = options.between(&[NodeIdentity::derive(b"a"), NodeIdentity::derive(b"b")]).unwrap();
         assert_eq!((&options.listen[0][..], &options.connect[0][..]), ("tls/127.0.0.1:1", "tls/a:2"));

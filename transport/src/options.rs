@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_zenoh_is_merged_over_our_defaults() {
+    fn zenoh_setting_is_merged_over_the_defaults() {
         let options = options(json!({"transport": {"link": {"tx": {"lease": 777}}}}));
         assert_eq!(value(&options, "transport/link/tx/lease"), "777");
         assert_eq!(value(&options, "transport/unicast/max_sessions"), "10000");
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_zenoh_wins_over_the_bound_of_sessions() {
+    fn zenoh_setting_overrides_the_session_limit() {
         let bounded = SessionOptions { sessions: 256, ..SessionOptions::default() };
         assert_eq!(value(&bounded, "transport/unicast/max_sessions"), "256");
         let config = options(json!({"transport": {"unicast": {"max_sessions": 7}}})).config;
@@ -388,21 +388,21 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_value_is_refused_with_its_path() {
+    fn invalid_value_is_rejected_with_its_path() {
         let error =
             options(json!({"transport": {"link": {"tx": {"lease": "long"}}}})).validate().unwrap_err();
         assert!(error.to_string().contains("transport.link.tx.lease"), "{error}");
     }
 
     #[test]
-    fn what_has_an_option_of_its_own_is_refused_in_config() {
+    fn setting_with_a_dedicated_option_is_rejected_in_config() {
         for config in [json!({"mode": "client"}), json!({"listen": {"endpoints": []}})] {
             assert!(matches!(options(config).validate(), Err(Error::Configuration(_))));
         }
     }
 
     #[test]
-    fn the_own_address_is_left_out_of_the_connect_list() {
+    fn local_address_is_omitted_from_the_connect_list() {
         let options = SessionOptions {
             listen: vec!["tcp/127.0.0.1:7447".into()],
             connect: vec!["tcp/127.0.0.1:7447#x=1".into(), "tcp/127.0.0.1:7448".into()],
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_is_none_is_refused() {
+    fn invalid_endpoint_is_rejected() {
         let options = SessionOptions { connect: vec!["127.0.0.1".into()], ..SessionOptions::default() };
         let error = options.validate().unwrap_err();
         assert!(error.to_string().contains("connect"), "{error}");

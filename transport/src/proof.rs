@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_is_good_for_one_statement_and_one_secret() {
+    fn proof_is_valid_for_one_statement_and_one_secret() {
         let secrets = |file: &str| Secrets::parse(file.as_bytes()).unwrap();
         let (none, one, other) =
             (Secrets::default(), secrets("the secret of all"), secrets("another secret..."));

@@ -54,14 +54,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_private_keys_of_endpoints_are_left_out() {
+    fn private_keys_in_endpoints_are_redacted() {
         let text = "[tls/a:1#connect_private_key_base64=AAAA;iface=lo, tls/b:1#listen_private_key_raw=BB BB";
         let expected = "[tls/a:1#connect_private_key_base64=***;iface=lo, tls/b:1#listen_private_key_raw=***";
         assert_eq!(without_private_keys(text), expected);
     }
 
     #[test]
-    fn a_long_path_is_no_key() {
+    fn long_path_is_not_mistaken_for_a_key() {
         assert!(!is_key_material(&"/directory".repeat(30)));
         assert!(is_key_material(&"LS0tLS1CRUdJTiBQUklWQVRF".repeat(6)));
     }

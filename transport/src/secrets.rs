@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_one_secret_with_all_its_bytes() {
+    fn entire_file_is_one_secret() {
         for file in [
             &b"sixteen bytes...\n"[..],
             b"with a space at its end \r\n",
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_file_is_refused_with_the_line_and_the_reason() {
+    fn invalid_file_is_rejected_with_the_line_and_the_reason() {
         let long = format!("{}\n", line(OLD)).repeat(MOST + 1);
         let mixed = format!("{}\n{NEW}", line(OLD));
         let gap = format!("{}\n\n{}", line(OLD), line(NEW));

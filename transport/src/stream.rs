@@ -184,13 +184,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_request_is_read_as_it_was_written() {
+    fn range_request_round_trips() {
         let request = RangeRequest { name: Bytes::from_static(b"snap"), offset: 1 << 40, length: STEP_BYTES };
         assert_eq!(RangeRequest::decode(&request.encode()), Some(request));
     }
 
     #[test]
-    fn another_message_and_too_long_a_range_are_no_range_request() {
+    fn other_messages_and_oversized_ranges_are_not_range_requests() {
         assert_eq!(RangeRequest::decode(&Bytes::from_static(b"0123456789abcdef")), None);
         assert_eq!(RangeRequest::decode(&Bytes::from_static(b"oRg1")), None);
         let long = RangeRequest { name: Bytes::new(), offset: 0, length: STEP_BYTES + 1 };

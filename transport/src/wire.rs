@@ -160,7 +160,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 2000, rng_seed: RngSeed::Fixed(7), ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_admitted_arrives_as_it_was_and_all_else_is_cut(text in text()) {
+        fn admitted_data_arrives_unchanged_and_the_rest_is_truncated(text in text()) {
             let arrived = over_the_wire(&sent_encoding(&text)).expect("a sent encoding is writable");
             let arrived = encoding_text(&arrived);
             match check_encoding(&text) {
@@ -175,7 +175,7 @@ mod tests {
         }
 
         #[test]
-        fn an_encoding_of_any_client_is_text_and_comes_back(
+        fn any_client_encoding_round_trips_as_text(
             id in prop_oneof![0..60_u16, any::<u16>()],
             schema in prop::option::of(prop::collection::vec(any::<u8>(), 1..256)),
         ) {
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_key_is_the_one_that_the_codec_still_writes() {
+    fn maximum_key_length_matches_the_codec_limit() {
         let written = |bytes: usize| {
             let key = "k".repeat(bytes);
             let written = Zenoh080::new().write(&mut Vec::new().writer(), &WireExpr::from(key.as_str()));

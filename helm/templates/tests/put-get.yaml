@@ -1,4 +1,4 @@
-{{- /* The node makes a collection `default` when none are given. */}}
+{{- /* The node creates the collection `default` if no collections are configured. */}}
 {{- $collections := default (list (dict "name" "default")) .Values.config.collections }}
 {{- $object := printf "%s/helm-test" (first $collections).name }}
 # `helm test`: an acknowledged put is read back, through the client service.

@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_that_of_the_pairs() {
+    fn median_is_computed_over_pairs() {
         assert_eq!(median(vec![]), None);
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), Some(2.5));

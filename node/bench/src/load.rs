@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_of_all_clients_are_due_evenly() {
+    fn requests_of_all_clients_are_scheduled_evenly() {
         let due = |client, turn| Due { rate: 100.0, client, clients: 4 }.at(turn);
         assert_eq!(due(0, 0), Duration::ZERO);
         assert_eq!(due(3, 0), Duration::from_millis(30));

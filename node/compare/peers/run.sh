@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Three nodes each of odgm, etcd and NATS on this machine, and the same load at each in turns: prints a table.
-# run.sh [directory for their data, by default a new temporary one]
-# Needs etcd, nats-server 2.10 or later, and protoc (Debian 13: etcd-server, nats-server, protobuf-compiler). ODGM names the program.
+# Starts three nodes each of odgm, etcd and NATS on this machine, runs the same load against each in turn, and prints a table.
+# run.sh [data directory, by default a new temporary directory]
+# Needs etcd, nats-server 2.10 or later, and protoc (Debian 13: etcd-server, nats-server, protobuf-compiler). ODGM is the path of the binary.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$here/../../..
@@ -28,7 +28,7 @@ for n in 0 1 2; do
     pids+=($!)
 done
 
-nats() { # the first two digits of the ports, and how often it syncs
+nats() { # the first two digits of the ports, and the sync interval
     local n routes=nats://127.0.0.1:${1}223,nats://127.0.0.1:${1}323,nats://127.0.0.1:${1}423
     echo "jetstream { sync_interval: \"$2\" }" >"nats-$2.conf"
     for n in 2 3 4; do
@@ -42,5 +42,5 @@ nats 14 2m
 nats 15 always
 
 "$ODGM" --timeout 60s collection create bench --partitions 1 --replicas 3
-sleep 5 # for the elections of the others
+sleep 5 # wait for the other systems to elect leaders
 "$load"

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_read_like_a_file_as_often_as_needed() {
+    fn can_be_read_repeatedly_like_a_file() {
         let logins = [("alice", "a:b c"), ("bob", "x")]
             .map(|(name, password)| (name.to_owned(), password.to_owned().into()));
         let dictionary = Dictionary::new(&logins).unwrap();

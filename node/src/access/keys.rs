@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collection_does_not_reach_another_one_by_any_wildcard() {
+    fn no_wildcard_grants_access_to_another_collection() {
         let keys = keys("users", &[], &[Permission::Read, Permission::Write, Permission::Events]);
         for own in [
             "users/3/alice",
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_covers_values_and_entries_and_no_transaction() {
+    fn prefix_covers_values_and_entries_but_not_transactions() {
         let keys = keys("robots", &["arm-"], &[Permission::Read, Permission::Write, Permission::Events]);
         for own in [
             "robots/*/arm-1",
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_advanced_subscriber_may_ask_for_the_history_of_what_it_may_watch() {
+    fn advanced_subscriber_may_query_the_history_of_keys_it_may_watch() {
         let keys = keys("users", &[], &[Permission::Events]);
         assert!(includes(&keys.asked, "odgm/@ev/users/**/@adv/**"));
         assert!(includes(&keys.seen, "odgm/@ev/users/**/@adv/pub/**"));

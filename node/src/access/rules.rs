@@ -207,7 +207,7 @@ mod tests {
     use crate::config::{Grant, Permission, UserOptions};
 
     #[test]
-    fn zenoh_takes_the_rules_of_every_role() {
+    fn zenoh_accepts_the_rules_of_every_role() {
         let own = ["reader", "writer", "admin", "arms"].map(|role| {
             let user = UserOptions { roles: vec![role.into(), "reader".into()], ..UserOptions::default() };
             (role.to_owned(), user)

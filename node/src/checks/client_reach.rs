@@ -69,13 +69,13 @@ mod tests {
     }
 
     #[test]
-    fn when_all_start_the_one_that_nobody_sees_is_the_one_that_is_not_ready() {
+    fn only_the_unreachable_node_is_not_ready_when_all_nodes_start() {
         assert_eq!(failure(&[false, false, false], &["a", "b"], false), None);
         assert!(failure(&[false, false, false], &["a"], false).is_some());
     }
 
     #[test]
-    fn a_node_that_does_not_say_what_it_is_is_waited_for_at_the_start_alone() {
+    fn node_with_unknown_state_is_awaited_only_at_startup() {
         assert!(failure(&[true, true], &["a", "b"], true).unwrap().contains("c has not reported"));
         assert_eq!(failure(&[true, true], &["a", "b"], false), None);
     }

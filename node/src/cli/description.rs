@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistake_beside_status_fields_is_rejected_with_its_line() {
+    fn error_next_to_status_fields_is_reported_with_its_line() {
         for (text, key, line) in [
             ("hash: crc32\nshards: 8", "shards", 2),
             ("shards: []\nhash: sha256", "hash", 2),

@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_replica_gives_up_before_its_caller() {
+    fn no_replica_times_out_before_its_caller() {
         let config = NodeConfig::default();
         assert!(config.raft_options().request_deadline > MAX_TIMEOUT);
         assert!(config.write_options().deadline > MAX_TIMEOUT);
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_connects_to_those_with_lower_numbers() {
+    fn node_connects_to_peers_with_lower_numbers() {
         let mut config = NodeConfig::default();
         config.cluster.peers = vec!["tcp/odgm-{ordinal}.odgm.ns.svc:7448".into(), "tcp/other:7448".into()];
         let mut connect = |name: &str| {

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_of_the_nearest_group_that_has_one_counts() {
+    fn limit_of_the_nearest_limited_group_applies() {
         let mounts = tempfile::tempdir().unwrap();
         let write = |group: &str, file: &str, text: &str| {
             std::fs::create_dir_all(mounts.path().join(group)).unwrap();
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_that_nobody_gave_follow_the_limit_and_given_ones_stay() {
+    fn default_budgets_follow_the_limit_and_explicit_budgets_are_kept() {
         let free = fitted(1 << 20, &[], |_| {}).unwrap();
         assert_eq!((free.storage, free.limits, free.zenoh), Default::default());
         let small = fitted(512, &["storage.data.cache_bytes"], |_| {}).unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_that_can_t_fit_are_refused_with_the_figures() {
+    fn budgets_that_do_not_fit_are_rejected_with_their_sizes() {
         let large = |config: &mut NodeConfig| config.storage.data.write_buffer_bytes = Size::mib(512);
         let error = fitted(512, &["storage.data.write_buffer_bytes"], large).unwrap_err();
         assert!(

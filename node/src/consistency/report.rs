@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_majority_of_all_voters_has_a_replica_rebuilt() {
+    fn rebuilding_a_replica_requires_a_majority_of_all_voters() {
         let cases = [
             ("a", ShardResult::Consistent, ""),
             ("aaa", ShardResult::Consistent, ""),

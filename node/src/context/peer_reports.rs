@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_low_until_it_says_otherwise_or_is_gone() {
+    fn disk_stays_low_until_it_reports_otherwise_or_is_gone() {
         let (mut reports, second) = (PeerReports::default(), Duration::from_secs);
         let are_low =
             |reports: &PeerReports, at| [1, 2].map(|node| reports.disk(NodeId(node), second(at)).is_low);
@@ -150,14 +150,14 @@ mod tests {
 
     /// A node that is waiting for a cluster reports its disk too.
     #[test]
-    fn a_disk_report_says_nothing_about_readiness() {
+    fn disk_report_does_not_affect_readiness() {
         let mut reports = PeerReports::default();
         reports.record_disk(NodeId(1), false, None, Duration::ZERO);
         assert_eq!(reports.ready(NodeId(1)), None);
     }
 
     #[test]
-    fn a_report_is_sent_first_on_a_change_and_every_two_seconds() {
+    fn report_is_sent_initially_on_change_and_every_two_seconds() {
         let mut schedule = ReportSchedule::default();
         let states = [(0, 'a'), (1, 'a'), (2, 'a'), (3, 'b'), (4, 'b'), (5, 'b')];
         let sent = states.map(|(second, state)| schedule.due(state, Duration::from_secs(second)).is_some());

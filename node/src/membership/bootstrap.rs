@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_made_of_exactly_the_expected_nodes() {
+    fn cluster_is_formed_from_exactly_the_expected_nodes() {
         let members = |others: &[Hello]| initial_members(&config(3), NodeId(1), others);
         assert!(members(&[]).unwrap_err().contains("1 of 3"));
         assert!(members(&[other(2, "a", None)]).unwrap_err().contains("2 of 3"));
@@ -263,20 +263,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_data_makes_no_second_cluster() {
+    fn node_without_data_does_not_form_a_second_cluster() {
         let others = [other(2, "a", Some(Uuid::from_u128(9))), other(3, "b", None)];
         assert!(initial_members(&config(3), NodeId(1), &others).unwrap_err().contains("odgm node replace"));
     }
 
     #[test]
-    fn no_cluster_is_made_beside_the_data_of_another() {
+    fn no_cluster_is_formed_if_data_of_another_cluster_exists() {
         let holder = Hello { holds_data: true, ..other(2, "a", None) };
         let others = [holder, other(3, "b", None)];
         assert!(initial_members(&config(3), NodeId(1), &others).unwrap_err().contains("a holds data"));
     }
 
     #[test]
-    fn two_nodes_of_one_name_make_no_cluster() {
+    fn two_nodes_with_the_same_name_do_not_form_a_cluster() {
         let others = [other(2, "a", None), other(3, "a", None)];
         assert!(initial_members(&config(3), NodeId(1), &others).unwrap_err().contains("named a"));
     }

@@ -102,7 +102,7 @@ mod tests {
     use odgm_storage::disk::RealDisk;
 
     #[test]
-    fn a_member_stays_what_it_is_and_remembers_it() {
+    fn membership_is_stable_and_persisted() {
         let dir = tempfile::tempdir().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let identity = Identity::open(&disk, dir.path()).unwrap();

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_kept_and_never_made_twice() {
+    fn identity_is_persisted_and_never_created_twice() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = Identity::open(&disk(), dir.path()).unwrap();
         first.membership = Some(Membership {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_identity_is_refused_and_left_alone() {
+    fn corrupt_identity_is_rejected_and_left_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), b"{").unwrap();
         let error = format!("{:#}", Identity::open(&disk(), dir.path()).unwrap_err());

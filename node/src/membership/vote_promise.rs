@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_stands_for_the_longest_promise() {
+    fn corrupt_file_implies_the_longest_promise() {
         let dir = tempfile::tempdir().unwrap();
         for damaged in ["", "3x00", "99999999999999999"] {
             std::fs::write(dir.path().join(FILE), damaged).unwrap();

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_history_is_given_up_only_where_that_helps() {
+    fn history_is_discarded_only_where_that_helps() {
         let (data, mut batch) = (MemoryData::new(1 << 20), WriteBatch::default());
         batch.put(Keyspace::Data, "k", vec![0; 99]);
         batch.put(Keyspace::History, "k", vec![0; 199]);

@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_majority_is_logged_at_once_also_right_after_another_warning() {
+    fn lost_majority_is_logged_immediately_even_after_another_warning() {
         let mut log = OutageLog::default();
         note(&mut log, Some("election"), 0);
         assert_eq!(note(&mut log, Some("election"), 5), Some(Entry::Warning));

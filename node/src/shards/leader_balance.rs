@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn leadership_goes_back_after_a_while_and_later_each_time_it_comes_again() {
+    fn leadership_is_transferred_back_after_an_increasing_delay() {
         let mut deputy = Deputy::default();
         assert!(!deputy.is_due(true, second(100)) && !deputy.is_due(true, second(119)));
         assert!(deputy.is_due(true, second(120)));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_another_one_followed_begins_to_wait_anew() {
+    fn leader_change_restarts_the_delay() {
         let mut deputy = Deputy::default();
         assert!(!deputy.is_due(true, second(0)) && !deputy.is_due(false, second(10)));
         assert!(!deputy.is_due(true, second(20)) && !deputy.is_due(true, second(39)));

@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_that_lost_something_waits_for_a_complete_majority_however_long() {
+    fn minority_with_data_loss_waits_indefinitely_for_a_complete_majority() {
         assert_eq!(next_of(1, &[(1, 5, true), (2, 9, false), (3, 9, false)], true), Next::Wait);
         // The third replica may have the entries that this one lost.
         assert_eq!(next_of(1, &[(1, 5, true), (2, 4, false)], true), Next::Wait);
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_that_lost_something_goes_on_led_by_the_replica_with_the_most() {
+    fn majority_with_data_loss_continues_under_the_most_complete_replica() {
         let all = [(1, 5, true), (2, 9, true), (3, 7, true)];
         assert_eq!([1, 2, 3].map(|me| next_of(me, &all, false)), [Next::Vote, Next::Campaign, Next::Vote]);
         let one_is_complete = [(1, 5, true), (2, 9, true), (3, 10, false)];
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_waits_for_an_absent_replica_and_not_for_ever() {
+    fn majority_waits_a_limited_time_for_an_absent_replica() {
         let two = [(1, 5, true), (2, 9, true)];
         assert_eq!([1, 2].map(|me| next_of(me, &two, false)), [Next::Wait, Next::Wait]);
         assert_eq!([1, 2].map(|me| next_of(me, &two, true)), [Next::Vote, Next::Campaign]);

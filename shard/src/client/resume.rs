@@ -292,7 +292,7 @@ mod tests {
     use super::next_page;
 
     #[test]
-    fn a_page_holds_as_many_changes_as_fit_and_never_none() {
+    fn page_holds_as_many_changes_as_fit_and_at_least_one() {
         assert_eq!(next_page(0, 0), 20_000, "nothing is known");
         assert_eq!(next_page(1000, 1000 * 768), 8192);
         assert_eq!(next_page(1, 0), 20_000);

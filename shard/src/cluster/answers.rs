@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_found_within_the_window_and_forgotten_behind_it() {
+    fn reply_is_found_within_the_window_and_forgotten_after_it() {
         let both = after(Some(&after(None, 100, 60)), 150, 60);
         let answers = &both.record;
         assert_eq!(answers.first("r100", 160, 60).unwrap().answer, FirstAnswer::Done(Value::from(100)));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answers_that_are_kept_are_bounded() {
+    fn stored_replies_are_bounded() {
         let answers = (2..=200).fold(after(None, 1, 1000), |before, n| after(Some(&before), n, 1000)).record;
         assert_eq!((answers.given.len(), &answers.given[0]), (MAX_ANSWERS, &answered(73)));
     }

@@ -266,7 +266,7 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 500, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn nodes_hold_and_serve_as_much_as_each_other_after_every_change(
+        fn replicas_and_leaders_are_balanced_after_every_change(
             nodes in 3..6_u64,
             collections in proptest::collection::vec((1..20_u32, 1..4_u32), 1..4),
             changes in proptest::collection::vec(0..3_u8, 0..5),

@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_values_are_named() {
+    fn invalid_values_are_reported() {
         for (json, expected) in [
             (r#"{"name":"Users"}"#, "must match"),
             (r#"{"name":"u","partitions":0}"#, "partitions is 0"),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn retention_is_given_as_people_write_it_and_told_to_the_state() {
+    fn retention_is_parsed_from_readable_units_and_passed_to_the_state() {
         let kept =
             spec(r#"{"name":"u","events":{"retain":{"count":10,"bytes":"1MiB","age":"90s"}}}"#).unwrap();
         kept.validate().unwrap();
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn deletions_are_remembered_for_a_day_or_as_long_as_is_said_where_time_decides_it() {
+    fn time_based_retention_keeps_deletions_for_a_day_or_as_configured() {
         let retain = |json: &str| spec(json).unwrap().tombstones().map(|tombstones| tombstones.retain);
         assert_eq!(retain(r#"{"name":"u","replication":"eventual"}"#), Some(Period::from_secs(86_400)));
         assert_eq!(retain(r#"{"name":"u","replication":"mst"}"#), None);
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_changes_what_it_names_and_nothing_that_is_fixed() {
+    fn update_changes_only_the_given_mutable_fields() {
         let before = spec(r#"{"name":"u","replicas":1,"indexes":[{"name":"a","path":"/a"}]}"#).unwrap();
         let update = |json: &str| serde_json::from_str::<CollectionUpdate>(json).unwrap().apply(&before);
         assert_eq!(update("{}").unwrap(), before);

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_node_stays_refused_when_the_common_formats_fall() {
+    fn older_node_is_still_rejected_when_the_common_formats_decrease() {
         let mut upgraded = map(3);
         for node in upgraded.nodes.values_mut() {
             node.record.program = Program::this();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_earlier_versions_are_read_and_stay_as_they_are() {
+    fn records_of_earlier_versions_are_read_and_left_unchanged() {
         let earlier = r#"{"id":1000,"name":"n1","zone":"","system_replica":1}"#;
         let record: NodeRecord = serde_json::from_str(earlier).unwrap();
         assert_eq!(record.program, Program { version: String::new(), formats: 1 });

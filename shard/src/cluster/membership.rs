@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn no_wish_is_no_order_to_leave() {
+    fn missing_desired_placement_does_not_remove_replicas() {
         assert_eq!(next_step(&[], &[replica(1)], &[]), None);
     }
 }

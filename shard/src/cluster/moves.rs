@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_node_keeps_what_has_no_other_place_and_gets_its_share_back() {
+    fn drained_node_keeps_unmovable_replicas_and_regains_its_share() {
         let (mut map, all) = (map(4), present(1..=4));
         with(&mut map, "a", 16, 3);
         with(&mut map, "b", 4, 4);
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_leaves_when_the_others_can_do_without_it() {
+    fn node_leaves_when_it_is_no_longer_needed() {
         let (mut map, all) = (map(4), present(1..=4));
         with(&mut map, "a", 8, 3);
         let operation = remove_node(&map, "n1", &seen(&map, &all).limits()).unwrap();
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn another_number_of_replicas_moves_none() {
+    fn changing_the_replica_count_moves_no_replica() {
         let (mut map, all) = (map(3), present(1..=3));
         with(&mut map, "a", 8, 1);
         let name = CollectionName::parse("a").unwrap();
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn fewer_replicas_stay_on_nodes_that_are_there() {
+    fn reducing_the_replica_count_keeps_replicas_on_available_nodes() {
         let (mut map, name) = (map(3), CollectionName::parse("a").unwrap());
         with(&mut map, "a", 8, 3);
         let without_one = present([1, 3]);

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_come_before_scores() {
+    fn zones_take_precedence_over_scores() {
         let nodes = nodes(6, |n| format!("z{}", n % 3));
         for partition in 0..64 {
             let zones: BTreeSet<_> = place(&users(), Partition(partition), &nodes, 3, &[], &Load::default())

@@ -209,7 +209,7 @@ pub(super) mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn quotas_wait_for_nodes_that_know_none() {
+    fn quotas_wait_for_nodes_without_quota_support() {
         let mut map = map(2);
         let limits = LimitsSpec { objects: Some(9), ..LimitsSpec::default() };
         let limited = CollectionSpec { limits: limits.clone(), ..spec("a", 1, 1) };
@@ -290,7 +290,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn no_group_and_no_replica_is_given_twice() {
+    fn group_and_replica_ids_are_never_reused() {
         let mut map = map(3);
         for name in ["a", "b"] {
             let create = create_collection(&map, &spec(name, 8, 3), [7; 16], 256).unwrap();
@@ -312,7 +312,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_configured_collection_is_to_be_made_until_somebody_deletes_it() {
+    fn configured_collection_is_created_unless_it_was_deleted() {
         let mut map = map(1);
         let configured = [spec("a", 1, 1), spec("b", 1, 1)];
         let names = |map: &ClusterMap| -> Vec<String> {
@@ -331,7 +331,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_deleted_names_that_are_remembered_are_bounded() {
+    fn remembered_deleted_names_are_bounded() {
         let mut counters = Counters::after_bootstrap(1);
         for n in 0..1000 {
             counters.delete(&CollectionName::parse(&format!("c{n}")).unwrap());
@@ -354,7 +354,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_replica_that_is_to_serve_is_named_first() {
+    fn preferred_serving_replica_is_listed_first() {
         let mut map = map(3);
         let create = create_collection(&map, &spec("a", 2, 3), [7; 16], 256).unwrap();
         apply(&mut map, create);
@@ -370,7 +370,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_node_gets_another_name_unless_it_is_taken() {
+    fn node_is_renamed_unless_the_name_is_taken() {
         let mut map = map(2);
         let renamed = describe_node(&map, NodeId(1000), "new", "b", &Program::default()).unwrap();
         apply(&mut map, renamed);
@@ -390,7 +390,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_name_is_taken_once_and_a_node_is_filled_to_its_limit() {
+    fn names_are_unique_and_a_node_is_filled_to_its_limit() {
         let mut map = map(1);
         let create = create_collection(&map, &spec("a", 4, 1), [7; 16], 6).unwrap();
         apply(&mut map, create);

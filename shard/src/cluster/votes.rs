@@ -222,7 +222,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_second_node_waits_until_the_first_has_taken_its_votes_along() {
+    fn second_node_waits_until_the_votes_of_the_first_have_moved() {
         let (mut map, all) = (map(5), nodes(5));
         with(&mut map, "a", 3, Replication::Raft);
         let before = seen(&map, &all);
@@ -239,7 +239,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_group_that_nobody_serves_or_that_lacks_ready_voters_is_left_alone() {
+    fn group_that_is_unserved_or_lacks_ready_voters_is_unchanged() {
         let (mut map, all) = (map(4), nodes(4));
         with(&mut map, "a", 3, Replication::Raft);
         let mut unserved = seen(&map, &all);
@@ -271,7 +271,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn voters_change_only_to_those_that_can_go_on() {
+    fn voters_change_only_to_a_set_that_can_make_progress() {
         let replica = |n| ReplicaRecord { replica: ReplicaId(n), node: NodeId(n) };
         let set = |of: &[u64]| of.iter().map(|n| replica(*n)).collect::<BTreeSet<_>>();
         let change = |to: &[u64], ready: &[u64]| {
@@ -349,7 +349,7 @@ pub(super) mod tests {
         /// Runs removals, drains and replica count changes in sequence, at any point during the earlier
         /// moves, with at most one node down at a time.
         #[test]
-        fn no_order_of_changes_costs_a_majority(
+        fn no_sequence_of_changes_loses_the_majority(
             steps in proptest::collection::vec((0..8_u8, 0..64_usize), 1..60),
         ) {
             let mut map = map(6);

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_measurement_decides_what_is_accepted_and_names_what_is_short() {
+    fn measurement_determines_admission_and_reports_the_shortage() {
         use Reclaim::{DeletedRows, Everything, Nothing};
         let (bytes, inodes, quota) = (Some(Shortage::Bytes), Some(Shortage::Inodes), Some(Shortage::Quota));
         let low = |disk| DiskMeasurement { was_low: true, ..disk };

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn log_time_goes_on_when_the_wall_clock_is_set_back() {
+    fn log_time_advances_when_the_wall_clock_is_set_back() {
         let clock = LogClock::new(0, up(0), 1024);
         assert_eq!(clock.read(NOW + HOUR, up(0)), NOW + HOUR);
         let passed = |at: u64| seconds(clock.read(NOW + at * SECOND, up(at)), NOW + HOUR);
@@ -238,14 +238,14 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_starts_behind_its_log_time_goes_on_from_there() {
+    fn replica_that_starts_behind_its_log_time_resumes_from_it() {
         let clock = LogClock::new(NOW + HOUR, up(0), 1024);
         let later = clock.read(NOW + 5 * SECOND, up(5));
         assert!((4.9..=5.0).contains(&seconds(later, NOW + HOUR)));
     }
 
     #[test]
-    fn a_small_lead_of_the_wall_clock_is_taken_over_and_is_no_step() {
+    fn small_wall_clock_lead_is_adopted_and_is_not_a_step() {
         let clock = LogClock::new(0, up(0), 1024);
         clock.read(NOW, up(0));
         let time = clock.log_time(NOW + SECOND + SECOND / 2, up(1));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_before_a_step_loses_no_time() {
+    fn writes_before_a_clock_step_lose_no_time() {
         let clock = LogClock::new(0, up(0), 1024);
         clock.read(NOW, up(0));
         let time = clock.log_time(NOW + HOUR + 10 * SECOND, up(10));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn time_in_which_a_replica_was_down_is_no_step() {
+    fn replica_downtime_is_not_a_clock_step() {
         let clock = LogClock::new(NOW, up(0), 1024);
         assert_eq!(clock.log_time(NOW + HOUR, up(1)).steps, []);
         // Time during which a follower lagged is not a step either.
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_steps_when_it_does_not_go_on_with_time() {
+    fn wall_clock_step_is_a_deviation_from_elapsed_time() {
         let mut steps = WallSteps::default();
         assert_eq!(steps.observe(NOW, up(0)), 0);
         assert_eq!(steps.observe(NOW + 9 * SECOND, up(9)), 0, "also after the machine was suspended");

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn with_a_steady_clock_what_is_older_than_the_window_is_forgotten() {
+    fn entries_older_than_the_window_are_forgotten_with_a_steady_clock() {
         let (mut window, start) = (RidWindow::new(MINUTE), Instant::now());
         for second in 0..200 {
             let cut = forgets_before(&mut window, start, second * SECOND, HOUR + second * SECOND);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn who_did_not_write_for_a_window_forgets_what_it_wrote_before_only() {
+    fn writer_idle_for_a_window_forgets_only_its_earlier_writes() {
         let (mut window, start) = (RidWindow::new(MINUTE), Instant::now());
         forgets_before(&mut window, start, Duration::ZERO, HOUR);
         let cut = forgets_before(&mut window, start, 600 * SECOND, HOUR + 600 * SECOND);

@@ -120,14 +120,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_taken_until_the_room_is_used_up() {
+    fn values_are_accepted_until_capacity_is_exhausted() {
         let room = Room::default();
         room.allow(Allowance { value_bytes: 10, ..Allowance::default() });
         assert_eq!([7, 7, 3, 1].map(|bytes| room.take(bytes)), [true, false, true, false]);
     }
 
     #[test]
-    fn snapshots_that_are_under_way_share_the_room() {
+    fn concurrent_snapshots_share_the_free_space() {
         let room = Arc::new(Room::default());
         room.allow(Allowance { snapshot_bytes: 10, ..Allowance::default() });
         let first = room.reserve(6).unwrap();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_voters_are_no_majority() {
+    fn half_of_the_voters_is_not_a_majority() {
         let room = Room::default();
         room.allow(Allowance { others_with_room: [NodeId(2), NodeId(3)].into(), ..Allowance::default() });
         assert!(room.has_majority_elsewhere([1, 2, 3].map(NodeId)));

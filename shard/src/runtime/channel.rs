@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_channel_is_bounded_and_ends_with_its_last_sender() {
+    async fn channel_is_bounded_and_closes_with_its_last_sender() {
         let (sender, mut receiver) = BoxedChannel::channel(1);
         assert!(matches!(receiver.try_recv(), Err(TryRecvError::Empty)));
         sender.send(1).await.unwrap();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_that_nobody_receives_comes_back() {
+    async fn message_without_a_receiver_is_returned() {
         let (sender, _) = BoxedChannel::channel(1);
         assert_eq!(sender.send(7).await.unwrap_err().0, 7);
     }

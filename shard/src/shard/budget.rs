@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused_until_something_is_given_back() {
+    fn requests_over_budget_are_rejected_until_capacity_is_released() {
         let budget = Budget::new(100);
         let first = budget.reserve(60).unwrap();
         assert!(budget.reserve(60).is_none());
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_that_take_long_make_room_for_others_until_there_are_too_many() {
+    fn slow_listings_yield_to_others_up_to_a_limit() {
         let budget = Budget::new(100);
         let mut permits: Vec<_> =
             (0..STREAMS).map(|_| budget.stream_permit().now_or_never().unwrap()).collect();
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_adds_takes_the_room_that_the_disk_has() {
+    fn growing_writes_are_limited_by_free_disk_space() {
         let budget = Budget::new(100);
         budget.take_room(u64::MAX).unwrap();
         budget.set_room(10, "only 10");

@@ -206,7 +206,7 @@ mod tests {
     use crate::state::{Condition, ObjectTable};
 
     #[test]
-    fn a_write_that_has_no_room_uses_up_none_of_the_writes_in_a_second() {
+    fn write_rejected_for_capacity_does_not_count_toward_the_rate_limit() {
         let table = ObjectTable::open(Arc::new(MemoryData::new(u64::MAX))).unwrap();
         let quota = Quota { bytes: Some(100), writes_per_second: Some(1), ..Quota::default() };
         let rate = WriteRate::<<TokioRuntime as AsyncRuntime>::Instant>::default();

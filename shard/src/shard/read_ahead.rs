@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_items_come_in_their_order() {
+    fn all_items_arrive_in_order() {
         for length in [
             0,
             1,
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_short_is_read_by_its_own_thread() {
+    fn short_input_is_read_on_the_calling_thread() {
         let me = thread::current().id();
         let readers = (0..ITEMS_BEFORE_THREAD).map(|_| thread::current().id());
         thread::scope(|scope| assert!(ReadAhead::new(scope, readers, |_| 1).all(|reader| reader == me)));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_held_than_the_groups_that_wait_or_three_large_items() {
+    fn buffering_is_limited_to_the_waiting_groups_or_three_large_items() {
         assert!(most_ahead(|_| GROUP_BYTES) <= QUEUED_GROUPS + 3);
         assert!(most_ahead(|_| 128 * GROUP_BYTES) <= 3);
     }

@@ -13,7 +13,7 @@ mod voters;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use grid::{GROUP, Grid, Layers, PATIENCE, Shard, name, put, read, status, write};
+use grid::{GROUP, Grid, Layers, Shard, TIMEOUT, name, put, read, status, write};
 use odgm_shard::Error;
 use odgm_shard::object::{NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShardOptions;
@@ -113,7 +113,7 @@ async fn follower_rejects_writes_and_barriers_and_reports_the_leader() {
     let follower = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
     let mut known = grid.shard(follower).status();
     let following = known.wait_for(|status| status.role == Role::Following);
-    let serving = tokio::time::timeout(PATIENCE, following).await.unwrap().unwrap().serving;
+    let serving = tokio::time::timeout(TIMEOUT, following).await.unwrap().unwrap().serving;
     assert_eq!(serving, Some(NodeId(leader)));
     for refused in [
         grid.shard(follower).write(put("alice", "1")).await.map(drop),
@@ -133,13 +133,13 @@ async fn loses_the_others_for_a_while(grid: &mut Grid, node: u64) {
         down.push(grid.crash(node).await);
     }
     let alone = known.wait_for(|status| status.role == Role::Leaderless && status.serving.is_none());
-    tokio::time::timeout(PATIENCE, alone).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, alone).await.unwrap().unwrap();
     for node in down {
         grid.restart(node).await;
     }
     grid.leader().await;
     let served = known.wait_for(|status| status.serving.is_some());
-    tokio::time::timeout(PATIENCE, served).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, served).await.unwrap().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -149,7 +149,7 @@ async fn isolated_follower_reports_no_leader_and_follows_again_after_reconnectin
     let last = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
     let mut known = grid.shard(last).status();
     let following = known.wait_for(|status| status.role == Role::Following);
-    tokio::time::timeout(PATIENCE, following).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, following).await.unwrap().unwrap();
     loses_the_others_for_a_while(&mut grid, last).await;
 }
 
@@ -256,7 +256,7 @@ async fn a_thousand_writers_share_log_entries() {
     let mut known = leader.status();
     let counted = known.wait_for(|status| status.last_log_index > Some(before));
     let entries =
-        tokio::time::timeout(PATIENCE, counted).await.unwrap().unwrap().last_log_index.unwrap() - before;
+        tokio::time::timeout(TIMEOUT, counted).await.unwrap().unwrap().last_log_index.unwrap() - before;
     assert!(entries < 200, "{entries} entries for 1000 commands");
 }
 
@@ -318,7 +318,7 @@ async fn a_replica_is_replaced_through_a_snapshot(layers: Layers) {
     grid.shard(leader).snapshot().await.unwrap();
     let mut known = grid.shard(leader).status();
     let purged = known.wait_for(|status| status.purged_log_index > Some(100));
-    tokio::time::timeout(PATIENCE, purged).await.expect("the log is purged behind the snapshot").unwrap();
+    tokio::time::timeout(TIMEOUT, purged).await.expect("the log is purged behind the snapshot").unwrap();
 
     let gone = grid.nodes.keys().copied().find(|node| *node != leader).unwrap();
     drop(grid.crash(gone).await);
@@ -327,7 +327,7 @@ async fn a_replica_is_replaced_through_a_snapshot(layers: Layers) {
     shard.add_learner(ReplicaId(40), NodeId(4)).await.unwrap();
     shard.add_learner(ReplicaId(40), NodeId(4)).await.unwrap();
     let index = shard.applied().unwrap().index;
-    grid.shard(4).wait_applied(index, PATIENCE).await.unwrap();
+    grid.shard(4).wait_applied(index, TIMEOUT).await.unwrap();
     assert_eq!(read(grid.shard(4), "o150").unwrap(), vec![150; 10_000]);
     assert_eq!(derived(grid.shard(4)), before);
 
@@ -337,7 +337,7 @@ async fn a_replica_is_replaced_through_a_snapshot(layers: Layers) {
     let mut known = shard.status();
     let changed = known
         .wait_for(|status| status.voters.contains(&(ReplicaId(40), NodeId(4))) && status.voters.len() == 3);
-    tokio::time::timeout(PATIENCE, changed).await.expect("the new replica votes").unwrap();
+    tokio::time::timeout(TIMEOUT, changed).await.expect("the new replica votes").unwrap();
     write(&shard, "after", "replaced").await;
     grid.settled(leader).await;
     assert_eq!(read(grid.shard(4), "after").unwrap(), "replaced");
@@ -407,7 +407,7 @@ async fn returning_follower_catches_up_from_an_automatic_snapshot() {
     fill(&grid, leader, 200).await;
     let mut known = grid.shard(leader).status();
     let purged = known.wait_for(|status| status.purged_log_index > Some(50));
-    tokio::time::timeout(PATIENCE, purged).await.expect("a snapshot was due").unwrap();
+    tokio::time::timeout(TIMEOUT, purged).await.expect("a snapshot was due").unwrap();
 
     grid.restart(down).await;
     grid.settled(leader).await;
@@ -435,7 +435,7 @@ async fn leadership_moves_on_request_and_removed_learners_are_forgotten() {
     shard.remove_learner(ReplicaId(4)).await.unwrap();
     let mut known = shard.status();
     let forgotten = known.wait_for(|status| status.learners.is_empty());
-    tokio::time::timeout(PATIENCE, forgotten).await.expect("the learner is removed").unwrap();
+    tokio::time::timeout(TIMEOUT, forgotten).await.expect("the learner is removed").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -446,7 +446,7 @@ async fn misaddressed_and_malformed_messages_are_rejected() {
         for number in [group, target, 1] {
             message.extend(number.to_le_bytes());
         }
-        grid.nodes[&1].links.request(PeerId(2), Class::Control, message.into(), PATIENCE)
+        grid.nodes[&1].links.request(PeerId(2), Class::Control, message.into(), TIMEOUT)
     };
     for (refused, reason) in [
         (ask(1, 3, 99, 2).await, "no replica of group 99"),
@@ -464,11 +464,11 @@ async fn misaddressed_and_malformed_messages_are_rejected() {
 async fn closed_replica_rejects_requests_and_can_be_closed_again() {
     let grid = Grid::bootstrap(Layers::Memory, 1, options()).await;
     let shard = grid.shard(1);
-    tokio::time::timeout(PATIENCE, shard.close()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, shard.close()).await.unwrap();
     assert_eq!(status(shard).role, Role::Stopped);
     assert!(shard.write(put("alice", "1")).await.is_err());
     assert!(shard.read_barrier().await.is_err());
-    tokio::time::timeout(PATIENCE, shard.close()).await.unwrap();
+    tokio::time::timeout(TIMEOUT, shard.close()).await.unwrap();
     assert_eq!(shard.group(), GROUP);
 }
 

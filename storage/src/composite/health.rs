@@ -210,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_that_found_no_room_ends_the_data_layer_and_degrades_the_others() {
+    fn out_of_space_write_stops_the_data_layer_and_degrades_other_layers() {
         let faults = Faults::default();
         let full = Error::Full { path: "here".into() };
         faults.note(Layer::Log, None, Call::Write, &full);

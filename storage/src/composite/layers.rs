@@ -8,7 +8,7 @@ use std::path::Path;
 use super::directory::{LOG, SHARDS};
 use super::options::{CompositeOptions, DataBackend, LogBackend, SnapshotBackend};
 use crate::disk::{Disk, OpenMode};
-use crate::mend::one_byte;
+use crate::repair::one_byte;
 use crate::{Error, Result};
 
 const KIND: &str = "odgm-storage";

@@ -57,7 +57,7 @@ mod tests {
     use crate::disk::RealDisk;
 
     #[test]
-    fn a_file_that_is_written_again_keeps_its_bytes_and_its_length() {
+    fn rewritten_file_keeps_its_contents_and_length() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         for len in [0, 1, 512, 4095, 4096, 4097, (1 << 20) - 1, 1 << 20, (2 << 20) + 5000] {

@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_past_the_cache_and_through_it_is_read_alike() {
+    fn direct_and_buffered_writes_read_back_the_same() {
         let dir = tempfile::tempdir().unwrap();
         // Skip the test if the file system does not support direct I/O.
         let Ok(file) = file_in(dir.path()) else { return };
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_refuses_is_written_through_the_cache() {
+    fn file_that_rejects_direct_io_falls_back_to_buffered_writes() {
         let dir = tempfile::tempdir().unwrap();
         let Ok(mut file) = file_in(dir.path()) else { return };
         // This file returns "invalid argument" for anything but a number, as a disk does for blocks smaller

@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lock_ends_when_it_is_dropped_though_a_starting_child_has_a_copy() {
+    fn lock_is_released_on_drop_even_if_a_starting_child_has_a_copy() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("lock");
         let held = RealLock { file: File::create(&path).unwrap() };

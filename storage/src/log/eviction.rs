@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_group_does_not_keep_what_others_have_purged() {
+    fn idle_group_does_not_retain_entries_purged_by_other_groups() {
         let (quiet, busy) = (Arc::new(Group(AtomicU64::new(1))), Arc::new(Group(AtomicU64::new(1))));
         let mut evictable = Evictable::new();
         evictable.push(quiet, 1);

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_byte_of_a_note_is_found() {
+    fn every_corrupt_byte_of_a_note_is_detected() {
         let sound = encode(&meta());
         assert_eq!(decode(&sound), Some(meta()));
         for at in 0..sound.len() {
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_checkpoint_stays_when_room_is_wanted() {
+    fn newest_checkpoint_is_kept_when_space_is_reclaimed() {
         let dir = tempfile::tempdir().unwrap();
         remove_superseded(&dir.path().join("absent")).unwrap();
         for index in [300, 100, 200] {
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_checkpoint_is_set_aside_with_its_note_and_a_sound_one_stays() {
+    fn corrupt_checkpoint_is_set_aside_with_its_note_and_an_intact_one_is_kept() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("shards/1-1/checkpoints");
         std::fs::create_dir_all(path(&dir, meta().id)).unwrap();

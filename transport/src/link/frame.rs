@@ -301,14 +301,14 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_apart_from_garbage() {
+    fn unknown_version_is_distinguished_from_garbage() {
         let mut frame = encode(&header(), &[], &Secrets::default()).to_vec();
         frame[0] = 3;
         assert_eq!(decode(Bytes::from(frame), &Secrets::default()), Err(Malformed::Version(3)));
     }
 
     #[test]
-    fn a_frame_has_the_lowest_version_that_knows_its_messages() {
+    fn frame_uses_the_lowest_version_that_supports_its_messages() {
         let whole = encode(&header(), &[message(Kind::Refusal, 9, b"no")], &Secrets::default());
         assert_eq!(whole[0], 1);
         let mut marked = encode(&header(), &[message(Kind::Mark, 9, b"")], &Secrets::default()).to_vec();
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mac_is_asked_of_both_sides() {
+    fn mac_is_required_on_both_sides() {
         let plain = encode(&header(), &[], &Secrets::default());
         let signed = encode(&header(), &[], &secrets());
         assert_eq!(decode(plain, &secrets()), Err(Malformed::Mac));
@@ -330,14 +330,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_frame_is_read_as_it_was_written(messages in messages(), secret in any::<bool>()) {
+        fn frame_round_trips(messages in messages(), secret in any::<bool>()) {
             let secrets = if secret { secrets() } else { Secrets::default() };
             let decoded = decode(encode(&header(), &messages, &secrets), &secrets);
             prop_assert_eq!(decoded, Ok(Decoded { header: header(), messages }));
         }
 
         #[test]
-        fn no_bytes_make_the_decoder_panic(bytes in vec(any::<u8>(), 0..300), secret in any::<bool>()) {
+        fn arbitrary_bytes_never_panic_the_decoder(bytes in vec(any::<u8>(), 0..300), secret in any::<bool>()) {
             let _ = decode(Bytes::from(bytes), &if secret { secrets() } else { Secrets::default() });
         }
 

@@ -181,7 +181,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn messages_are_put_together_as_they_were_cut(
+        fn fragmented_messages_are_reassembled(
             lengths in prop::collection::vec(0_usize..5_000, 1..4), room in 100_usize..3_000,
         ) {
             let messages: Vec<Message> =
@@ -192,7 +192,7 @@ mod tests {
         }
 
         #[test]
-        fn a_message_whose_parts_are_lost_repeated_or_out_of_order_is_dropped_whole(
+        fn message_with_lost_duplicated_or_reordered_parts_is_dropped(
             at in any::<prop::sample::Index>(), to in any::<prop::sample::Index>(), how in 0..3,
         ) {
             let (joiner, whole) = (joiner(), [message(1, 3_000), message(2, 3_000)]);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_bounded_and_each_sender_has_its_own() {
+    fn memory_is_bounded_per_sender() {
         let joiner = joiner();
         let head = |length: u32| {
             let mut head = vec![Kind::Request as u8; 1];
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_peer_left_unfinished_goes_with_it() {
+    fn partial_messages_are_dropped_with_their_peer() {
         let joiner = joiner();
         let parts = sent(&[message(1, 3_000)], 1_000);
         receive(&joiner, &parts[..2]);

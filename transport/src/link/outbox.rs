@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_takes_nothing_more_and_leaves_the_other_classes_alone() {
+    fn full_queue_rejects_messages_without_affecting_other_classes() {
         let outbox = Outbox::new(PeerId(1));
         push(&outbox, Class::Log, 1_000).unwrap();
         assert_eq!(push(&outbox, Class::Log, 1), Err(Error::Full));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn log_goes_before_bulk_which_has_its_share() {
+    fn log_has_priority_over_bulk_without_starving_it() {
         let outbox = Outbox::new(PeerId(1));
         let mut bulk = 0;
         for _ in 0..4 * BULK_TURN {
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_under_way_than_the_peer_has_taken() {
+    fn data_in_flight_is_limited_by_peer_acknowledgements() {
         let outbox = Outbox::new(PeerId(1));
         outbox.push(Class::Log, Line::Flow(0), message(1 << 20), 100).unwrap();
         let step = || outbox.lock().next(Lane::Data, true, 1 << 20, NOW);
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_closed_takes_nothing() {
+    fn closed_queue_rejects_messages() {
         let outbox = Outbox::new(PeerId(1));
         outbox.close();
         assert_eq!(push(&outbox, Class::Log, 1), Err(Error::Unreachable(1)));

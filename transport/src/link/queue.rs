@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_takes_what_fits_and_a_larger_message_travels_alone_where_nobody_reads_parts() {
+    fn frame_is_filled_and_a_larger_message_is_sent_alone_without_fragmentation() {
         let mut queue = Queue::default();
         for length in [10, 10, 1_000, 10] {
             queue.push(Line::Flow(0), message(1, length), LIMIT).unwrap();
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_takes_small_messages_beside_a_large_one() {
+    fn full_queue_accepts_small_messages_alongside_a_large_one() {
         let mut queue = Queue::default();
         queue.push(Line::Flow(0), message(1, LIMIT), LIMIT).unwrap();
         assert_eq!(queue.push(Line::Flow(1), message(2, SMALL + 1), LIMIT), Err(Error::Full));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_message_passes_the_large_one_of_another_flow_and_waits_for_that_of_its_own() {
+    fn small_message_overtakes_a_large_one_only_in_another_flow() {
         let mut queue = Queue::default();
         queue.push(Line::Flow(0), message(1, 1_000), LIMIT).unwrap();
         queue.push(Line::Flow(0), message(2, 10), LIMIT).unwrap();
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_nobody_waits_for_is_not_sent_to_its_end() {
+    fn abandoned_request_is_not_sent_completely() {
         let mut queue = Queue::default();
         queue.push(Line::Flow(0), message(1, 1_000), LIMIT).unwrap();
         queue.push(Line::Flow(0), message(2, 1_000), LIMIT).unwrap();

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_link_is_used_well_and_nothing_waits_long_on_it() {
+    fn slow_link_has_high_utilization_and_low_queueing_delay() {
         for (rate, way) in [(1.25e6, 1), (1.25e6, 10), (12.5e6, 1), (12.5e6, 40)] {
             let (carried, longest) = fill(rate, Duration::from_millis(way));
             assert!(carried > 0.9 * rate, "{carried} of {rate} bytes a second, {way} ms");
@@ -221,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_link_is_not_held_back() {
+    fn fast_link_is_not_throttled() {
         let (carried, _) = fill(1.25e9, Duration::from_micros(500));
         assert!(carried > 3e8, "{carried} bytes a second");
     }
 
     #[test]
-    fn late_answers_of_a_busy_machine_do_not_make_a_fast_link_slow() {
+    fn late_replies_from_a_busy_machine_do_not_throttle_a_fast_link() {
         let mut window = Window::default();
         let (mut now, mut carried, mut answers) = (Duration::ZERO, 0, VecDeque::new());
         while now < Duration::from_secs(10) {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_answer_does_not_hold_up_for_long() {
+    fn lost_reply_stalls_the_link_only_briefly() {
         let mut window = Window::default();
         let mut now = Duration::from_secs(5);
         while window.room(now).is_ok() {
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn a_window_that_shrinks_does_not_wait_for_what_was_never_marked() {
+    fn shrinking_window_does_not_wait_for_unmarked_data() {
         let mut window = Window::default();
         let mark = window.send(LEAST_BYTES, Duration::ZERO).unwrap();
         window.taken(mark, Duration::from_micros(100));

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_written_before_a_close_arrives() {
+    async fn data_written_before_a_close_is_delivered() {
         let ((mut peer, remote), (mut zenoh, local)) = (tokio::io::duplex(64), UnixStream::pair().unwrap());
         let copying = tokio::spawn(both_ways(Box::new(remote), local));
         zenoh.write_all(&[7; 100_000]).await.unwrap();

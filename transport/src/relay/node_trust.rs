@@ -206,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_accept_each_other_at_any_time_and_nobody_else() {
+    fn nodes_always_accept_each_other_and_reject_others() {
         let [own, next, other] = [b"a", b"b", b"c"].map(|secret| NodeIdentity::derive(secret));
         let keys = NodeKeys::of(&[own, next.clone()]).unwrap();
         let (servers, clients) =

@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_oldest_stalled_handshake_gives_way() {
+    async fn oldest_stalled_handshake_is_evicted() {
         let (pending, begun) = (Pending::new(2), Instant::now());
         let oldest = tokio::spawn(pending.admit().await.run(std::future::pending::<()>()));
         let second = tokio::spawn(pending.admit().await.run(std::future::pending::<()>()));

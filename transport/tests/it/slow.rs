@@ -52,21 +52,21 @@ async fn ask(links: &Links, flow: Flow, bytes: usize, timeout: Duration) {
     assert_eq!(answer.map(|answer| answer == payload), Ok(true), "{flow:?}");
 }
 
-/// Asks for little again and again while the large ones take their time, and says how often; `look` sees how long each
-/// took.
+/// Sends small requests while the large ones are in flight, and returns their count. `observe` receives the
+/// latency of each request.
 async fn ask_beside(
     links: &Links,
     flow: Flow,
     timer: &TokioTimer,
     large: impl Future<Output = ()>,
-    mut look: impl FnMut(Duration),
+    mut observe: impl FnMut(Duration),
 ) -> u32 {
     let count = AtomicU32::new(0);
     let small = async {
         loop {
             let start = timer.now();
             ask(links, flow, 100, DEADLINE).await;
-            look(timer.now() - start);
+            observe(timer.now() - start);
             count.fetch_add(1, Ordering::Relaxed);
             timer.sleep(Duration::from_millis(20)).await;
         }

@@ -8,7 +8,7 @@ use odgm_transport::tcp_proxy::TcpProxy;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Wire {
     proxy: TcpProxy,
@@ -31,12 +31,12 @@ async fn dial(proxy: &TcpProxy) -> TcpStream {
 
 async fn read(stream: &mut TcpStream) -> [u8; 4] {
     let mut four = [0; 4];
-    tokio::time::timeout(PATIENCE, stream.read_exact(&mut four)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, stream.read_exact(&mut four)).await.unwrap().unwrap();
     four
 }
 
 async fn is_over(stream: &mut TcpStream) -> bool {
-    let read = tokio::time::timeout(PATIENCE, stream.read(&mut [0])).await.unwrap();
+    let read = tokio::time::timeout(TIMEOUT, stream.read(&mut [0])).await.unwrap();
     matches!(read, Ok(0) | Err(_))
 }
 

@@ -27,7 +27,7 @@ pub(super) const COLLECTION: &str = "fanout";
 /// Size of the change number at the start of each value.
 pub(super) const NUMBER_BYTES: usize = 8;
 /// Maximum time without progress.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 /// Maximum number of samples in the bare publication.
@@ -186,7 +186,7 @@ impl Audience {
             if now != sum {
                 (sum, moved) = (now, Instant::now());
             }
-            if moved.elapsed() > PATIENCE {
+            if moved.elapsed() > TIMEOUT {
                 return;
             }
             tokio::time::sleep(PAUSE).await;
@@ -208,7 +208,7 @@ fn of_ntp64(passed: u64) -> Duration {
 
 /// Writes all changes and forces a leader change halfway through.
 async fn write(bench: &Bench<'_>, target: &Target) -> Result<Written, Error> {
-    let options = ClientOptions { deadline: PATIENCE, ..target.client().options().clone() };
+    let options = ClientOptions { deadline: TIMEOUT, ..target.client().options().clone() };
     let clients = bench.options.clients as u64;
     let acknowledged = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
@@ -270,8 +270,8 @@ async fn disturb(bench: &Bench<'_>, target: &Target, acknowledged: &AtomicU64) -
         let now = acknowledged.load(Ordering::Relaxed);
         if now != seen {
             (seen, moved) = (now, Instant::now());
-        } else if moved.elapsed() > PATIENCE {
-            return Err(Error::Failed(format!("no write was acknowledged for {PATIENCE:?}")));
+        } else if moved.elapsed() > TIMEOUT {
+            return Err(Error::Failed(format!("no write was acknowledged for {TIMEOUT:?}")));
         }
     }
     if !bench.options.kill {
@@ -306,13 +306,13 @@ async fn bare(bench: &Bench<'_>) -> Result<f64, Error> {
     let publish = |count: u64| {
         let selector = format!("{}/publish?publish={count}", echo::key(0));
         let get = sessions[0].zenoh().get(selector).payload(vec![b'v'; bench.options.size]);
-        get.attachment(Attachment::default().encode()).timeout(PATIENCE)
+        get.attachment(Attachment::default().encode()).timeout(TIMEOUT)
     };
     // The publisher knows all subscriptions once a sample reaches every subscriber.
     let each = all / count;
     let known = Instant::now();
     while came.swap(0, Ordering::Relaxed) < each {
-        if known.elapsed() > PATIENCE {
+        if known.elapsed() > TIMEOUT {
             return Err(Error::Failed("the bare publication did not reach its subscribers".into()));
         }
         publish(1).await.map_err(|error| refused(&error))?;

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn repeats_are_dropped_and_holes_are_filled_from_a_replay() {
+    fn duplicates_are_dropped_and_gaps_are_filled_from_a_replay() {
         let mut place = Received::new();
         assert!(place.see(Source::Live, &change(1), b"number a"));
         assert!(!place.see(Source::Live, &change(1), b"number a"));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replay_that_leaps_and_another_incarnation_are_faults() {
+    fn replay_with_a_gap_and_changed_incarnation_are_faults() {
         let mut place = Received::new();
         place.see(Source::Live, &change(1), b"number a");
         let mut leap = place.clone();
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_with_other_contents_or_another_order_have_another_digest() {
+    fn digest_depends_on_contents_and_order() {
         let right = all(&[(1, b"number a"), (2, b"number b")]);
         assert_ne!(right, all(&[(1, b"number b"), (2, b"number a")]));
         assert_ne!(right, all(&[(2, b"number b"), (1, b"number a")]));

@@ -125,11 +125,11 @@ async fn everything(client: &GridClient, shared: &Shared) -> Result<Everything, 
 /// and the number of objects.
 ///
 /// # Errors
-/// Fails if no node replies within `patience`.
+/// Fails if no node replies within `timeout`.
 pub(crate) async fn read_all(
     shared: &Shared,
     connection: &mut Connection,
-    patience: Duration,
+    timeout: Duration,
 ) -> anyhow::Result<(Vec<u64>, usize)> {
     let start = Instant::now();
     let (called, (mut objects, revisions)) = loop {
@@ -137,10 +137,10 @@ pub(crate) async fn read_all(
         if let Some(client) = connection.client().await {
             match everything(client, shared).await {
                 Ok(everything) => break (called, everything),
-                Err(error) if start.elapsed() > patience => return Err(error).context("listing all objects"),
+                Err(error) if start.elapsed() > timeout => return Err(error).context("listing all objects"),
                 Err(_) => connection.reopen().await,
             }
-        } else if start.elapsed() > patience {
+        } else if start.elapsed() > timeout {
             bail!("no node accepted a session");
         }
     };
@@ -168,11 +168,11 @@ pub(crate) async fn read_all(
 pub(crate) async fn await_sights(
     sights: &[(u32, Arc<Sight>)],
     revisions: &[u64],
-    patience: Duration,
+    max_duration: Duration,
 ) -> bool {
     let start = Instant::now();
     let complete = || sights.iter().all(|(partition, sight)| sight.count() >= revisions[*partition as usize]);
-    while !complete() && start.elapsed() < patience {
+    while !complete() && start.elapsed() < max_duration {
         tokio::time::sleep(PAUSE).await;
     }
     complete()
@@ -258,26 +258,26 @@ mod tests {
     }
 
     #[test]
-    fn an_increment_that_counted_twice_is_seen() {
+    fn duplicated_increment_is_detected() {
         let add = Action::Increment { by: 1 };
         assert_eq!(violations(&[(add.clone(), 1, Some("1")), (add, 2, Some("3"))]).len(), 1);
     }
 
     #[test]
-    fn a_conditional_put_over_another_is_seen() {
+    fn conflicting_conditional_put_is_detected() {
         let over = |value| put(value, Wanted::Revision(1));
         let done = [(put("x", Wanted::Nothing), 1, None), (over("y"), 2, None), (over("z"), 3, None)];
         assert_eq!(violations(&done).len(), 1);
     }
 
     #[test]
-    fn a_revision_that_was_given_twice_is_seen() {
+    fn duplicate_revision_is_detected() {
         let found = violations(&[(put("x", Wanted::Nothing), 2, None), (put("y", Wanted::Nothing), 2, None)]);
         assert!(found[0].contains("revision 2 was given to two changes"), "{found:?}");
     }
 
     #[test]
-    fn events_that_tell_what_was_acknowledged_pass_and_others_do_not() {
+    fn events_pass_only_if_they_match_acknowledged_changes() {
         let told = [(1, 10), (2, 10), (3, 11)];
         let possible = HashSet::from([2, 11]);
         assert_eq!(compare(&vec![1], &possible, &told, 3), [""; 0]);

@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_lost_or_counted_twice_is_seen() {
+    fn lost_or_double_counted_change_is_detected() {
         assert_eq!(versions(&[(3, 1), (9, 2), (9, 2), (10, 0), (12, 1)]).check(), None);
         let lost = versions(&[(3, 1), (9, 3)]).check();
         assert_eq!(lost.unwrap(), "version 3 at revision 9 follows version 1");

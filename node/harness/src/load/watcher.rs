@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_was_lost_or_came_twice_is_seen() {
+    fn lost_or_duplicated_change_is_detected() {
         let sight = Sight::default();
         assert_eq!(sight.take(Seen::Replayed, &event(1)), None);
         assert!(sight.take(Seen::Live, &event(3)).unwrap().contains("expected revision 2"));

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generation_in_which_a_client_works_is_not_over_and_its_objects_are_spread() {
+    fn generation_in_use_is_not_finished_and_its_objects_are_spread() {
         let mut workload = Workload::new(CollectionName::parse("default").unwrap(), 4, 2);
         let generation = workload.enter(0);
         workload.began -= GENERATION_TIME * 3;

@@ -147,6 +147,6 @@ fn the_configuration_page_matches_the_doc_comments() {
     if std::env::var_os("ODGM_WRITE_DOCS").is_some() {
         std::fs::write(&page, format!("{intro}{tables}")).unwrap();
     } else {
-        assert!(present_tables == tables, "write it anew with ODGM_WRITE_DOCS=1; it should be:\n{tables}");
+        assert!(present_tables == tables, "regenerate it with ODGM_WRITE_DOCS=1; it should be:\n{tables}");
     }
 }

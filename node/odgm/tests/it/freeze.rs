@@ -41,7 +41,7 @@ async fn freeze_the_leader(frozen_for: Duration, serve_within: Duration) {
     let mut again = Answer::Silence;
     while !again.is_value() {
         if asked_since.elapsed() > REOPEN {
-            eprintln!("the client of odgm-{leader} opens its session anew: {again:?}");
+            eprintln!("the client of odgm-{leader} reopens its session: {again:?}");
             (client, asked_since) = (Client::connect(cluster[leader].endpoint()).await, Instant::now());
         }
         assert!(

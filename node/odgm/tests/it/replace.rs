@@ -17,7 +17,7 @@ use crate::counter::Counter;
 use crate::plain_client::{Answer, Client, sized};
 
 /// Longer than the timeouts of other tests, because this test streams a lot of data.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns a pseudo-random value derived from `n`, so that values are incompressible.
 fn value(n: u64, bytes: usize) -> Bytes {
@@ -40,7 +40,7 @@ fn await_caught_up(cluster: &Cluster, node: usize, leader: usize, done: impl Fn(
     let wanted = revision(leader);
     let before: Vec<u64> = [node, leader].iter().map(|n| cluster[*n].resident_kib()).collect();
     let mut growth = 0;
-    within(PATIENCE, &format!("odgm-{node} catches up"), || {
+    within(TIMEOUT, &format!("odgm-{node} catches up"), || {
         for (n, before) in [node, leader].iter().zip(&before) {
             growth = growth.max(cluster[*n].resident_kib().saturating_sub(*before) / 1024);
         }
@@ -92,7 +92,7 @@ async fn a_follower_behind_a_purged_log_and_an_empty_node_catch_up_from_a_snapsh
     let name = format!("odgm-{lost}");
     let new = cluster.add(lost, &cluster.dir().join("new"));
     cluster[new].launch();
-    within(PATIENCE, "the new node waits", || cluster[leader].done(&["node", "list"]).contains("waiting"));
+    within(TIMEOUT, "the new node waits", || cluster[leader].done(&["node", "list"]).contains("waiting"));
     cluster[leader].done(&["node", "replace", &name]);
     let members = |shard: &Value| {
         shard["voters"].as_array().unwrap().len() == 3 && shard["learners"].as_array().unwrap().is_empty()

@@ -25,9 +25,9 @@ fn bounded(dir: &std::path::Path) -> std::path::PathBuf {
     script
 }
 
-async fn connect(endpoint: &str, patience: Duration) -> Option<Arc<ZenohSession>> {
+async fn connect(endpoint: &str, timeout: Duration) -> Option<Arc<ZenohSession>> {
     let options = SessionOptions {
-        connect_timeout: Some(patience),
+        connect_timeout: Some(timeout),
         ..SessionOptions::client(vec![endpoint.to_owned()])
     };
     ZenohSession::open(&options, "client").await.ok()

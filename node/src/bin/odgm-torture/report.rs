@@ -119,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_hundred_gaps_the_99th_is_p99() {
+    fn p99_is_the_99th_of_a_hundred_gaps() {
         let gap = |ms| Gap { worst: Duration::from_millis(ms), any: Duration::from_millis(ms / 2) };
         let gaps: Vec<_> = (1..=100).rev().map(gap).collect();
         let gaps = Gaps::of(&gaps);

@@ -130,7 +130,7 @@ contexts:
     }
 
     #[test]
-    fn a_context_says_what_the_arguments_leave_open() {
+    fn context_supplies_options_missing_from_the_arguments() {
         let site = read(FILE, None, &[]).unwrap();
         assert_eq!(site.connect, ["tcp/10.0.0.1:7447", "tcp/10.0.0.2:7447"]);
         assert_eq!(
@@ -145,7 +145,7 @@ contexts:
     }
 
     #[test]
-    fn what_is_wrong_with_a_context_is_said() {
+    fn invalid_context_is_reported() {
         for (file, chosen, reason) in [
             (FILE, Some("home"), "has no context \"home\"; available: lab, site"),
             ("contexts: {a: {conect: []}}", None, "contexts.a.conect"),

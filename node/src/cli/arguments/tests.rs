@@ -25,7 +25,7 @@ fn the_arguments_are_consistent() {
 }
 
 #[test]
-fn every_documented_form_is_understood() {
+fn every_documented_form_parses() {
     for line in [
         "start",
         "start --config f.yaml --set node.name=a --set zenoh.listen=tcp/[::]:7447",
@@ -107,7 +107,7 @@ fn filled(line: &str) -> String {
 }
 
 #[test]
-fn what_the_chart_runs_and_shows_is_understood() {
+fn commands_of_the_chart_parse() {
     let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm");
     for (file, expected) in [
         ("README.md", 5),
@@ -135,7 +135,7 @@ fn what_the_chart_runs_and_shows_is_understood() {
 }
 
 #[test]
-fn an_endpoint_without_a_protocol_is_one_of_tcp() {
+fn endpoint_without_a_protocol_defaults_to_tcp() {
     let connect = |text| read(&["--connect", text, "meta", "c"]).map(|cli| cli.common.connect);
     let given = "localhost:7447,[::1]:7447,tls/node.example:7447,unixsock-stream//run/odgm";
     let meant =
@@ -147,7 +147,7 @@ fn an_endpoint_without_a_protocol_is_one_of_tcp() {
 }
 
 #[test]
-fn wrong_usage_is_refused() {
+fn invalid_usage_is_rejected() {
     for line in [
         "",
         "gte users/alice",
@@ -185,7 +185,7 @@ fn wrong_usage_is_refused() {
 }
 
 #[test]
-fn a_value_is_a_value_whatever_it_begins_with() {
+fn value_may_begin_with_any_character() {
     for value in ["-hello", "-Value", "-5", "-other", "-", "-o-", "--hello", "-hV", "-x y", "", "--a=b", "-ü"]
     {
         assert_eq!(put(&["put", "c/k", value]), (value.into(), None));
@@ -223,7 +223,7 @@ fn names_and_values_of_options_may_begin_with_a_dash() {
 }
 
 #[test]
-fn help_is_printed_for_who_asks_for_it_alone() {
+fn help_is_printed_only_on_request() {
     let kind = |line: &str| read(&line.split(' ').collect::<Vec<_>>()).unwrap_err().kind();
     for line in [
         "-h",

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_start_is_read_as_it_is_announced_and_told() {
+    fn start_announcement_round_trips() {
         let start = Start { phase: Phase::Runs, epoch: 0x2f };
         assert_eq!(parse_key("@odgm/a/start/1e/runs/2f"), Some((0x1e, start)));
         assert_eq!(parse_line("runs 2f"), Some(start));

@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn a_partitioned_cluster_is_no_copy() {
+    fn partitioned_cluster_is_not_mistaken_for_a_copy() {
         let lineage = Lineage::continued(None, String::new());
         assert!(leaving([side(&[1, 2], 10, 9_000, &lineage), side(&[3], 10, 0, &lineage)]).is_empty());
     }
 
     #[test]
-    fn a_node_without_a_twin_in_sight_leaves_when_its_side_was_displaced() {
+    fn node_without_a_visible_twin_leaves_when_its_side_was_displaced() {
         let lineage = Lineage::continued(None, String::new());
         let (mut winner, loser) =
             (side(&[1, 2], 10, 0, &lineage).remove(0), side(&[1, 3], 20, 0, &lineage).remove(1));

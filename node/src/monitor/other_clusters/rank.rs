@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_two_clusters_one_gives_way_and_both_know_which() {
+    fn two_clusters_agree_on_which_one_yields() {
         let rank = |nodes, age_ms, id| Rank { nodes, age_ms, cluster: Uuid::from_u128(id) };
         let pairs = [
             (rank(3, 0, 2), rank(1, 9_000, 1)),

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_counted_after_its_start_and_ever_later_while_rewrites_do_not_help() {
+    fn replica_is_counted_after_startup_and_with_backoff_while_rewrites_do_not_help() {
         let (mut garbage, mut counted) = (Garbage::new(Duration::ZERO), Vec::new());
         for now in (0..200).map(Duration::from_secs) {
             if garbage.observe(Churn::default(), now) && garbage.is_due(500 * MIB, 1000, now) {

@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_sent_is_compared_once_when_it_is_quiet() {
+    fn sent_data_is_compared_once_when_idle() {
         let mut unconfirmed = Unconfirmed::default();
         let due: Vec<bool> =
             [false, true, true, false, false, true, false].map(|more| unconfirmed.is_due(more)).into();
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_ends_is_compared_now_and_then() {
+    fn continuous_writes_are_compared_periodically() {
         let mut unconfirmed = Unconfirmed::default();
         let due = (0..100).filter(|_| unconfirmed.is_due(true)).count();
         assert_eq!(due, 100 / (MAX_INTERVALS_SENDING as usize + 1));

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_route_is_read_as_it_was_framed_and_garbage_is_not() {
+    fn route_round_trips_and_garbage_is_rejected() {
         let route = Route { group: GroupId(7), target: ReplicaId(1), sender: ReplicaId(2) };
         let frame = route.frame(b"body");
         let (read, body) = Route::read(frame.clone()).unwrap();

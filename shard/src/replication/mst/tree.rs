@@ -277,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_tree_is_the_tree_built_anew_and_adds_up_over_every_range(
+        fn updated_tree_equals_a_rebuilt_tree_and_sums_over_every_range(
             batches in proptest::collection::vec(proptest::collection::btree_map(0u16..2000, proptest::option::of(any::<u128>()), 1..200), 1..12),
             ranges in proptest::collection::vec((0u16..2000, proptest::option::of(0u16..2000)), 1..20),
         ) {

@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_behind_is_its_own() {
+    fn clock_that_is_behind_is_not_adjusted() {
         assert_eq!(limited(90 * SECOND, vec![90 * SECOND, 100 * SECOND, 99 * SECOND]), Some(90 * SECOND));
     }
 

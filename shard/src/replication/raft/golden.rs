@@ -40,7 +40,7 @@ fn membership() -> StoredMembership {
 }
 
 #[test]
-fn what_is_kept_has_these_bytes() {
+fn persisted_encoding_is_stable() {
     let vote = Vote::new_committed(7, 9);
     assert_eq!(hex(&encode_vote(&vote)), "010700000000000000090000000000000001");
     assert_eq!(decode_vote(encode_vote(&vote)).unwrap(), vote);
@@ -57,7 +57,7 @@ fn what_is_kept_has_these_bytes() {
 }
 
 #[test]
-fn an_append_has_these_bytes_and_comes_out_as_it_went_in() {
+fn append_encoding_is_stable_and_round_trips() {
     let entries = vec![
         Entry { log_id: at(5, 7), payload: EntryPayload::Normal(Payload(Bytes::from_static(b"xy"))) },
         Entry { log_id: at(5, 8), payload: EntryPayload::Blank },
@@ -101,7 +101,7 @@ fn an_append_has_these_bytes_and_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn the_other_messages_come_out_as_they_went_in() {
+fn other_messages_round_trip() {
     let vote = VoteRequest::<Types<Rt>> {
         vote: Vote::new(3, 1),
         last_log_id: Some(at(2, 9)),
@@ -130,7 +130,7 @@ fn the_other_messages_come_out_as_they_went_in() {
 }
 
 #[test]
-fn the_messages_of_groups_that_hibernate_have_these_bytes() {
+fn hibernation_message_encoding_is_stable() {
     let vote = Vote::new_committed(3, 1);
     let bytes = message::encode_hibernate(header(Kind::Hibernate), &vote, &at(2, 9));
     let body = "0300000000000000010000000000000001\
@@ -147,7 +147,7 @@ fn the_messages_of_groups_that_hibernate_have_these_bytes() {
 }
 
 #[test]
-fn the_promise_of_a_follower_follows_its_answer_and_may_be_absent() {
+fn follower_promise_is_an_optional_suffix_of_its_reply() {
     let answer = message::encode_append_result::<Rt>(&Ok(None));
     let promise = std::time::Duration::from_millis(600);
     let promised = message::with_promise(&answer, promise);
@@ -158,7 +158,7 @@ fn the_promise_of_a_follower_follows_its_answer_and_may_be_absent() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_a_decoder_panic(kind in 1u8..11, body in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic_a_decoder(kind in 1u8..11, body in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut bytes = vec![1, 1, kind];
         bytes.extend([0; 24]);
         bytes.extend(&body);

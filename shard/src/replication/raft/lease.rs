@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_without_a_promise_grants_no_lease() {
+    fn reply_without_a_promise_grants_no_lease() {
         let mut record = Record::default();
         record.add(2, 7, stamp(1, 1_000), None);
         assert!(!record.confirms(read(ReadMode::Lease, 1), &three(), ms(1_000)));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_read_needs_an_answer_to_a_later_message_whatever_the_clock_shows() {
+    fn index_read_needs_a_reply_to_a_later_message_regardless_of_the_clock() {
         let mut record = Record::default();
         record.add(2, 7, stamp(5, 1_000), Some(ms(600)));
         assert!(!record.confirms(read(ReadMode::Index, 5), &three(), ms(1_000)));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_count_only_in_their_own_term() {
+    fn replies_count_only_in_their_own_term() {
         let mut record = Record::default();
         record.add(2, 6, stamp(5, 1_000), Some(ms(600)));
         assert!(!record.confirms(read(ReadMode::Lease, 0), &three(), ms(1_000)));

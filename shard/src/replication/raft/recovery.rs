@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_has_caught_up_when_it_applied_what_its_leader_had_committed_at_first() {
+    fn replica_has_caught_up_when_it_applied_the_initial_commit_index_of_its_leader() {
         let recovery = Recovery::new(Part::Campaigns);
         assert!(!recovery.has_reached(3, None, at(2, 90)), "no leader has been heard from");
         assert!(
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_in_elections_only_grows() {
+    fn election_participation_only_increases() {
         let recovery = Recovery::new(Part::None);
         recovery.raise(Part::Campaigns);
         recovery.raise(Part::Votes);

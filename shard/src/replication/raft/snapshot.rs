@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn superseded_files_stay_for_their_readers_and_then_as_long_as_they_are_to_be_retained() {
+    fn superseded_files_are_kept_for_readers_and_then_for_the_retention_period() {
         let dir = tempfile::tempdir().unwrap();
         let data = ReplicaData::Exported(Arc::new(MemoryData::new(1 << 20)));
         let store: Arc<dyn RaftSnapshotStorage> =

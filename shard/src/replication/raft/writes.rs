@@ -305,7 +305,7 @@ mod tests {
     use crate::state::Operation;
 
     #[test]
-    fn what_its_caller_has_given_up_is_not_proposed() {
+    fn abandoned_request_is_not_proposed() {
         let (queue, mut commands) = queue::channel(1 << 20);
         let key: ObjectKey = "robots/7".parse().unwrap();
         let delete =
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_answered_together_is_gathered_again() {
+    fn requests_answered_together_are_batched_again() {
         let mut pace = Pace::default();
         pace.proposed(16);
         assert_eq!(pace.decide(1, 0), Decision::Linger);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_that_has_gone_is_forgotten() {
+    fn departed_clients_are_forgotten() {
         let mut pace = Pace::default();
         pace.proposed(16);
         for _ in 0..10 {

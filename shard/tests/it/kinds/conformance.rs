@@ -8,7 +8,7 @@ use odgm_shard::object::ReplicaId;
 use odgm_shard::replication::Role;
 use odgm_shard::state::{Command, Condition, Operation, Outcome, Selection, Step};
 
-use super::grid::{GROUP, Grid, KINDS, PATIENCE, name, record};
+use super::grid::{GROUP, Grid, KINDS, TIMEOUT, name, record};
 use super::{delete, key, put, put_bytes, read};
 
 /// Checks the behaviour that all kinds share on the serving replica.
@@ -74,7 +74,7 @@ async fn serves(kind: Replication) {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_kind_provides_the_common_guarantees() {
     for kind in KINDS {
-        tokio::time::timeout(PATIENCE * 2, serves(kind)).await.unwrap_or_else(|_| panic!("{kind:?} hangs"));
+        tokio::time::timeout(TIMEOUT * 2, serves(kind)).await.unwrap_or_else(|_| panic!("{kind:?} hangs"));
     }
 }
 

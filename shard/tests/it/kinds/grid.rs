@@ -27,7 +27,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const KINDS: [Replication; 4] =
     [Replication::Raft, Replication::Mst, Replication::Eventual, Replication::None];
 
@@ -154,7 +154,7 @@ impl Grid {
     pub(crate) async fn restart(&mut self, node: u64) {
         self.network.crash(&name(node));
         let stopped = self.nodes.remove(&node).unwrap();
-        tokio::time::timeout(PATIENCE, stopped.replica.state.close()).await.expect("a replica stops");
+        tokio::time::timeout(TIMEOUT, stopped.replica.state.close()).await.expect("a replica stops");
         stopped.links.close();
         let Node { stores, .. } = stopped;
         self.open(node, stores).await;
@@ -202,7 +202,7 @@ impl Grid {
             })
         });
         let first = futures_util::future::select_all(waiting);
-        tokio::time::timeout(PATIENCE, first).await.expect("one replica serves").0
+        tokio::time::timeout(TIMEOUT, first).await.expect("one replica serves").0
     }
 
     /// Waits until a condition holds.
@@ -212,7 +212,7 @@ impl Grid {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
+        tokio::time::timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
     }
 
     /// Returns whether all replicas of a divergent shard have the same contents.

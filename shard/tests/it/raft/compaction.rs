@@ -6,7 +6,7 @@ use odgm_shard::Error;
 use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShardOptions;
 
-use super::grid::{Grid, Layers, PATIENCE, write};
+use super::grid::{Grid, Layers, TIMEOUT, write};
 use super::{fill, options};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -16,7 +16,7 @@ async fn the_status_shows_a_snapshot_as_soon_as_it_is_taken() {
     for _ in 0..10 {
         write(shard, "alice", "1").await;
         let index = shard.applied().unwrap().index;
-        shard.wait_applied(index, PATIENCE).await.unwrap();
+        shard.wait_applied(index, TIMEOUT).await.unwrap();
         shard.snapshot().await.unwrap();
         assert_eq!(shard.present_status().snapshot_index, Some(index));
     }
@@ -31,5 +31,5 @@ async fn log_is_purged_after_a_snapshot_that_completes_after_its_timeout() {
     assert!(matches!(taken, Ok(()) | Err(Error::Timeout(_))), "{taken:?}");
     let mut status = grid.shard(1).status();
     let purged = status.wait_for(|status| status.purged_log_index.is_some());
-    tokio::time::timeout(2 * PATIENCE, purged).await.expect("the log is purged").unwrap();
+    tokio::time::timeout(2 * TIMEOUT, purged).await.expect("the log is purged").unwrap();
 }

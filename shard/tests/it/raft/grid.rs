@@ -29,7 +29,7 @@ use tempfile::TempDir;
 use super::disk::HeldDisk;
 
 pub(crate) const GROUP: GroupId = GroupId(7);
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) type Shard = RaftShard<TokioRuntime>;
 
@@ -160,7 +160,7 @@ impl Grid {
     async fn stop(&mut self, node: u64) -> Stores {
         self.network.crash(&name(node));
         let mut stopped = self.nodes.remove(&node).unwrap();
-        tokio::time::timeout(PATIENCE, stopped.shard.close()).await.expect("a replica stops");
+        tokio::time::timeout(TIMEOUT, stopped.shard.close()).await.expect("a replica stops");
         stopped.links.close();
         drop(stopped.shard);
         if self.layers == Layers::Disk {
@@ -205,7 +205,7 @@ impl Grid {
             })
         });
         let first = futures_util::future::select_all(waiting);
-        tokio::time::timeout(PATIENCE, first).await.expect("one replica serves").0
+        tokio::time::timeout(TIMEOUT, first).await.expect("one replica serves").0
     }
 
     pub(crate) fn shard(&self, node: u64) -> &Arc<Shard> {
@@ -216,7 +216,7 @@ impl Grid {
     pub(crate) async fn settled(&self, node: u64) {
         let index = self.shard(node).applied().unwrap().index;
         for other in self.nodes.values() {
-            other.shard.wait_applied(index, PATIENCE).await.unwrap();
+            other.shard.wait_applied(index, TIMEOUT).await.unwrap();
         }
     }
 }

@@ -8,7 +8,7 @@ use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShardOptions;
 use odgm_transport::sim::Faults;
 
-use super::grid::{Down, Grid, Layers, PATIENCE, put, read, write};
+use super::grid::{Down, Grid, Layers, TIMEOUT, put, read, write};
 use super::options;
 
 async fn until(what: &str, holds: impl Fn() -> bool) {
@@ -17,7 +17,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+    tokio::time::timeout(TIMEOUT, waiting).await.expect(what);
 }
 
 /// Returns three hibernating replicas and their leader, whose lease has expired.

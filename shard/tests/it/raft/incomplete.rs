@@ -6,7 +6,7 @@ use odgm_shard::replication::Role;
 use odgm_shard::replication::ShardState;
 use odgm_shard::replication::raft::RaftShardOptions;
 
-use super::grid::{Grid, Layers, PATIENCE, Shard, name, read, status, write};
+use super::grid::{Grid, Layers, Shard, TIMEOUT, name, read, status, write};
 
 fn options() -> RaftShardOptions {
     RaftShardOptions {
@@ -17,7 +17,7 @@ fn options() -> RaftShardOptions {
 }
 
 async fn is_complete(shard: &Shard) {
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + TIMEOUT;
     while shard.is_incomplete() {
         assert!(Instant::now() < end, "still incomplete: {:?}", status(shard));
         tokio::time::sleep(Duration::from_millis(10)).await;

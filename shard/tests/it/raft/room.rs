@@ -7,7 +7,7 @@ use odgm_shard::replication::{Allowance, ShardState};
 use odgm_shard::state::{Command, Operation};
 use odgm_storage::snapshot::checkpoints;
 
-use super::grid::{GROUP, Grid, Layers, PATIENCE, key, read, write};
+use super::grid::{GROUP, Grid, Layers, TIMEOUT, key, read, write};
 use super::options;
 
 /// Leaves a node no free space for values or snapshots. The nodes in `others` have free space.
@@ -17,13 +17,13 @@ pub(super) fn take_room(grid: &Grid, node: u64, others: &[u64]) {
 }
 
 async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
-    let mut looks = tokio::time::interval(Duration::from_millis(10));
+    let mut poll = tokio::time::interval(Duration::from_millis(10));
     let waiting = async {
         while !holds().await {
-            looks.tick().await;
+            poll.tick().await;
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+    tokio::time::timeout(TIMEOUT, waiting).await.expect(what);
 }
 
 /// Starts three replicas and returns their nodes, leader first.
@@ -100,7 +100,7 @@ async fn checkpoint_is_retaken_after_compaction_even_if_nothing_was_applied() {
         write(shard, "alice", value).await;
         node.data().storage().flush().unwrap();
     }
-    shard.wait_applied(shard.applied().unwrap().index, PATIENCE).await.unwrap();
+    shard.wait_applied(shard.applied().unwrap().index, TIMEOUT).await.unwrap();
     shard.snapshot().await.unwrap();
     let (_, old) = checkpoints::list(&node.checkpoints()).unwrap().remove(0);
     node.data().storage().compact().unwrap();

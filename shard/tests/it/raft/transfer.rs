@@ -4,7 +4,7 @@ use odgm_shard::Error;
 use odgm_shard::object::ReplicaId;
 use odgm_shard::replication::{Allowance, ShardState};
 
-use super::grid::{Grid, Layers, PATIENCE, name, read, status, write};
+use super::grid::{Grid, Layers, TIMEOUT, name, read, status, write};
 use super::options;
 use super::room::take_room;
 
@@ -67,7 +67,7 @@ async fn leader_serves_again_in_a_higher_term_when_the_target_stalls_during_tran
     grid.nodes[&behind].router.room().allow(Allowance::default());
     let mut statuses = shard.status();
     let serves = statuses.wait_for(|status| status.applied.is_some_and(|applied| applied.term > term));
-    tokio::time::timeout(PATIENCE, serves).await.expect("it serves again").unwrap();
+    tokio::time::timeout(TIMEOUT, serves).await.expect("it serves again").unwrap();
     write(shard, "alice", "3").await;
     // The target's campaign arrives late and has no effect.
     drop(stalled);

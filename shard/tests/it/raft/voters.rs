@@ -6,7 +6,7 @@ use odgm_shard::Error;
 use odgm_shard::object::{NodeId, ReplicaId};
 use odgm_shard::replication::ShardState;
 
-use super::grid::{Grid, Layers, PATIENCE, name, status, write};
+use super::grid::{Grid, Layers, TIMEOUT, name, status, write};
 use super::options;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -36,7 +36,7 @@ async fn interrupted_move_of_the_only_voter_can_be_reverted() {
         }
         known.wait_for(|status| status.voters.len() == 1).await.map(drop)
     };
-    tokio::time::timeout(PATIENCE, taking_back).await.expect("the move is taken back").unwrap();
+    tokio::time::timeout(TIMEOUT, taking_back).await.expect("the move is taken back").unwrap();
     grid.leader_among(&BTreeSet::from([1])).await;
     write(&shard, "alice", "1").await;
     assert_eq!(status(&shard).voters, [(ReplicaId(1), NodeId(1))]);

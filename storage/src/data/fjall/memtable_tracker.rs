@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_generation_is_asked_to_release_again_soon_when_it_had_no_time_and_late_when_a_view_holds_on() {
+    fn release_is_retried_soon_if_out_of_time_and_late_if_blocked_by_a_view() {
         let (mut tracker, start) = (MemtableTracker::default(), Instant::now());
         assert!(!tracker.may_release(1, 100, 10, start), "it was just flushed");
         let asked = start + RELEASE_DELAY;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::dirs::sync_dir;
 use super::workarounds::journal::JournalEnd;
-use crate::mend::one_byte;
+use crate::repair::one_byte;
 use crate::{Error, Result};
 
 const FILE: &str = "current";

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn merges_begin_one_after_the_other_when_there_is_not_room_for_both() {
+    fn merges_run_sequentially_when_space_is_insufficient_for_both() {
         let (dir, room) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
         room.hold_back();
         let most = free(dir.path()).bytes;
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_import_takes_what_is_kept_only_when_it_gives_more_back() {
+    fn import_uses_the_reserve_only_if_it_frees_more_space() {
         let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
         room.hold_back();
         room.keep(free(dir.path()).bytes * 2);
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_without_room_waits_until_the_node_stops() {
+    fn batch_without_disk_space_waits_until_the_node_stops() {
         let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
         let more = free(dir.path()).bytes * 2;
         room.await_batch(dir.path(), more).unwrap();

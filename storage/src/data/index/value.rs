@@ -172,7 +172,7 @@ mod tests {
     use super::IndexValue;
 
     #[test]
-    fn a_form_gives_its_scalar_back() {
+    fn scalar_encoding_round_trips() {
         for value in [
             json!(null),
             json!(true),

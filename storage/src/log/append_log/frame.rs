@@ -317,13 +317,13 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_of_another_life_of_the_file_is_none() {
+    fn frame_from_an_earlier_use_of_the_file_is_rejected() {
         let bytes = frame();
         assert_eq!(FrameHeader::decode(&bytes, 1, LogOffset { sequence: 9, offset: 0 }), None);
     }
 
     #[test]
-    fn no_flipped_bit_of_a_frame_passes() {
+    fn every_flipped_bit_of_a_frame_is_detected() {
         let bytes = frame();
         let place = LogOffset { sequence: 9, offset: 0 };
         let header = FrameHeader::decode(&bytes, 0x0102_0304_0506_0708, place).unwrap();
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_segment_format_is_named() {
+    fn unknown_segment_format_is_reported() {
         let mut segment = SegmentHeader { sequence: 3, nonce: 4, bytes: 16384 }.encode();
         segment[8] = 1;
         let checksum = xxh3_64(&segment[..BLOCK - 8]);

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_holds_for_its_own_slot_alone() {
+    fn record_is_valid_only_for_its_own_slot() {
         let bytes = vote();
         assert_eq!(slot_of(&bytes), Some(3));
         assert_eq!(verified(&bytes, 77).map(|(_, len)| len), Some(bytes.len()));
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_is_named() {
+    fn unknown_kind_is_reported() {
         let mut bytes = vote();
         bytes[11] = 15;
         assert_eq!(Record::decode(&bytes), Err(UnknownKind(15)));

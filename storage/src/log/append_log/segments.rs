@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::frame::{LogOffset, SegmentHeader};
 use crate::disk::{Disk, DiskFile, Margin, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
-use crate::mend::one_byte;
+use crate::repair::one_byte;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 

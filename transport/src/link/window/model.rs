@@ -125,7 +125,7 @@ fn heartbeats_pass_on_a_slow_link_between_busy_machines() {
 }
 
 #[test]
-fn a_fast_link_between_busy_machines_is_not_taken_for_a_slow_one() {
+fn fast_link_between_busy_machines_is_not_mistaken_for_a_slow_one() {
     for (pause, late) in [(20, 0), (60, 0), (0, 3)] {
         let (pause, late) = (Duration::from_millis(pause), Duration::from_millis(late));
         let (used, _) = Model { rate: 1.25e8, pause, late, both: true }.run();

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_ends_when_the_sample_is_taken_or_its_time_is_over() {
+    fn turn_ends_when_the_sample_is_consumed_or_times_out() {
         let samples = LargeSamples::new();
         let (mut held, mut taken) = (sample(1_000_000), sample(1_000_000));
         let begun = Instant::now();

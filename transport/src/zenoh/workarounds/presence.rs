@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_told_once() {
+    fn event_is_reported_once() {
         let mut tokens = Tokens::default();
         assert!(tokens.event(&key("a"), true));
         assert!(!tokens.event(&key("a"), true));
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_two_looks_find_is_told_once() {
+    fn change_found_by_two_polls_is_reported_once() {
         let mut tokens = Tokens::default();
         tokens.event(&key("gone"), true);
         assert_eq!(tokens.compare(&keys(&["new"])), []);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_look_that_an_event_overtook_changes_nothing() {
+    fn poll_overtaken_by_an_event_changes_nothing() {
         let mut tokens = Tokens::default();
         tokens.event(&key("a"), true);
         assert_eq!(tokens.compare(&keys(&[])), []);

@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_wrong_byte_is_put_right_and_two_are_not() {
+    fn one_corrupt_byte_is_repaired_but_two_are_not() {
         let mut sound = b"some record with a checksum ".to_vec();
         let sum = crc32fast::hash(&sound);
         sound.extend(sum.to_le_bytes());
