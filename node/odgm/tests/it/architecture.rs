@@ -49,7 +49,9 @@ fn each_library_is_used_in_its_own_place_alone() {
         ("zenoh_transport", "transport/src"),
     ];
     for (library, home) in homes {
-        let all = ["storage/src", "transport/src", "shard/src", "node/src", "node/bench/src"].into_iter().flat_map(sources);
+        let all = ["storage/src", "transport/src", "shard/src", "node/src", "node/bench/src"]
+            .into_iter()
+            .flat_map(sources);
         let (inside, outside): (Vec<_>, Vec<_>) =
             all.filter(|(_, text)| names(text, library)).partition(|(path, _)| path.starts_with(home));
         assert!(!inside.is_empty(), "{library} is not in {home}");
@@ -109,7 +111,8 @@ fn what_needs_no_network_waits_for_none() {
 fn no_files_use_each_other_in_a_circle() {
     let shard = ["client", "cluster", "protocol", "replication", "shard", "sim", "state"]
         .map(|part| format!("crate::{part}"));
-    let others = ["node/src", "node/bench/src", "storage/src", "transport/src"].map(|folder| (folder, "crate"));
+    let others =
+        ["node/src", "node/bench/src", "storage/src", "transport/src"].map(|folder| (folder, "crate"));
     for (folder, part) in others.into_iter().chain(shard.iter().map(|part| ("shard/src", part.as_str()))) {
         let files = uses(folder);
         let modules = files.iter().filter(|(module, _)| module.starts_with(part));
