@@ -306,7 +306,7 @@ mod tests {
                 "tombstones.retain is 10ms",
             ),
             (r#"{"name":"u","replication":"mst","tombstones":{}}"#, "until every replica has seen it"),
-            (r#"{"name":"u","tombstones":{"retain":"2d"}}"#, "those of eventual"),
+            (r#"{"name":"u","tombstones":{"retain":"2d"}}"#, "only replication eventual"),
             (r#"{"name":"u","indexes":[{"name":"a"}]}"#, "one of path, entry"),
             (r#"{"name":"u","indexes":[{"name":"a","path":"/a","entry":"a"}]}"#, "one of path, entry"),
             (r#"{"name":"u","indexes":[{"name":"a","path":"a"}]}"#, "JSON pointer"),

@@ -361,5 +361,5 @@ fn a_node_says_where_it_listens_and_a_command_says_that_its_root_is_wrong() {
         odgm(&["--connect", node.endpoint(), "--root", "site/7", "--timeout", "6s", "get", "default/alice"]);
     let said = stderr(&wrong);
     assert!(!wrong.status.success());
-    assert!(said.contains(r#"no node has the root "site/7"; those in sight have ["odgm"]"#), "{said}");
+    assert!(said.contains(r#"no node has the root "site/7"; visible nodes have ["odgm"]"#), "{said}");
 }

@@ -294,7 +294,7 @@ fn every_invalid_key_is_reported_with_its_name_value_source_and_allowed_values()
             assert!(error.contains("odgm.yaml"), "{yaml}: {error}");
             assert!(error.lines().all(|line| line.contains(" = ")), "{yaml}: {error}");
             let line = error.lines().next().unwrap();
-            let stated = ["allowed", "expected", "refused", "unknown", "must", "duplicate"];
+            let stated = ["allowed", "expected", "refused", "unknown", "must", "require", "duplicate"];
             assert!(stated.iter().any(|word| line.contains(word)), "{yaml}: {error}");
         }
     }
@@ -333,7 +333,7 @@ fn invalid_collections_are_rejected_by_name() {
         ("collections: [{name: a, replicas: 3}]", "collections[0].replicas = 3"),
         ("collections: [{name: a, replication: paxos}]", "collections[0].replication = \"paxos\""),
         ("collections: [{name: a, replication: none, replicas: 2}]", "must be 1 for replication none"),
-        ("collections: [{name: a}, {name: a}]", "collections[1].name = \"a\": is given twice"),
+        ("collections: [{name: a}, {name: a}]", "collections[1].name = \"a\": duplicate collection name"),
     ] {
         let error = load(yaml, &[], &[]).map(|_| ()).expect_err(yaml).to_string();
         assert!(error.contains(expected), "{yaml}: {error}");
@@ -389,5 +389,5 @@ fn a_configuration_built_in_code_gets_the_same_validation() {
     assert_eq!(config.validate(), Ok(()));
     config.limits.value_bytes = Size::mib(9);
     let error = config.validate().unwrap_err().to_string();
-    assert_eq!(error, "limits.value_bytes = \"9MiB\": allowed is 1B to 8MiB");
+    assert_eq!(error, "limits.value_bytes = \"9MiB\": must be between 1B and 8MiB");
 }

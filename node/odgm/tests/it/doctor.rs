@@ -96,7 +96,7 @@ fn data_and_snapshots_migrate_to_memory_and_back_without_loss() {
     is_all_there(&node);
     assert_eq!(node.terminate(), Some(0), "{}", node.log());
     assert!(refused(&data, "snapshot=memory_snapshot").contains("would be lost"));
-    assert!(refused(&data, "log=memory_log").contains("stores nothing"));
+    assert!(refused(&data, "log=memory_log").contains("persists nothing"));
 
     assert_eq!(doctor(&data, &["--migrate", "data=fjall"]).0, Some(0));
     node.set("storage.data.backend=fjall");

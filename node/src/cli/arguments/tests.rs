@@ -98,7 +98,8 @@ fn filled(line: &str) -> String {
         text.push_str(match template.trim() {
             "$object" => "default/object",
             _ if text.ends_with(':') => "7447",
-            _ if text.ends_with("--delay=") => "5",
+            // The pod's name comes from the environment.
+            _ if text.ends_with("--delay=") => "5 --pod=grid-odgm-0",
             _ => "grid-odgm:7447",
         });
         text.push_str(rest);
