@@ -100,7 +100,7 @@ def check_names(page: str, session: zenoh.Session) -> None:
     for selector in ASKED:
         errors = [reply.err for reply in session.get(selector, timeout=10) if reply.err]
         message = json.loads(errors[0].payload.to_bytes())["message"]
-        names = re.split(", | or ", re.split("allowed (?:are|is) ", message)[-1])
+        names = re.split(", | or ", re.split("expected (?:one of:? )?", message)[-1])
         missing = [name for name in names if not re.search(rf"`{name}\b", rows)]
         assert names != [message] and not missing, f"{selector}: {missing} missing in the page ({message})"
 

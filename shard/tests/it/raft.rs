@@ -451,8 +451,8 @@ async fn misaddressed_and_malformed_messages_are_rejected() {
     for (refused, reason) in [
         (ask(1, 3, 99, 2).await, "no replica of group 99"),
         (ask(1, 3, GROUP.0, 5).await, "this node has replica 2 of the group"),
-        (ask(9, 3, GROUP.0, 2).await, "malformed version"),
-        (ask(1, 77, GROUP.0, 2).await, "malformed kind"),
+        (ask(9, 3, GROUP.0, 2).await, "malformed message version"),
+        (ask(1, 77, GROUP.0, 2).await, "malformed message kind"),
         (ask(1, 3, GROUP.0, 2).await, "malformed message"),
     ] {
         let Err(odgm_transport::Error::Refused(said)) = refused else { panic!("{refused:?}") };

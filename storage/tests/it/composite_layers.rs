@@ -28,8 +28,8 @@ fn a_backend_mismatch_error_names_the_existing_and_requested_backends_and_the_fi
     options.data.backend = DataBackend::Fjall;
     let refused = open_at(Arc::new(disk.clone()), Path::new(DIR), options).map(drop).unwrap_err().to_string();
     for part in [
-        "the log in /data is append_log, asked for is memory_log",
-        "the data in /data is memory, asked for is fjall",
+        "the log in /data is append_log, but memory_log is configured",
+        "the data in /data is memory, but fjall is configured",
         "odgm doctor --migrate",
     ] {
         assert!(refused.contains(part), "{refused}");
@@ -44,7 +44,7 @@ fn a_directory_that_predates_the_layer_list_uses_the_original_backends() {
     let disk = opened();
     disk.remove(&file()).unwrap();
     let refused = open(&disk).map(drop).unwrap_err().to_string();
-    assert!(refused.contains("the data in /data is fjall, asked for is memory"), "{refused}");
+    assert!(refused.contains("the data in /data is fjall, but memory is configured"), "{refused}");
     assert_eq!(disk.bytes(&file()), None);
 }
 

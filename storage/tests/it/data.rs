@@ -154,7 +154,7 @@ fn rows_out_of_order_are_rejected_despite_a_valid_hash() {
         for store in [memory(dir.path()), fjall(&dir.path().join(at.to_string()))] {
             let refused = store.import().unwrap().read(&mut &stream[..]);
             assert!(
-                matches!(&refused, Err(Error::Corrupt { what, .. }) if what == "order of keys"),
+                matches!(&refused, Err(Error::Corrupt { what, .. }) if what == "key order"),
                 "{refused:?}"
             );
         }
