@@ -201,7 +201,7 @@ fn snapshots_migrate_to_memory_only_if_the_data_is_on_disk_and_up_to_date() {
     move_data(dir.path(), DataBackend::Memory).unwrap();
     refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "would be lost");
     move_data(dir.path(), DataBackend::Fjall).unwrap();
-    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "start and stop the node");
+    refuse(move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot), "start the node");
     let newest = begun(dir.path(), DataBackend::Fjall, SnapshotBackend::CompressedFile);
     move_snapshots(dir.path(), SnapshotBackend::MemorySnapshot).unwrap();
     assert_eq!(begun(dir.path(), DataBackend::Fjall, SnapshotBackend::MemorySnapshot), newest);

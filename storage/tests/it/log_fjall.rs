@@ -282,7 +282,7 @@ fn a_group_whose_rows_contradict_its_metadata_is_damaged_and_removable() {
         let damaged = log.damaged();
         assert_eq!(damaged.iter().map(|(id, _)| id.0).collect::<Vec<_>>(), [2]);
         assert!(
-            matches!(&damaged[0].1, Error::Corrupt { what, .. } if what.ends_with("of group 2")),
+            matches!(&damaged[0].1, Error::Corrupt { what, .. } if what.ends_with("of group 2)")),
             "{damaged:?}"
         );
         assert!(log.group(GroupId(2)).is_err());

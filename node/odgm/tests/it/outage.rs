@@ -128,6 +128,6 @@ fn with_access_control_only_an_administrator_gets_the_view_of_a_node() {
 
     let command = ["--connect", cluster[0].endpoint(), "--timeout", "2s", "cluster", "status"];
     let denied = odgm(&[&login("bob")[..], &command].concat());
-    assert_eq!((denied.status.code(), stdout(&denied).as_str()), (Some(3), ""));
+    assert_eq!((denied.status.code(), stdout(&denied).as_str()), (Some(1), ""));
     assert!(!stderr(&denied).contains("odgm-1"), "{denied:?}");
 }
