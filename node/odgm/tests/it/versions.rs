@@ -53,7 +53,7 @@ async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
 
     let waits_for = |node: &Node| {
         let status = node.done(&["cluster", "status"]);
-        let named = status.split_once("newer formats are not in use yet").map(|(_, named)| named.to_owned());
+        let named = status.split_once("newer formats are not used yet").map(|(_, named)| named.to_owned());
         named.map(|named| ["odgm-0", "odgm-1", "odgm-2"].map(|name| named.contains(name)))
     };
     assert_eq!(waits_for(&cluster[0]), None);
