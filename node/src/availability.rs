@@ -32,7 +32,7 @@ pub(crate) struct Availability {
     pub(crate) without_majority: Vec<String>,
     /// Shards that have enough replicas on present nodes, but no serving replica.
     pub(crate) without_leader: Vec<String>,
-    /// Present nodes that the clients of this node can't reach.
+    /// Present nodes that the clients of this node cannot reach.
     pub(crate) unreachable_for_clients: Vec<String>,
     /// One sentence for each condition that affects clients, the most severe first.
     pub(crate) problems: Vec<String>,
@@ -58,7 +58,7 @@ enum Server {
     Unknown,
 }
 
-/// A leader that reports itself as serving has a majority, even if this node can't reach that majority. The
+/// A leader that reports itself as serving has a majority, even if this node cannot reach that majority. The
 /// local replica may be stale: it may be hibernating, or following a leader that has lost its majority.
 fn condition(has_enough_replicas: bool, server: Server) -> Condition {
     match (server, has_enough_replicas) {
@@ -116,7 +116,7 @@ impl Availability {
         view
     }
 
-    /// Whether the node is a member, and the system shard has no majority: the cluster can't be administered.
+    /// Whether the node is a member, and the system shard has no majority: the cluster cannot be administered.
     pub(crate) fn lacks_majority(&self) -> bool {
         self.without_majority.iter().any(|shard| shard == SYSTEM_SHARD)
     }
@@ -142,7 +142,7 @@ impl Availability {
         if !self.unreachable_for_clients.is_empty() {
             let others = listed(&self.unreachable_for_clients);
             problems.push(format!(
-                "clients of {node} can't reach {others}: check the connections between the client ports"
+                "clients of {node} cannot reach {others}: check the connections between the client ports"
             ));
         }
         problems
@@ -218,7 +218,7 @@ mod tests {
             ),
             (
                 |node| node.visible_to_clients.retain(|name| name != "c"),
-                &["clients of a can't reach c: check the connections between the client ports"],
+                &["clients of a cannot reach c: check the connections between the client ports"],
             ),
             (
                 |node| (node.system, node.waiting_reason) = (None, "b is absent".into()),

@@ -36,7 +36,7 @@ impl Node {
 
 impl NodeBuilder {
     /// Sets whether a panic in any thread exits the process, as [`crash::end_on_panic`] describes. Default
-    /// `true`: after a panic, a node may appear alive and serve nobody.
+    /// `true`: after a panic, a node may appear alive but serve no requests.
     pub fn exit_on_panic(self, exit_on_panic: bool) -> Self {
         NodeBuilder { exit_on_panic, ..self }
     }

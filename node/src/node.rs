@@ -184,7 +184,7 @@ impl Node {
     pub async fn failed(&self) -> Failure {
         let mut failure = self.context.failure.subscribe();
         let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
-        failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node is gone".into()))
+        failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node has stopped".into()))
     }
 
     /// Whether the node failed only because it must rebuild its copy of the cluster records. If so, stop it

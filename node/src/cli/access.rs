@@ -29,7 +29,7 @@ pub(super) fn test(test: &AccessTest, format: Format) -> Result<u8, Failure> {
         Verdict::Denied { roles } => {
             (false, format!("denied: {key}, no grant of {} includes it", roles.join(", ")))
         }
-        Verdict::Unknown => (false, format!("denied: no user and no certificate is called {user}")),
+        Verdict::Unknown => (false, format!("denied: no user or certificate is named {user}")),
     };
     match format {
         Format::Text => output::line(said)?,
@@ -57,7 +57,7 @@ pub(super) async fn whoami(client: &GridClient, common: &Common) -> Result<(), F
         return Ok(output::line(shown.to_string())?);
     }
     if !has_login {
-        return Ok(output::line("no login: the node has no access control, and allows everything")?);
+        return Ok(output::line("no login: the node has no access control, so everything is allowed")?);
     }
     common.user.iter().try_for_each(|user| output::line(format!("user: {user}")))?;
     common.cert.iter().try_for_each(|file| output::line(format!("certificate: {}", file.display())))?;

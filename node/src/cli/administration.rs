@@ -277,7 +277,7 @@ fn show_status(format: Format, status: ClusterStatus) -> Result<(), Failure> {
     for other in cluster["others_met"].as_array().into_iter().flatten() {
         let seconds = other["seen_ms_ago"].as_u64().unwrap_or_default() / 1000;
         output::line(format!(
-            "another cluster, {} (nodes {}), has the same root {} on the network of the clients; seen {seconds} s ago",
+            "another cluster, {} (nodes {}), has the same root {} on the client network; seen {seconds} s ago",
             plain(&other["cluster"]),
             other["nodes"],
             cluster["root"]
@@ -301,7 +301,7 @@ fn formats(cluster: &Value) -> Option<String> {
         cluster["formats_wait_for"].as_array()?.iter().filter_map(Value::as_str).collect();
     let names = waits_for.join(", ");
     (!names.is_empty())
-        .then(|| format!("newer formats are not used yet: these nodes can't read them: {names}"))
+        .then(|| format!("newer formats are not used yet: these nodes cannot read them: {names}"))
 }
 
 /// Prints an object line by line, or as JSON.
@@ -342,7 +342,7 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// Checks that a name is a single key segment, so that it can't address another key.
+/// Checks that a name is a single key segment, so that it cannot address another key.
 fn chunk(what: &str, name: &str) -> Result<(), Failure> {
     odgm_shard::object::ObjectId::parse(name)
         .map(drop)

@@ -106,7 +106,7 @@ fn describe_data_migration(moved: &ReplicaMigration) -> String {
              starts"
         ),
         DataBackend::Memory => format!(
-            "{replicas} replicas read their data into memory at the next start, the largest takes {} bytes; set \
+            "{replicas} replicas read their data into memory at the next start (the largest needs {} bytes); set \
              storage.data.backend, and storage.data.max_bytes well above that, before the node starts",
             moved.largest_bytes
         ),

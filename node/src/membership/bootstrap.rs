@@ -48,8 +48,8 @@ async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
 pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Result<(), String> {
     match &stores.old_data {
         Some(holder) if enrolment.cluster().is_none() => Err(format!(
-            "{} holds data of an earlier cluster; refusing to bootstrap a new cluster: see \"A cluster is \
-             not bootstrapped beside data\" in docs/operations.md",
+            "{} holds data of an earlier cluster; refusing to bootstrap a new cluster: see \"Existing data \
+             prevents bootstrap\" in docs/operations.md",
             holder.display()
         )),
         _ => Ok(()),

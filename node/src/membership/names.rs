@@ -120,7 +120,7 @@ fn log_format_blockers(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &m
             true => tracing::info!("all nodes support the newest formats"),
             false => tracing::warn!(
                 nodes = names.join(", "),
-                "newer formats are not in use yet: these nodes can't read them"
+                "newer formats are not in use yet: these nodes cannot read them"
             ),
         }
         *told = names;

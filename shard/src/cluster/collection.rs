@@ -176,7 +176,7 @@ impl CollectionUpdate {
     /// Names the field that cannot change, or the invalid value.
     pub fn apply(self, to: &CollectionSpec) -> Result<CollectionSpec, SpecError> {
         if self.name.as_ref().is_some_and(|name| *name != to.name) {
-            return Err(SpecError::Invalid(format!("the name of collection {} can't change", to.name)));
+            return Err(SpecError::Invalid(format!("the name of collection {} cannot change", to.name)));
         }
         if self.partitions.is_some_and(|partitions| partitions != to.partitions) {
             return Err(SpecError::Invalid(format!(
@@ -231,7 +231,7 @@ impl CollectionSpec {
         if self.indexes.len() > MAX_INDEXES {
             let count = self.indexes.len();
             return Err(SpecError::Invalid(format!(
-                "{count} indexes are given, but at most {MAX_INDEXES} are allowed"
+                "{count} indexes are defined, but at most {MAX_INDEXES} are allowed"
             )));
         }
         let mut names = HashSet::new();
@@ -370,7 +370,7 @@ mod tests {
             (r#"{"partitions":8}"#, "fixed at creation"),
             (r#"{"replication":"none"}"#, "fixed at creation"),
             (r#"{"replicas":9}"#, "must be 1 to 7"),
-            (r#"{"name":"v"}"#, "can't change"),
+            (r#"{"name":"v"}"#, "cannot change"),
             (r#"{"indexes":[{"name":"b"}]}"#, "one of path, entry"),
         ] {
             let error = update(json).unwrap_err().to_string();

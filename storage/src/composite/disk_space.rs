@@ -85,7 +85,7 @@ impl fmt::Display for DiskSpace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mib = |bytes: u64| bytes >> 20;
         let (free, total, kept) = (mib(self.free_bytes), mib(self.total_bytes), mib(self.kept_bytes));
-        write!(f, "{free} MiB of {total} MiB are free, {kept} MiB are kept for what is stored already")
+        write!(f, "{free} MiB of {total} MiB are free, {kept} MiB are reserved for existing data")
     }
 }
 

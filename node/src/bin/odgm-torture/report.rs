@@ -89,20 +89,20 @@ impl fmt::Display for Report {
         }
         let changes: u64 = revisions.iter().sum();
         writeln!(f, "{} objects with {} operations checked", checked.0, checked.1)?;
-        writeln!(f, "{objects} objects are there after {changes} changes")?;
+        writeln!(f, "{objects} objects remain after {changes} changes")?;
         let Events { watchers, live, replayed, resumed } = events;
         writeln!(f, "{watchers} watchers, resumed {resumed} times: {live} events live, {replayed} replayed")?;
         for (kind, gaps) in &self.gaps {
             let Gaps { count, worst_p50_ms, worst_p99_ms, worst_max_ms, any_p50_ms, any_p99_ms, any_max_ms } =
                 gaps;
-            let mut line = format!("nothing acknowledged around {} (of {count}, ms): ", kind.name());
+            let mut line = format!("write gaps around {} ({count} faults, ms): ", kind.name());
             write!(line, "worst partition p50 {worst_p50_ms} p99 {worst_p99_ms} max {worst_max_ms}")?;
             write!(line, "; all partitions p50 {any_p50_ms} p99 {any_p99_ms} max {any_max_ms}")?;
             writeln!(f, "{line}")?;
         }
         if self.stood_still.0 > 0 {
             let (times, longest) = self.stood_still;
-            writeln!(f, "this program itself stood still {times} times, for up to {longest} ms")?;
+            writeln!(f, "odgm-torture itself was stalled {times} times, for up to {longest} ms")?;
         }
         for (note, count) in &self.notes {
             writeln!(f, "{count} times: {note}")?;
