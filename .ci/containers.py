@@ -20,7 +20,7 @@ from stateful_set import NAME, StatefulSet, build_image, has_engine, run
 IMAGE = "odgm-test"
 WRITERS = 4
 # How long a client retries a write. Nodes remember its request id slightly longer.
-PATIENCE = 45.0
+WRITE_TIMEOUT = 45.0
 
 
 class Client:
@@ -49,13 +49,13 @@ class Client:
     def put(self, name: str) -> None:
         """Returns when the write is acknowledged."""
         selector, begun = f"odgm/@cmd/default/*/{name}?op=put;rid={uuid.uuid4().hex}", time.monotonic()
-        while time.monotonic() - begun < PATIENCE:
+        while time.monotonic() - begun < WRITE_TIMEOUT:
             session = self.session()
             if session and any(reply.ok for reply in session.get(selector, payload="x", timeout=1.0)):
                 return
             time.sleep(0.05)
             self.pod = next((pod for pod in [*range(self.pod + 1, 5), *range(5)] if self.pods.is_ready(pod)), 0)
-        raise TimeoutError(f"{name} was not acknowledged in {PATIENCE:.0f} s")
+        raise TimeoutError(f"{name} was not acknowledged in {WRITE_TIMEOUT:.0f} s")
 
 
 class Writer(threading.Thread):
@@ -179,7 +179,7 @@ def test_access(pods: StatefulSet) -> None:
         assert pods.odgm((pod + 1) % 3, "get", f"default/from-{pod}").strip() == "hello"
     stranger = run("docker", "exec", pods.container(0), "/usr/local/bin/odgm", "list", "default", "--user", "nobody")
     assert stranger.returncode != 0, stranger
-    print("access control: the pods log in, and nobody else")
+    print("access control: only the pods can log in")
 
 
 def main() -> None:

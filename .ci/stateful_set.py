@@ -20,7 +20,7 @@ import yaml
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 NAME = "grid-odgm"
 # How long a pod may take to become ready.
-PATIENCE = 120.0
+READY_TIMEOUT = 120.0
 
 
 def run(*command: str, given: str = "") -> subprocess.CompletedProcess[str]:
@@ -191,12 +191,12 @@ class StatefulSet:
             return False
 
     def await_ready(self, *ordinals: int) -> None:
-        end = time.monotonic() + PATIENCE
+        end = time.monotonic() + READY_TIMEOUT
         for ordinal in ordinals:
             while not self.is_ready(ordinal):
                 if time.monotonic() > end:
                     log = run("docker", "logs", "--tail", "50", self.container(ordinal))
-                    raise AssertionError(f"{NAME}-{ordinal} is not ready after {PATIENCE:.0f} s\n{log.stderr}")
+                    raise AssertionError(f"{NAME}-{ordinal} is not ready after {READY_TIMEOUT:.0f} s\n{log.stderr}")
                 time.sleep(0.1)
 
     def odgm(self, ordinal: int, *arguments: str, given: str = "") -> str:

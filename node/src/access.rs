@@ -126,7 +126,7 @@ impl Access {
         let nodes: Vec<&str> = self.identities.iter().map(NodeIdentity::user).collect();
         options.connect.clear();
         options.is_dialed |= !config.zenoh.connect.is_empty();
-        options.set("scouting/gossip/autoconnect", connect_to_nobody());
+        options.set("scouting/gossip/autoconnect", autoconnect_disabled());
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
         options.set(
             "access_control",
@@ -144,7 +144,7 @@ impl Access {
         options.identities.clone_from(&self.identities);
         let listen = std::mem::take(&mut options.listen);
         options.connect.retain(|to| !endpoint::is_own(&listen, to));
-        options.set("scouting/gossip/autoconnect", connect_to_nobody());
+        options.set("scouting/gossip/autoconnect", autoconnect_disabled());
         options.set("transport/auth/usrpwd", json!({"user": own.user(), "password": own.password()}));
         Some(options)
     }
@@ -161,6 +161,6 @@ impl Access {
 
 /// Disables autoconnect. A connection that was not dialed as configured would be unauthenticated and have no
 /// permissions.
-fn connect_to_nobody() -> Value {
+fn autoconnect_disabled() -> Value {
     json!({"router": [], "peer": []})
 }

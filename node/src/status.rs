@@ -121,14 +121,14 @@ fn layer(status: &Status) -> Value {
 
 /// Describes the free disk space. Figures that the file system does not report are null.
 fn disk(measured: &DiskMeasurement) -> Value {
-    let room = measured.space();
+    let space = measured.space();
     let inodes = |count: u64| (measured.total.inodes != u64::MAX).then_some(count);
-    let known = |bytes: u64| (room.total_bytes != u64::MAX).then_some(bytes);
+    let known = |bytes: u64| (space.total_bytes != u64::MAX).then_some(bytes);
     json!({
-        "read_only": room.state != DiskSpaceState::Ample,
-        "free_bytes": known(room.free_bytes),
-        "kept_bytes": known(room.kept_bytes),
-        "total_bytes": known(room.total_bytes),
+        "read_only": space.state != DiskSpaceState::Ample,
+        "free_bytes": known(space.free_bytes),
+        "kept_bytes": known(space.kept_bytes),
+        "total_bytes": known(space.total_bytes),
         "free_inodes": inodes(measured.free().inodes),
         "kept_inodes": inodes(measured.kept().inodes),
         "total_inodes": inodes(measured.total.inodes),

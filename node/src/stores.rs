@@ -47,7 +47,7 @@ impl Stores {
         let clock = Arc::new(move || opened.elapsed());
         let storage = CompositeStorage::open(disk.clone(), &dir, config.storage_options(), clock)
             .with_context(|| format!("data directory {}", dir.display()))?;
-        installation::begin_anew(&disk, &dir, &storage)?;
+        installation::reset_if_scheduled(&disk, &dir, &storage)?;
         let log = storage.log().clone();
         let mut stores = Stores { disk, dir, log, storage, old_data: None, opened };
         stores.check_log_is_complete(config)?;

@@ -111,9 +111,9 @@ impl NodeConfig {
             }
         }
         if !gave("limits.replicas_per_node") {
-            let room = (limit.bytes.bytes() / REPLICA_BYTES).max(MIN_REPLICAS.into());
+            let capacity = (limit.bytes.bytes() / REPLICA_BYTES).max(MIN_REPLICAS.into());
             let replicas = &mut self.limits.replicas_per_node;
-            *replicas = u32::try_from(room).unwrap_or(u32::MAX).min(*replicas);
+            *replicas = u32::try_from(capacity).unwrap_or(u32::MAX).min(*replicas);
         }
         let message = part(8).clamp(least_message, most_message);
         if message < most_message {

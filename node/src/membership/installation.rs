@@ -33,13 +33,17 @@ pub(crate) fn note(disk: &Arc<dyn Disk>, dir: &Path, installation: &str) -> anyh
 }
 
 /// Makes the node start as a new node next time. Call only after its replicas and votes have moved.
-pub(crate) fn begin_anew_later(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn schedule_reset(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
     let path = dir.join(REMOVED);
     replace_file(disk, dir, REMOVED, b"").with_context(|| format!("writing {}", path.display()))
 }
 
-/// Resets this node to a new node if [`begin_anew_later`] was called. Resumes after a crash.
-pub(crate) fn begin_anew(disk: &Arc<dyn Disk>, dir: &Path, storage: &CompositeStorage) -> anyhow::Result<()> {
+/// Resets this node to a new node if [`schedule_reset`] was called. Resumes after a crash.
+pub(crate) fn reset_if_scheduled(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    storage: &CompositeStorage,
+) -> anyhow::Result<()> {
     let path = dir.join(REMOVED);
     if !path.exists() {
         return Ok(());

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_outage_is_logged_when_it_begins_changes_lasts_and_ends() {
+    fn a_long_outage_is_logged_when_it_begins_changes_persists_and_ends() {
         let mut log = OutageLog::default();
         let checks = [(0, "a"), (5, "a"), (6, "b"), (10, "b"), (69, "b"), (70, "b")];
         let warned =

@@ -51,7 +51,7 @@ pub(crate) async fn removed_and_unused(context: &NodeContext) -> String {
 pub(crate) fn exit_reason(context: &NodeContext, name: &str) -> String {
     let (stores, config) = (&context.stores, &context.config);
     if config.cluster.auto_join && installation::is_new(&stores.dir, &config.node.installation) {
-        return match installation::begin_anew_later(&stores.disk, &stores.dir) {
+        return match installation::schedule_reset(&stores.disk, &stores.dir) {
             Ok(()) => format!(
                 "this node was removed (reported by {name}): it will join as a new node at the next start"
             ),

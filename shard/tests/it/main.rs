@@ -1,6 +1,6 @@
 //! Tests of this crate through its public API.
 
-#![allow(clippy::unwrap_used, reason = "a test that can not go on fails")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod kinds;
 mod mst;

@@ -1,5 +1,5 @@
 //! Tests of the object table and its views against the contract and against a simple model.
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod commands;
 mod deletion;

@@ -8,7 +8,7 @@
 //!   `shared_workers`.
 //! - All reads use a database snapshot taken after a complete batch. Direct reads, or a snapshot taken at
 //!   another time, may see a partial batch.
-//! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`room`).
+//! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`shared_space`).
 //! - Journal compression stays enabled, because with it a torn tail is truncated instead of failing the open.
 //! - Journals and versions are verified before fjall opens them, because fjall silently drops everything
 //!   after a corruption.

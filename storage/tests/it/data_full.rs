@@ -70,7 +70,7 @@ fn a_full_disk_rejects_writes_and_loses_nothing() {
     }
 }
 
-#[allow(clippy::print_stdout, reason = "what was tried, for whoever runs it with --nocapture")]
+#[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
 fn fill_again_and_again(disk: &Path) {
     let (path, ballast) = (disk.join("store"), disk.join("ballast"));
     // Recovery needs as much space as the data itself: journals are deleted only once their rows are in

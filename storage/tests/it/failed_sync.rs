@@ -127,7 +127,7 @@ fn data_after_a_failed_sync(full: bool) {
     store.write(batch(0), Durability::Now).unwrap();
     disk.fail();
     let failed = (1..100).find_map(|number| store.write(batch(number), Durability::Now).err());
-    failed.expect("a disk that can't store what it is given says so");
+    failed.expect("a failing disk reports an error");
     drop(store);
     disk.recover();
     let filler = disk.at.join("filler");
@@ -171,7 +171,7 @@ where
     };
     write(0).unwrap();
     disk.fail();
-    (1..100).find_map(|index| write(index).err()).expect("a disk that can't store what it is given says so");
+    (1..100).find_map(|index| write(index).err()).expect("a failing disk reports an error");
     drop((group, log));
     disk.recover();
     let seen = held();

@@ -46,7 +46,7 @@ fn stride(sampled: usize) -> usize {
 
 /// Returns the disk calls of a run at which a fault can be injected, or a sample of them starting at a
 /// seed-dependent offset.
-#[allow(clippy::print_stdout, reason = "what was tried, for whoever runs it with --nocapture")]
+#[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
 fn points(seed: u64, sync: SyncPolicy, sampled: usize, calls: &[Call]) -> Vec<u64> {
     let disk = SimDisk::new(seed);
     let log = open(&disk, sync).unwrap();

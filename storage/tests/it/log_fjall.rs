@@ -164,7 +164,7 @@ fn try_flips(dir: &Path, from: usize) {
     }
 }
 
-#[allow(clippy::print_stdout, reason = "what was tried, for whoever runs it with --nocapture")]
+#[allow(clippy::print_stdout, reason = "prints the tested cases with --nocapture")]
 #[test]
 fn a_flipped_bit_in_any_file_is_found_or_changes_nothing() {
     if let Ok(flip) = std::env::var(FLIP) {

@@ -136,8 +136,8 @@ fn fjall_log_on(dir: &Path) {
 }
 
 #[test]
-fn append_log_lives_on_its_reserve_and_goes_on_when_a_real_disk_has_room_again() {
-    let test = "log_full::append_log_lives_on_its_reserve_and_goes_on_when_a_real_disk_has_room_again";
+fn append_log_uses_its_reserve_and_continues_when_a_real_disk_has_free_space_again() {
+    let test = "log_full::append_log_uses_its_reserve_and_continues_when_a_real_disk_has_free_space_again";
     on_a_small_disk(test, append_log_on);
 }
 
@@ -148,9 +148,9 @@ fn fjall_log_stops_on_a_full_real_disk_and_opens_with_all_it_acknowledged() {
 }
 
 #[test]
-fn a_log_that_has_used_up_its_reserve_takes_room_that_is_kept_for_others() {
+fn a_log_that_has_exhausted_its_reserve_uses_space_reserved_for_other_layers() {
     on_a_small_disk(
-        "log_full::a_log_that_has_used_up_its_reserve_takes_room_that_is_kept_for_others",
+        "log_full::a_log_that_has_exhausted_its_reserve_uses_space_reserved_for_other_layers",
         |dir| {
             let options = AppendLogOptions { segment_bytes: 1 << 20, ..AppendLogOptions::default() };
             let log = AppendLog::open(Arc::new(RealDisk), &dir.join("log"), options).unwrap();

@@ -1,4 +1,4 @@
-//! What ARCHITECTURE.md says of dependencies holds.
+//! Checks the dependency rules of ARCHITECTURE.md.
 
 mod uses;
 
@@ -31,7 +31,7 @@ fn sources(folder: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Whether a text names a crate: not as the end of another name or path.
+/// Whether a text refers to a crate, other than as the suffix of another name or path.
 fn names(text: &str, library: &str) -> bool {
     let path = format!("{library}::");
     text.match_indices(&path).any(|(at, _)| {
@@ -41,7 +41,7 @@ fn names(text: &str, library: &str) -> bool {
 }
 
 #[test]
-fn each_library_is_used_in_its_own_place_alone() {
+fn each_library_is_used_only_in_its_designated_folder() {
     let homes = [
         ("openraft", "shard/src/replication/raft"),
         ("fjall", "storage/src"),
@@ -97,7 +97,7 @@ fn dependencies_go_down_only() {
 }
 
 #[test]
-fn what_needs_no_network_waits_for_none() {
+fn code_without_network_access_is_synchronous() {
     for folder in
         ["storage/src", "shard/src/object", "shard/src/state", "shard/src/protocol", "shard/src/cluster"]
     {
@@ -108,7 +108,7 @@ fn what_needs_no_network_waits_for_none() {
 }
 
 #[test]
-fn no_files_use_each_other_in_a_circle() {
+fn no_files_form_an_import_cycle() {
     let shard = ["client", "cluster", "protocol", "replication", "shard", "sim", "state"]
         .map(|part| format!("crate::{part}"));
     let others =
@@ -123,13 +123,13 @@ fn no_files_use_each_other_in_a_circle() {
             })
             .collect();
         assert!(!left.is_empty(), "{folder} has no {part}");
-        // What uses nothing that is left is in no circle.
+        // A module that imports none of the remaining modules is not part of a cycle.
         while let Some(free) = left.iter().find(|(_, used)| used.is_empty()).map(|(module, _)| module.clone())
         {
             left.remove(&free);
             left.values_mut().for_each(|used| _ = used.remove(&free));
         }
-        assert!(left.is_empty(), "a circle of files in {folder}, and who uses it: {left:#?}");
+        assert!(left.is_empty(), "an import cycle in {folder}, and the files that depend on it: {left:#?}");
     }
 }
 

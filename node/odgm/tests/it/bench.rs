@@ -74,7 +74,7 @@ fn bench_storage_prints_every_row_with_its_target_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn bench_snapshot_prints_the_rows_of_snapshots_alone() {
+fn bench_snapshot_prints_only_snapshot_rows() {
     let dir = tempfile::tempdir().unwrap();
     let output = odgm(&["bench", "snapshot", "--quick", "--json", "--dir", dir.path().to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
@@ -86,7 +86,7 @@ fn bench_snapshot_prints_the_rows_of_snapshots_alone() {
 }
 
 #[test]
-fn bench_storage_refuses_a_directory_that_is_not_there() {
+fn bench_storage_rejects_a_missing_directory() {
     let output = odgm(&["bench", "storage", "--quick", "--dir", "/nowhere/at/all"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(stderr(&output).contains("/nowhere/at/all"), "{output:?}");
@@ -129,7 +129,7 @@ fn bench_events_finds_every_change_at_every_subscriber_through_a_kill() {
 }
 
 #[test]
-fn bench_compare_sets_two_programs_side_by_side() {
+fn bench_compare_reports_on_both_programs() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_str().unwrap();
     let other = odgm_harness::program().display().to_string();

@@ -1,4 +1,4 @@
-//! The program as a script sees it: what it prints where, and its exit codes.
+//! The program's stdout, stderr and exit codes, as a script sees them.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -8,7 +8,7 @@ use odgm_harness::{Node, odgm, odgm_with, program, stderr, stdout};
 use odgm_transport::held_port::HeldPort;
 
 #[test]
-fn wrong_usage_ends_with_2_and_says_so_on_stderr() {
+fn a_usage_error_exits_with_2_and_prints_to_stderr() {
     for arguments in [
         &[][..],
         &["gte", "users/alice"],
@@ -31,7 +31,7 @@ fn wrong_usage_ends_with_2_and_says_so_on_stderr() {
 }
 
 #[test]
-fn help_and_version_end_with_0_on_stdout() {
+fn help_and_version_print_to_stdout_and_exit_with_0() {
     for arguments in [&["--help"][..], &["--version"], &["start", "--help"], &["help", "get"]] {
         let output = odgm(arguments);
         assert_eq!(output.status.code(), Some(0), "{arguments:?}");
@@ -46,8 +46,8 @@ fn the_help_of_put_fits_a_screen() {
 }
 
 #[test]
-fn nobody_listening_ends_with_3() {
-    // Bound, but it speaks no zenoh and never answers; and a port that is closed.
+fn an_unreachable_node_causes_exit_code_3() {
+    // An open port that never responds, and a closed port.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let closed = HeldPort::any();
     for endpoint in [format!("tcp/{}", silent.local_addr().unwrap()), closed.endpoint().to_owned()] {
@@ -60,7 +60,7 @@ fn nobody_listening_ends_with_3() {
 }
 
 #[test]
-fn a_command_says_soon_that_no_node_runs_and_reaches_one_that_starts_meanwhile() {
+fn a_command_reports_that_no_node_is_running_and_connects_once_one_starts() {
     let port = HeldPort::any();
     let mut asking = Command::new(program())
         .args(["list", "default", "--count", "--timeout", "60s"])
@@ -79,7 +79,7 @@ fn a_command_says_soon_that_no_node_runs_and_reaches_one_that_starts_meanwhile()
 }
 
 #[test]
-fn the_effective_configuration_is_shown_as_yaml_that_is_a_configuration() {
+fn the_effective_configuration_is_printed_as_a_valid_configuration_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("odgm.yaml");
     std::fs::write(&file, "node: {name: file}\nlimits: {value_bytes: 1Mi}\n").unwrap();
@@ -106,7 +106,7 @@ fn the_effective_configuration_is_shown_as_yaml_that_is_a_configuration() {
 }
 
 #[test]
-fn a_wrong_configuration_is_refused_with_1_before_anything_starts() {
+fn an_invalid_configuration_exits_with_1_before_anything_starts() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let data_dir = format!("node.data_dir={}", data.display());

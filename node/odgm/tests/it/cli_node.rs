@@ -1,4 +1,4 @@
-//! The commands against a running node of its own: what they print, and their exit codes.
+//! The output and exit codes of the commands, each test against a dedicated node.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -45,7 +45,7 @@ fn objects_are_written_read_listed_and_deleted() {
 }
 
 #[test]
-fn a_list_of_many_pages_is_whole() {
+fn a_list_of_many_pages_is_complete() {
     let node = Node::start();
     let steps = |from: usize| -> String {
         let puts = (from..from + 100)
@@ -84,7 +84,7 @@ fn an_object_with_entries_only_is_listed_counted_and_deleted() {
 }
 
 #[test]
-fn what_zenoh_does_not_carry_is_refused_and_named() {
+fn input_beyond_the_limits_of_zenoh_is_rejected_with_the_reason() {
     let node = Node::start();
     let long = format!("text/plain;{}", "s".repeat(256));
     let refused = node.refused(&["put", "default/a", "v", "--encoding", &long]);
@@ -96,7 +96,7 @@ fn what_zenoh_does_not_carry_is_refused_and_named() {
 }
 
 #[test]
-fn conditions_and_request_ids_are_the_grid_s() {
+fn commands_support_conditions_and_request_ids() {
     let node = Node::start();
     node.done(&["put", "default/a", "1", "--if-absent"]);
     let exists = node.refused(&["put", "default/a", "2", "--if-absent"]);
@@ -127,7 +127,7 @@ fn conditions_and_request_ids_are_the_grid_s() {
 }
 
 #[test]
-fn a_transaction_takes_one_branch_or_is_refused_whole() {
+fn a_transaction_runs_one_branch_or_is_rejected_entirely() {
     let node = Node::start();
     let txn = |body: &str| node.run_with(&["txn", "default", "--file", "-", "-o", "json"], body);
     let done = txn(
@@ -149,7 +149,7 @@ fn a_transaction_takes_one_branch_or_is_refused_whole() {
 }
 
 #[test]
-fn a_watch_prints_changes_until_it_has_seen_enough() {
+fn a_watch_prints_changes_until_it_reaches_its_count() {
     let node = Node::start();
     let mut watch = Command::new(program())
         .args(["--connect", node.endpoint(), "-o", "json", "watch", "default", "--count", "3"])
@@ -180,7 +180,7 @@ fn a_watch_prints_changes_until_it_has_seen_enough() {
 }
 
 #[test]
-fn a_watch_from_a_revision_replays_and_goes_on_and_lists_when_it_came_too_late() {
+fn a_watch_from_a_revision_replays_and_continues_or_lists_if_the_history_is_gone() {
     let node = Node::start();
     for value in ["1", "2", "3"] {
         node.done(&["put", "default/alice", value]);
@@ -209,7 +209,7 @@ fn a_watch_from_a_revision_replays_and_goes_on_and_lists_when_it_came_too_late()
 }
 
 #[test]
-fn a_kill_leaves_history_times_to_live_and_indexes() {
+fn history_ttls_and_indexes_survive_a_kill() {
     let mut node = Node::start();
     let create = r#"{"partitions": 1, "indexes": [{"name": "age", "path": "/age"}]}"#;
     let created = node.run_with(&["collection", "create", "people", "--file", "-"], create);
@@ -233,7 +233,7 @@ fn a_kill_leaves_history_times_to_live_and_indexes() {
 }
 
 #[test]
-fn indexes_are_made_asked_and_dropped() {
+fn indexes_are_created_queried_and_dropped() {
     let node = Node::start();
     let create = r#"{"partitions": 2, "indexes": [{"name": "age", "path": "/age"}]}"#;
     let created = node.run_with(&["collection", "create", "people", "--file", "-"], create);
@@ -292,7 +292,7 @@ fn collections_nodes_and_shards_are_administered() {
     for unknown in [&["shard", "status", "users/2"][..], &["shard", "status", "nothing/0"]] {
         assert!(node.refused(unknown).contains("NO_COLLECTION"), "{unknown:?}");
     }
-    // Nobody else could do its work: it goes on with it.
+    // No other node can take over its shards, so it keeps serving them.
     assert_eq!(node.json(&["node", "drain", "odgm-0"])["drained"], true);
     assert_eq!(node.json(&["node", "list"])[0]["state"], "drained");
     assert_eq!(node.done(&["get", "users/alice"]), "hello");
@@ -301,7 +301,7 @@ fn collections_nodes_and_shards_are_administered() {
 }
 
 #[test]
-fn an_unknown_collection_is_said_to_be_one() {
+fn an_unknown_collection_is_reported() {
     let node = Node::start();
     for arguments in [
         &["get", "nothing/alice"][..],
@@ -316,7 +316,7 @@ fn an_unknown_collection_is_said_to_be_one() {
 }
 
 #[test]
-fn a_node_that_is_told_to_end_ends_with_0_and_keeps_what_it_acknowledged() {
+fn a_terminated_node_exits_with_0_and_keeps_acknowledged_writes() {
     let mut node = Node::start();
     node.done(&["put", "default/alice", "kept"]);
     let metrics = node.fetch("/metrics");
@@ -328,7 +328,7 @@ fn a_node_that_is_told_to_end_ends_with_0_and_keeps_what_it_acknowledged() {
 }
 
 #[test]
-fn a_current_directory_that_is_gone_is_named() {
+fn a_deleted_current_directory_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let script = r#"mkdir "$1/gone" && cd "$1/gone" && rmdir "$1/gone" && exec "$2" start --set "node.data_dir=$1/data" \
         --set zenoh.listen=tcp/127.0.0.1:0 --set cluster.listen=tcp/127.0.0.1:0 --set http.listen=127.0.0.1:0"#;
@@ -350,7 +350,7 @@ fn a_second_node_on_the_same_data_is_refused() {
 }
 
 #[test]
-fn a_node_says_where_it_listens_and_a_command_says_that_its_root_is_wrong() {
+fn a_node_logs_its_endpoints_and_a_command_reports_a_wrong_root() {
     let node = Node::start();
     let log = node.log();
     assert!(

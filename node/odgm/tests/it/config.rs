@@ -135,7 +135,7 @@ fn a_top_level_key_can_also_be_set_by_an_environment_variable() {
 }
 
 #[test]
-fn a_file_is_read_as_people_save_it() {
+fn a_file_is_read_in_the_encodings_of_common_editors() {
     let plain = "storage: {log: {sync: always, max_entries: 20000}}\r\nlimits: {value_bytes: 4096}\r\n\
                  collections: [{name: ü1, replicas: 1, replication: mst, events: {enabled: false}}]\r\n"
         .replace("ü", "u");

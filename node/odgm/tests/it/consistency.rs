@@ -89,7 +89,7 @@ async fn equal_replicas_pass_the_check_while_hibernating_and_under_load() {
         cluster[0].done(&["put", &format!("{kind}/a"), "1"]);
     }
     let last_entry = || cluster[0].shard("default").unwrap()["log"]["last"].clone();
-    until("a check of the idle shard writes nothing and wakes nobody", || {
+    until("a check of the idle shard writes nothing and wakes no replica", || {
         let hibernates = || cluster.iter().all(|node| node.shard("default").unwrap()["hibernates"] == true);
         until("the shard hibernates", hibernates);
         let before = last_entry();

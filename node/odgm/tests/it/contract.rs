@@ -1,4 +1,4 @@
-//! Sections 1 to 7 of the contract, as seen by a stock zenoh session, against a dedicated node in a separate
+//! The protocol of docs/protocol.md, as seen by a stock zenoh session, against a dedicated node in a separate
 //! process.
 
 use odgm_shard::protocol::attachment::Attachment;

@@ -63,7 +63,7 @@ async fn replicas_converge_after_a_crash_and_discard_their_tombstones() {
             assert_eq!(near(node, "early-0").await, None, "{kind} {node:?}");
         }
         if kind == "mst" {
-            until("nobody remembers the deletions", || {
+            until("all tombstones are discarded", || {
                 let forgets = |shard: serde_json::Value| shard["digest"]["tombstones"] == 0;
                 cluster.iter().all(|node| node.shard("default").is_some_and(forgets))
             });

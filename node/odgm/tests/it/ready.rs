@@ -75,7 +75,7 @@ fn a_node_stays_ready_without_the_others_but_needs_a_majority_to_become_ready() 
     cluster[1].kill();
     cluster[2].kill();
     let leaderless = || cluster[0].shard("default").is_some_and(|shard| shard["role"] == "leaderless");
-    until("nobody serves", leaderless);
+    until("no node serves", leaderless);
     assert!(cluster[0].is_ready(), "{}", cluster[0].fetch("/readyz?verbose"));
     // A node that starts without a majority is not ready, so that a rollout does not take down the next one.
     cluster[0].kill();

@@ -35,7 +35,7 @@ fn a_value_that_begins_with_a_dash_is_stored() {
 }
 
 #[test]
-fn a_short_option_with_a_value_is_one_beside_a_name_that_may_begin_with_a_dash() {
+fn a_short_option_with_a_value_is_recognized_next_to_a_name_that_may_begin_with_a_dash() {
     let node = Node::start();
     for output in [&["-o", "json"][..], &["-o=json"], &["-ojson"]] {
         let before = [output, &["node", "undrain", "odgm-0"]].concat();
@@ -48,7 +48,7 @@ fn a_short_option_with_a_value_is_one_beside_a_name_that_may_begin_with_a_dash()
 }
 
 #[test]
-fn a_reader_that_has_enough_ends_a_list_quietly_and_no_deletion() {
+fn a_closed_pipe_stops_a_list_silently_but_does_not_stop_a_deletion() {
     let node = Node::start();
     let large = node.dir().join("large");
     std::fs::write(&large, vec![b'x'; 300_000]).unwrap();
@@ -75,7 +75,7 @@ fn a_reader_that_has_enough_ends_a_list_quietly_and_no_deletion() {
 }
 
 #[test]
-fn a_terminal_obeys_no_value_and_a_pipe_gets_it_as_it_is() {
+fn a_value_is_escaped_on_a_terminal_and_unchanged_in_a_pipe() {
     let node = Node::start();
     let order = "a\u{1b}[2Jb\u{9b}31m";
     node.done(&["put", "default/x", order]);
@@ -95,7 +95,7 @@ fn a_terminal_obeys_no_value_and_a_pipe_gets_it_as_it_is() {
 }
 
 #[test]
-fn a_person_is_asked_before_a_collection_is_deleted_and_a_script_is_not() {
+fn deleting_a_collection_prompts_only_on_a_terminal() {
     let node = Node::start();
     for name in ["users", "rooms", "cars"] {
         node.done(&["collection", "create", name, "--partitions", "1"]);
@@ -116,7 +116,7 @@ fn a_person_is_asked_before_a_collection_is_deleted_and_a_script_is_not() {
 }
 
 #[test]
-fn a_snapshot_that_was_asked_for_is_listed_once() {
+fn a_requested_snapshot_is_listed_once() {
     let node = Node::start();
     node.done(&["put", "default/alice", "hello"]);
     node.done(&["shard", "snapshot", "default/3", "--rid", "a"]);
@@ -128,7 +128,7 @@ fn a_snapshot_that_was_asked_for_is_listed_once() {
 }
 
 #[test]
-fn a_node_has_the_one_name_that_it_is_configured_with() {
+fn a_node_uses_only_its_configured_name() {
     let mut node = Node::start();
     assert_eq!(node.terminate(), Some(0));
     node.set("node.name=renamed");
@@ -147,7 +147,7 @@ fn a_node_has_the_one_name_that_it_is_configured_with() {
 }
 
 #[test]
-fn a_repeat_with_the_request_id_gets_the_first_answer() {
+fn a_retry_with_the_same_request_id_gets_the_first_reply() {
     let node = Node::start();
     let create = ["collection", "create", "rooms", "--partitions", "1", "--rid", "r"];
     let first = node.json(&create);
@@ -158,7 +158,7 @@ fn a_repeat_with_the_request_id_gets_the_first_answer() {
 }
 
 #[test]
-fn descriptions_and_transactions_are_read_as_people_save_them() {
+fn descriptions_and_transactions_are_read_in_the_encodings_of_common_editors() {
     let node = Node::start();
     let file = node.dir().join("saved");
     let path = file.to_str().unwrap();

@@ -80,8 +80,8 @@ impl Disk {
     /// # Errors
     /// Returns any filesystem error.
     pub(crate) fn fill(&self, left: u64) -> anyhow::Result<()> {
-        let room = rustix::fs::statvfs(&self.at)?;
-        let taken = (room.f_bavail * room.f_frsize).saturating_sub(left);
+        let statistics = rustix::fs::statvfs(&self.at)?;
+        let taken = (statistics.f_bavail * statistics.f_frsize).saturating_sub(left);
         let ballast = File::create(self.ballast())?;
         if taken > 0 {
             rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, taken)?;

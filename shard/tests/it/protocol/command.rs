@@ -1,4 +1,4 @@
-//! Commands and plain writes: section 4 of the contract.
+//! Commands and plain writes, as specified in docs/protocol.md.
 
 use std::time::Duration;
 

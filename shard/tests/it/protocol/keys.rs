@@ -1,4 +1,4 @@
-//! Keys: section 2 of the contract.
+//! Keys, as specified in docs/protocol.md.
 
 use odgm_shard::object::Partition;
 use odgm_shard::protocol::{Code, CommandTarget, DataQuery, Keys, PartitionChunk, Plane, partition_clock};

@@ -1,4 +1,4 @@
-//! Parameters of reads: section 3 of the contract.
+//! Parameters of reads, as specified in docs/protocol.md.
 
 use std::ops::Bound;
 use std::time::Duration;

@@ -51,7 +51,7 @@ fn example_from_the_contract_is_parsed() {
 }
 
 #[test]
-fn a_file_is_read_as_people_save_it() {
+fn a_file_is_read_in_the_encodings_of_common_editors() {
     let ids = mine(3);
     let (a, b, n) = (&ids[0], &ids[1], &ids[2]);
     let plain = format!(

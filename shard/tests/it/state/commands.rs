@@ -1,4 +1,4 @@
-//! The behaviour of each command, as specified in sections 1 and 4 of the contract.
+//! The behaviour of each command, as specified in docs/protocol.md.
 
 use odgm_shard::state::{
     ChangeKind, Check, CheckKind, Condition, Operation, Outcome, Refusal, Step, TxnDone,

@@ -1,10 +1,10 @@
-//! Which file of a crate uses which, as their `use` and paths say.
+//! The import graph of a crate's files, derived from their `use` declarations and paths.
 
 use std::collections::BTreeMap;
 
 use super::sources;
 
-/// What a file takes from others of its crate, and what it passes on by `pub use`.
+/// The items that a file imports from its own crate, and those that it re-exports.
 #[derive(Default)]
 pub(super) struct Uses {
     pub(super) takes: Vec<String>,
@@ -24,7 +24,7 @@ fn written_out(tree: &str) -> Vec<String> {
     parts.flat_map(|part| written_out(&format!("{}{part}", prefix.trim()))).collect()
 }
 
-/// A path from the root of the crate, as it is meant in a module. What another crate defines becomes the module's own.
+/// Resolves a path in a module to a path from the crate root. Items of other crates count as the module's own.
 fn absolute(module: &str, path: &str) -> String {
     let (mut module, mut path) = (module, path.trim_start_matches("self::").trim_end_matches("::self"));
     while let Some(rest) = path.strip_prefix("super::") {
@@ -65,7 +65,7 @@ pub(super) fn uses(folder: &str) -> BTreeMap<String, Uses> {
     files
 }
 
-/// The module that defines what a path names, behind every `pub use`.
+/// Returns the module that defines the item at a path, following re-exports.
 pub(super) fn home(files: &BTreeMap<String, Uses>, path: &str) -> String {
     let mut module = path;
     while !files.contains_key(module) {
