@@ -101,16 +101,18 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
         (["nodes", name], Some("replace")) => nodes::replace(context, system, name, &request).await,
         (["nodes", name], Some("drain")) => {
             let state = json!({"node": name, "drained": true});
-            nodes::change(context, system, &request, state, |map, room| {
-                moves::drain_node(map, name, true, room)
+            nodes::change(context, system, &request, state, |map, limits| {
+                moves::drain_node(map, name, true, limits)
             })
             .await
         }
         (["nodes", name], Some("undrain")) => nodes::undrain(context, system, name, &request).await,
         (["nodes", name], Some("remove")) => {
             let state = json!({"removed": name});
-            nodes::change(context, system, &request, state, |map, room| moves::remove_node(map, name, room))
-                .await
+            nodes::change(context, system, &request, state, |map, limits| {
+                moves::remove_node(map, name, limits)
+            })
+            .await
         }
         (["collections", _], Some(op)) => Err(request::unknown_op(op, "create, update or delete")),
         (["nodes", _], op) => {

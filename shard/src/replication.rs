@@ -2,6 +2,7 @@
 //! that dispatches on the kind.
 
 pub mod basic;
+mod disk_budget;
 mod disk_policy;
 mod factory;
 mod log_clock;
@@ -9,7 +10,6 @@ pub mod mst;
 pub(crate) mod queue;
 pub mod raft;
 mod rid_window;
-mod room;
 pub mod volume;
 
 use std::fmt::Debug;
@@ -22,11 +22,11 @@ use crate::Result;
 use crate::object::{NodeId, ReplicaId};
 use crate::state::{Change, Command, ObjectView, Outcome, Position};
 
+pub use disk_budget::{Allowance, Room};
 pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
 pub use factory::{Opened, ReplicaParts, ShardFactory};
 pub use log_clock::{ClockStep, LogTime};
 pub use queue::WriteOptions;
-pub use room::{Allowance, Room};
 
 /// The role of this replica in its shard, as far as it knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

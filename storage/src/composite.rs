@@ -90,7 +90,7 @@ pub struct CompositeStorage {
     shards: Mutex<BTreeMap<(GroupId, u64), shard::Open>>,
     locks: ReplicaLocks,
     meter: LayerMeter,
-    room: DiskSpaceWatch,
+    disk_space: DiskSpaceWatch,
     _lock: Box<dyn DiskLock>,
 }
 
@@ -116,7 +116,7 @@ impl CompositeStorage {
         options.validate()?;
         disk.create_dir_all(&dir.join(SHARDS))?;
         let lock = disk.lock(&dir.join(LOCK))?;
-        let room = DiskSpaceWatch::open(disk.clone(), dir, options.log.options.segment_bytes)?;
+        let disk_space = DiskSpaceWatch::open(disk.clone(), dir, options.log.options.segment_bytes)?;
         Layers::from(&options).agree(&*disk, dir)?;
         let log: Arc<dyn AppendOnlyLogStorage> = match options.log.backend {
             LogBackend::AppendLog => AppendLog::open(
@@ -149,7 +149,7 @@ impl CompositeStorage {
             shards,
             locks,
             meter,
-            room,
+            disk_space,
             _lock: lock,
         }))
     }

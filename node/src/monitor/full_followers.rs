@@ -33,7 +33,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
     while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
-        let mut without_room = BTreeSet::new();
+        let mut full_followers = BTreeSet::new();
         let lagging = context.reports().behind(context.now());
         for (node, behind) in lagging {
             for group in behind.groups {
@@ -42,7 +42,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 };
                 let fit = measure(&running, behind.snapshot_bytes).await;
                 known.insert((group, node));
-                without_room.extend((fit != Fit::Whole).then_some((group, node)));
+                full_followers.extend((fit != Fit::Whole).then_some((group, node)));
                 // A follower that has just fallen behind often recovers on its own once its node has
                 // reclaimed space.
                 if before.contains(&(group, node)) {
@@ -50,7 +50,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 }
             }
         }
-        context.factory.raft_router.room().set_without_room(without_room);
+        context.factory.raft_router.room().set_without_room(full_followers);
         pause = INTERVAL.max(begun.elapsed() * SHARE);
     }
 }
@@ -75,10 +75,10 @@ async fn recover_follower(context: &NodeContext, running: &RunningReplica, node:
 }
 
 /// The files are smaller than the rows if the rows compress well, and larger after deletes.
-async fn measure(running: &RunningReplica, room_bytes: u64) -> Fit {
+async fn measure(running: &RunningReplica, free_bytes: u64) -> Fit {
     let data = running.data.clone();
     let measuring =
-        move || if data.size_bytes() <= room_bytes { Ok(Fit::Whole) } else { fit(&*data.view(), room_bytes) };
+        move || if data.size_bytes() <= free_bytes { Ok(Fit::Whole) } else { fit(&*data.view(), free_bytes) };
     let measured = async { anyhow::Ok(tokio::task::spawn_blocking(measuring).await??) };
     measured.await.unwrap_or_else(|error| {
         tracing::warn!(group = %running.group, %error, "failed to measure the data size of a shard");
@@ -86,13 +86,13 @@ async fn measure(running: &RunningReplica, room_bytes: u64) -> Fit {
     })
 }
 
-/// Sums the row sizes, stopping once they exceed `room_bytes`.
-fn fit(view: &dyn DataView, mut room_bytes: u64) -> odgm_storage::Result<Fit> {
+/// Sums the row sizes, stopping once they exceed `free_bytes`.
+fn fit(view: &dyn DataView, mut free_bytes: u64) -> odgm_storage::Result<Fit> {
     for keyspace in [Keyspace::Data, Keyspace::Index, Keyspace::Meta, Keyspace::History] {
         for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
             let (key, value) = row?;
-            match room_bytes.checked_sub((key.len() + value.len()) as u64) {
-                Some(left) => room_bytes = left,
+            match free_bytes.checked_sub((key.len() + value.len()) as u64) {
+                Some(left) => free_bytes = left,
                 None if keyspace == Keyspace::History => return Ok(Fit::WithoutHistory),
                 None => return Ok(Fit::TooLarge),
             }

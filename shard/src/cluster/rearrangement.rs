@@ -5,7 +5,7 @@ use crate::cluster::error::Refused;
 use crate::cluster::map::ClusterMap;
 use crate::cluster::placement::place;
 use crate::cluster::records::{self, Counters, txn};
-use crate::cluster::votes::{PlacementLimits, has_room};
+use crate::cluster::votes::{PlacementLimits, check_replica_limit};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, Replication, ShardRecord};
 use crate::object::{CollectionName, NodeId, Partition};
 use crate::state::{Operation, Step};
@@ -63,7 +63,7 @@ impl<'a> Rearrangement<'a> {
         for node in &self.nodes {
             let replicas = settled.replicas_on(node.id);
             if replicas > self.map.replicas_on(node.id) {
-                has_room(node, replicas, limits.replicas_per_node)?;
+                check_replica_limit(node, replicas, limits.replicas_per_node)?;
             }
         }
         then.push(records::put(records::counters_key(), &self.next));

@@ -11,7 +11,7 @@ use crate::cluster::map::ClusterMap;
 use crate::cluster::moves::{self, PlacementLimits};
 use crate::cluster::program::Program;
 use crate::cluster::records::{self, Counters, txn};
-use crate::cluster::votes::has_room;
+use crate::cluster::votes::check_replica_limit;
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord, placement};
 use crate::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
 use crate::state::{Operation, Step};
@@ -93,7 +93,7 @@ pub fn create_collection(
     for node in &nodes {
         let placed = shards.iter().flat_map(|shard| &shard.replicas);
         let more = placed.filter(|replica| replica.node == node.id).count();
-        has_room(node, map.replicas_on(node.id) + more, replicas_per_node)?;
+        check_replica_limit(node, map.replicas_on(node.id) + more, replicas_per_node)?;
     }
     let incarnation = hexadecimal(incarnation);
     let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };

@@ -49,7 +49,11 @@ pub struct PlacementLimits<'a> {
 }
 
 /// Checks that a node may hold this number of replicas.
-pub(super) fn has_room(node: &NodeRecord, replicas: usize, replicas_per_node: usize) -> Result<(), Refused> {
+pub(super) fn check_replica_limit(
+    node: &NodeRecord,
+    replicas: usize,
+    replicas_per_node: usize,
+) -> Result<(), Refused> {
     if replicas <= replicas_per_node {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use odgm_storage::disk::Margin;
 
-use super::room::{Allowance, is_majority};
+use super::disk_budget::{Allowance, is_majority};
 use crate::object::NodeId;
 
 /// A node's report on its disk. The default represents a node that has not reported yet.

@@ -114,7 +114,7 @@ impl<R: Runtime> RequestHandler<R> {
         let request = request::command(keys, shard, limit, query.key.as_str(), &query.parameters, body)?;
         let Some(request) = request else { return Ok(None) };
         self.check_serving()?;
-        self.check_room(&request.command)?;
+        self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;
         Ok(Some(Parsed::Command(request)))
     }
@@ -169,7 +169,7 @@ impl<R: Runtime> RequestHandler<R> {
         let admitted = parsed.and_then(|command| {
             self.check_serving()?;
             if let Some(command) = &command {
-                self.check_room(command)?;
+                self.check_disk_space(command)?;
                 self.check_quota(command)?;
             }
             Ok(command)
@@ -203,14 +203,14 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
     /// space.
-    fn check_room(&self, command: &Command) -> Result<(), Refusal> {
+    fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
         if !command.operation.may_add() {
             return Ok(());
         }
         let reason = self.adds_refused.lock().unpoisoned().clone();
         let refused = match reason {
             Some(reason) => Err(reason),
-            None => self.budget.take_room(queue::size(command) as u64),
+            None => self.budget.claim_disk_space(queue::size(command) as u64),
         };
         refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
     }

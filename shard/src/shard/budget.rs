@@ -52,7 +52,7 @@ pub struct Budget {
     working: Arc<Semaphore>,
     open: Arc<Semaphore>,
     /// Bytes of values that fit on the disk.
-    room: AtomicU64,
+    disk_bytes: AtomicU64,
     /// Whether a command was rejected for lack of disk space.
     lacked: AtomicBool,
     /// The reason reported for a rejected command.
@@ -70,7 +70,7 @@ impl Budget {
             free_bytes: AtomicUsize::new(bytes),
             working: Arc::new(Semaphore::new(STREAMS)),
             open: Arc::new(Semaphore::new(OPEN_STREAMS)),
-            room: AtomicU64::new(u64::MAX),
+            disk_bytes: AtomicU64::new(u64::MAX),
             lacked: AtomicBool::new(false),
             full: Mutex::new("".into()),
             refusers: Mutex::default(),
@@ -79,8 +79,8 @@ impl Budget {
 
     /// Sets whether the node's disk is nearly full. While it is, commands that may add data are rejected.
     pub fn set_disk_full(&self, full: bool) {
-        let room = if full { 0 } else { u64::MAX };
-        self.set_room(room, "the disk of the serving node is nearly full");
+        let disk_bytes = if full { 0 } else { u64::MAX };
+        self.set_room(disk_bytes, "the disk of the serving node is nearly full");
     }
 
     /// Sets the total bytes of values that commands may add until the next call. Commands beyond that are
@@ -90,7 +90,7 @@ impl Budget {
         if **reason != *full {
             *reason = full.into();
         }
-        self.room.store(bytes, Ordering::Relaxed);
+        self.disk_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns whether a command was rejected for lack of disk space since the last call.
@@ -104,11 +104,11 @@ impl Budget {
     }
 
     /// Claims disk space for `bytes` of values. Returns the rejection reason if there is not enough.
-    pub(crate) fn take_room(&self, bytes: u64) -> Result<(), Arc<str>> {
-        let taken = self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| match room {
+    pub(crate) fn claim_disk_space(&self, bytes: u64) -> Result<(), Arc<str>> {
+        let taken = self.disk_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| match left {
             0 => None,
             u64::MAX => Some(u64::MAX),
-            room => room.checked_sub(bytes),
+            left => left.checked_sub(bytes),
         });
         taken.map(drop).map_err(|_| {
             self.lacked.store(true, Ordering::Relaxed);
@@ -222,16 +222,16 @@ mod tests {
     #[test]
     fn growing_writes_are_limited_by_free_disk_space() {
         let budget = Budget::new(100);
-        budget.take_room(u64::MAX).unwrap();
+        budget.claim_disk_space(u64::MAX).unwrap();
         budget.set_room(10, "only 10");
-        budget.take_room(7).unwrap();
+        budget.claim_disk_space(7).unwrap();
         assert!(!budget.lacked_room());
-        assert_eq!(&*budget.take_room(7).unwrap_err(), "only 10");
+        assert_eq!(&*budget.claim_disk_space(7).unwrap_err(), "only 10");
         assert!(budget.lacked_room() && !budget.lacked_room());
-        budget.take_room(3).unwrap();
-        budget.take_room(0).unwrap_err();
+        budget.claim_disk_space(3).unwrap();
+        budget.claim_disk_space(0).unwrap_err();
         budget.set_disk_full(false);
-        budget.take_room(7).unwrap();
+        budget.claim_disk_space(7).unwrap();
     }
 
     #[test]

@@ -301,8 +301,8 @@ impl Cluster {
     }
 
     /// Removes the capacity limit of a node's disk, whether or not its process is running.
-    pub(crate) fn make_room(&self, id: u64) {
-        self.lock().nodes.get_mut(&id).expect("the node exists").set_room(None);
+    pub(crate) fn free_disk(&self, id: u64) {
+        self.lock().nodes.get_mut(&id).expect("the node exists").set_free_space(None);
     }
 
     /// Begins a rebuild; only one runs at a time. Returns the old and new ids of the replicas.
@@ -358,7 +358,7 @@ impl Cluster {
         let now = world::now();
         state.down.values_mut().for_each(|at| *at = (*at).min(now + Duration::from_millis(100)));
         for node in state.nodes.values_mut() {
-            node.set_room(None);
+            node.set_free_space(None);
             node.disk.clear_fault();
             if let Some(process) = &node.process {
                 process.disk_delay.store(0, std::sync::atomic::Ordering::Relaxed);

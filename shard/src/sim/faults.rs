@@ -310,7 +310,7 @@ fn pause(cluster: &Arc<Cluster>, node: u64, until: Duration) {
 }
 
 fn disk_full(cluster: &Arc<Cluster>, node: u64, until: Duration) {
-    let filled = cluster.with_node(node, |node| node.set_room(Some(world::below(64 << 10))));
+    let filled = cluster.with_node(node, |node| node.set_free_space(Some(world::below(64 << 10))));
     if filled.is_none() {
         return;
     }
@@ -318,7 +318,7 @@ fn disk_full(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     let (cluster, span) = (cluster.clone(), ms(200, 3_000));
     spawn_background(async move {
         wait_at_most(span, until).await;
-        cluster.make_room(node);
+        cluster.free_disk(node);
     });
 }
 

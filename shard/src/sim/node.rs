@@ -252,7 +252,7 @@ impl Node {
     }
 
     /// Limits further growth of the disk to `bytes`; `None` removes the limit.
-    pub(crate) fn set_room(&mut self, bytes: Option<u64>) {
+    pub(crate) fn set_free_space(&mut self, bytes: Option<u64>) {
         self.full = bytes.is_some();
         self.tainted |= self.full;
         self.disk.set_capacity(bytes.map_or(u64::MAX, |bytes| self.disk.used_bytes() + bytes));

@@ -6,7 +6,7 @@ mod disk;
 mod grid;
 mod hibernation;
 mod incomplete;
-mod room;
+mod low_disk;
 mod transfer;
 mod voters;
 
@@ -37,22 +37,21 @@ fn options() -> RaftShardOptions {
 }
 
 async fn a_single_replica_serves_at_once_and_again_after_a_restart(layers: Layers) {
-    let mut grid = Grid::new(layers, options());
+    // The test would time out if the replica waited for an election timeout.
+    let hour = Duration::from_secs(3600);
+    let mut grid =
+        Grid::new(layers, RaftShardOptions { election_min: hour, election_max: 2 * hour, ..options() });
     grid.start(1, 1).await;
-    let began = Instant::now();
     let members = [(ReplicaId(1), NodeId(1))].into();
     grid.shard(1).initialize(members).await.unwrap();
     grid.leader().await;
-    assert!(began.elapsed() < Duration::from_secs(1), "served after {:?}", began.elapsed());
     write(grid.shard(1), "alice", "1").await;
     grid.shard(1).snapshot().await.unwrap();
     write(grid.shard(1), "alice", "2").await;
 
     let down = grid.crash(1).await;
-    let began = Instant::now();
     grid.restart(down).await;
     grid.leader().await;
-    assert!(began.elapsed() < Duration::from_secs(1), "served again after {:?}", began.elapsed());
     grid.shard(1).read_barrier().await.unwrap();
     assert_eq!(read(grid.shard(1), "alice").unwrap(), "2");
     // The bootstrap is persisted.

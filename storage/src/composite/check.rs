@@ -37,22 +37,22 @@ impl CompositeStorage {
 
     /// Returns the last measurement of the disk without blocking.
     pub fn disk_measurement(&self) -> DiskMeasurement {
-        self.room.last()
+        self.disk_space.last()
     }
 
     /// [`DiskMeasurement::space`] of the last measurement.
     pub fn room(&self) -> DiskSpace {
-        self.room.last().space()
+        self.disk_space.last().space()
     }
 
     /// [`DiskMeasurement::replicated_bytes`] of the last measurement.
     pub fn room_for_replication(&self) -> u64 {
-        self.room.last().replicated_bytes()
+        self.disk_space.last().replicated_bytes()
     }
 
     /// [`DiskMeasurement::snapshot_bytes`] of the last measurement.
     pub fn room_for_snapshots(&self) -> u64 {
-        self.room.last().snapshot_bytes()
+        self.disk_space.last().snapshot_bytes()
     }
 
     /// [`DiskMeasurement::space`] of [`CompositeStorage::measure_disk`].
@@ -87,7 +87,7 @@ impl CompositeStorage {
             snapshot_copies: u64::from(is_file) + u64::from(self.engine.is_some()),
             ..DiskMeasurement::default()
         };
-        let measured = self.room.measure(layers, (self.meter.clock)())?;
+        let measured = self.disk_space.measure(layers, (self.meter.clock)())?;
         self.log.keep_free(Margin::Client.space().plus(measured.rewrite).plus(measured.withheld).bytes);
         if let Some(engine) = &self.engine {
             engine.keep_free(measured.kept().bytes);
@@ -98,7 +98,7 @@ impl CompositeStorage {
 
     /// Refuses to create a replica in `replica_dir` if the existing replicas need the remaining inodes.
     pub(super) fn check_inodes(&self, replica_dir: &Path) -> Result<()> {
-        let last = self.room.last();
+        let last = self.disk_space.last();
         let free = self.disk.free_space(&self.dir).unwrap_or(Space::UNLIMITED).minus(last.withheld);
         if free.inodes >= Margin::Replication.space().inodes {
             return Ok(());

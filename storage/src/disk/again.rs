@@ -30,9 +30,9 @@ pub(crate) fn write_again(disk: &dyn Disk, path: &Path, range: Range<u64>) -> Re
     if used == 0 {
         return Ok(());
     }
-    let mut room = vec![0; ALIGNED + used.next_multiple_of(ALIGNED)];
-    let start = room.as_ptr().align_offset(ALIGNED);
-    let blocks = &mut room[start..start + used.next_multiple_of(ALIGNED)];
+    let mut buffer = vec![0; ALIGNED + used.next_multiple_of(ALIGNED)];
+    let start = buffer.as_ptr().align_offset(ALIGNED);
+    let blocks = &mut buffer[start..start + used.next_multiple_of(ALIGNED)];
     file.read_at(blocks, from)?;
     write(&*file, blocks, used, from)?;
     if file.len()? > len {

@@ -97,9 +97,9 @@ mod tests {
         let writes: [(usize, usize); 7] =
             [(0, 512), (512, 3 << 20), (100, 7), (1024, 512), (1 << 20, 4608), (513, 4096), (0, 4 << 20)];
         for (n, (offset, len)) in writes.into_iter().enumerate() {
-            let mut room = vec![0; len + ALIGNED];
-            let start = room.as_ptr().align_offset(ALIGNED);
-            let bytes = &mut room[start..start + len];
+            let mut buffer = vec![0; len + ALIGNED];
+            let start = buffer.as_ptr().align_offset(ALIGNED);
+            let bytes = &mut buffer[start..start + len];
             bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251 + n) as u8);
             file.write_at(bytes, offset as u64).unwrap();
             expected[offset..offset + len].copy_from_slice(bytes);

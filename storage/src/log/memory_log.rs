@@ -192,14 +192,14 @@ impl RaftLogStorage for MemoryGroup {
     fn read(&self, from: u64, to: u64, max_bytes: u64) -> Result<Vec<LogEntry>> {
         let state = self.lock();
         let mut entries: Vec<LogEntry> = Vec::new();
-        let mut room = max_bytes;
+        let mut remaining = max_bytes;
         let skip = usize::try_from(from.saturating_sub(state.first_index())).unwrap_or(usize::MAX);
         for entry in state.entries.iter().skip(skip).take_while(|entry| entry.position.index < to) {
             let bytes = entry.payload.len() as u64;
-            if bytes > room && !entries.is_empty() {
+            if bytes > remaining && !entries.is_empty() {
                 break;
             }
-            room = room.saturating_sub(bytes);
+            remaining = remaining.saturating_sub(bytes);
             entries.push(entry.clone());
         }
         Ok(entries)

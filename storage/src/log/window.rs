@@ -172,15 +172,21 @@ impl<P: Copy + PartialEq> Window<P> {
         freed
     }
 
-    /// Adds the entries in `from..to`, which must all be cached, to `into` while they fit in `room` payload
+    /// Adds the entries in `from..to`, which must all be cached, to `into` while they fit in `remaining` payload
     /// bytes. If `into` is empty, the first entry is always added.
-    pub(in crate::log) fn take_cached(&self, from: u64, to: u64, mut room: u64, into: &mut Vec<LogEntry>) {
+    pub(in crate::log) fn take_cached(
+        &self,
+        from: u64,
+        to: u64,
+        mut remaining: u64,
+        into: &mut Vec<LogEntry>,
+    ) {
         for entry in self.cache.from(from).take_while(|entry| entry.position.index < to) {
             let bytes = entry.payload.len() as u64;
-            if bytes > room && !into.is_empty() {
+            if bytes > remaining && !into.is_empty() {
                 return;
             }
-            room = room.saturating_sub(bytes);
+            remaining = remaining.saturating_sub(bytes);
             into.push(entry.clone());
         }
     }

@@ -106,7 +106,7 @@ fn compaction_removes_tables_of_deleted_rows() {
     batch.delete(Keyspace::Data, 0_u32.to_be_bytes().to_vec());
     store.write(batch, Durability::Now).unwrap();
     store.compact().unwrap();
-    wait_until("the room is back", || table_bytes(dir.path()) < before / 2);
+    wait_until("the space is freed", || table_bytes(dir.path()) < before / 2);
 }
 
 #[test]

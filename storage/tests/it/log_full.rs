@@ -161,7 +161,7 @@ fn a_log_that_has_exhausted_its_reserve_uses_space_reserved_for_other_layers() {
                 let tell = tell.clone();
                 let durable = Box::new(move |outcome| tell.send(outcome).unwrap());
                 group.append(vec![entry(1, index, &payload(index))], durable).unwrap();
-                told.recv_timeout(Duration::from_secs(60)).expect("the log stands still").unwrap();
+                told.recv_timeout(Duration::from_secs(60)).expect("the log is stalled").unwrap();
             }
             assert_eq!(held(&*group), 2_000);
         },

@@ -146,14 +146,14 @@ mod tests {
     }
 
     /// Returns what is sent over the link when each message has its own flow.
-    fn sent(messages: &[Message], room: usize) -> Vec<Message> {
+    fn sent(messages: &[Message], available: usize) -> Vec<Message> {
         let mut queue = Queue::default();
         for message in messages {
             queue.push(Line::Flow(message.correlation), message.clone(), usize::MAX).unwrap();
         }
         let mut sent = Vec::new();
         while !queue.is_empty() {
-            sent.extend(queue.take(room, true));
+            sent.extend(queue.take(available, true));
         }
         sent
     }
@@ -182,12 +182,12 @@ mod tests {
     proptest! {
         #[test]
         fn fragmented_messages_are_reassembled(
-            lengths in prop::collection::vec(0_usize..5_000, 1..4), room in 100_usize..3_000,
+            lengths in prop::collection::vec(0_usize..5_000, 1..4), available in 100_usize..3_000,
         ) {
             let messages: Vec<Message> =
                 lengths.iter().zip(1..).map(|(length, number)| message(number, *length)).collect();
             let joiner = joiner();
-            prop_assert_eq!(receive(&joiner, &sent(&messages, room)), (messages, 0));
+            prop_assert_eq!(receive(&joiner, &sent(&messages, available)), (messages, 0));
             prop_assert!(joiner.lock().is_empty());
         }
 

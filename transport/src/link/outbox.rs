@@ -124,15 +124,15 @@ impl State {
             return Step::Rest;
         };
         let windowed = parts && lane == Lane::Data;
-        let room = if windowed { self.window.room(now) } else { Ok(usize::MAX) };
-        let room = match room {
-            Ok(room) => (room - FRAME_BYTES).min(frame_bytes),
+        let available = if windowed { self.window.available(now) } else { Ok(usize::MAX) };
+        let available = match available {
+            Ok(available) => (available - FRAME_BYTES).min(frame_bytes),
             Err(until) => {
                 self.held = true;
                 return Step::Hold(until.saturating_sub(now));
             }
         };
-        let mut messages = self.queues[class as usize].take(room, windowed);
+        let mut messages = self.queues[class as usize].take(available, windowed);
         self.frames = self.frames.wrapping_add(1);
         if windowed {
             let bytes = FRAME_BYTES + messages.iter().map(Message::size).sum::<usize>();

@@ -77,10 +77,10 @@ impl Queue {
         Ok(())
     }
 
-    /// Returns the messages for the next frame: as many as fit in `room`, but at least one if any is queued.
+    /// Returns the messages for the next frame: as many as fit in `available`, but at least one if any is queued.
     /// A larger message is split into parts, or sent alone if the peer does not support parts.
-    pub(super) fn take(&mut self, room: usize, parts: bool) -> Vec<Message> {
-        let (mut taken, mut left) = (Vec::new(), room);
+    pub(super) fn take(&mut self, available: usize, parts: bool) -> Vec<Message> {
+        let (mut taken, mut left) = (Vec::new(), available);
         while let Some(line) = self.turns.front().copied() {
             let waiting = self.lines.get_mut(&line).expect("only non-empty lines are scheduled");
             let mut given = 0;
@@ -88,9 +88,9 @@ impl Queue {
                 && let Some(first) = waiting.front_mut()
             {
                 let size = first.message.size();
-                if parts && (first.cut.is_some() || size > room) {
+                if parts && (first.cut.is_some() || size > available) {
                     // Too little space for a part; the next frame starts with it.
-                    if left < room / 2 {
+                    if left < available / 2 {
                         return taken;
                     }
                     let cut = first.cut.get_or_insert_with(|| {
@@ -155,7 +155,7 @@ impl Waiting {
 }
 
 /// Adds the next part of a message, preceded by the announcement if it is the first. Returns the bytes used.
-fn next_part(message: &Message, cut: &mut Cut, room: usize, taken: &mut Vec<Message>) -> usize {
+fn next_part(message: &Message, cut: &mut Cut, available: usize, taken: &mut Vec<Message>) -> usize {
     let mut size = MESSAGE_BYTES;
     if cut.sent == 0 {
         let mut head = BytesMut::with_capacity(MESSAGE_BYTES);
@@ -166,7 +166,7 @@ fn next_part(message: &Message, cut: &mut Cut, room: usize, taken: &mut Vec<Mess
         size += large.size();
         taken.push(large);
     }
-    let end = message.body.len().min(cut.sent + room.saturating_sub(size).max(1));
+    let end = message.body.len().min(cut.sent + available.saturating_sub(size).max(1));
     taken.push(part(cut.number, cut.sent, message.body.slice(cut.sent..end)));
     size += end - cut.sent;
     cut.sent = end;
@@ -188,8 +188,8 @@ mod tests {
         Message { kind: Kind::Request, correlation, body: Bytes::from(vec![correlation as u8; length]) }
     }
 
-    fn frames(queue: &mut Queue, room: usize, parts: bool) -> Vec<Vec<(Kind, usize)>> {
-        std::iter::from_fn(|| Some(queue.take(room, parts)).filter(|taken| !taken.is_empty()))
+    fn frames(queue: &mut Queue, available: usize, parts: bool) -> Vec<Vec<(Kind, usize)>> {
+        std::iter::from_fn(|| Some(queue.take(available, parts)).filter(|taken| !taken.is_empty()))
             .map(|taken| taken.iter().map(|message| (message.kind, message.body.len())).collect())
             .collect()
     }

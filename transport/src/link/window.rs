@@ -111,7 +111,7 @@ impl Window {
     ///
     /// # Errors
     /// If the window is full, returns the deadline for waiting for an acknowledgement.
-    pub(super) fn room(&mut self, now: Duration) -> Result<usize, Duration> {
+    pub(super) fn available(&mut self, now: Duration) -> Result<usize, Duration> {
         let frame = self.size / FRAMES;
         // Only marked data can block the sender: its mark is either acknowledged or considered lost.
         let full = self.sent.bytes - self.taken.bytes > (self.size - frame) as u64;
@@ -192,7 +192,7 @@ mod tests {
         let (mut free, mut carried, mut longest) = (Duration::ZERO, 0, Duration::ZERO);
         let mut answers = VecDeque::new();
         while now < end {
-            if let Ok(bytes) = window.room(now) {
+            if let Ok(bytes) = window.available(now) {
                 let begun = free.max(now);
                 free = begun + Duration::from_secs_f64(bytes as f64 / rate);
                 carried += bytes;
@@ -231,7 +231,7 @@ mod tests {
         let mut window = Window::default();
         let (mut now, mut carried, mut answers) = (Duration::ZERO, 0, VecDeque::new());
         while now < Duration::from_secs(10) {
-            if let Ok(bytes) = window.room(now) {
+            if let Ok(bytes) = window.available(now) {
                 carried += bytes;
                 // Between 50 and 150 ms.
                 let late = Duration::from_millis(50 + carried as u64 % 101);
@@ -249,13 +249,13 @@ mod tests {
     fn lost_reply_stalls_the_link_only_briefly() {
         let mut window = Window::default();
         let mut now = Duration::from_secs(5);
-        while window.room(now).is_ok() {
+        while window.available(now).is_ok() {
             window.send(LEAST_BYTES / FRAMES, now);
         }
-        let until = window.room(now).unwrap_err();
+        let until = window.available(now).unwrap_err();
         assert_eq!(until, now + LOST);
         now = until;
-        assert_eq!(window.room(now), Ok(LEAST_BYTES / FRAMES));
+        assert_eq!(window.available(now), Ok(LEAST_BYTES / FRAMES));
         window.taken(12_345, now);
     }
 
@@ -269,8 +269,8 @@ mod tests {
         for (mark, seconds) in marks.into_iter().zip([3, 6]) {
             window.taken(mark, Duration::from_secs(seconds));
         }
-        let room = window.room(Duration::from_secs(6));
-        assert!(room.is_ok_and(|room| room < LEAST_BYTES), "{room:?}");
+        let available = window.available(Duration::from_secs(6));
+        assert!(available.is_ok_and(|available| available < LEAST_BYTES), "{available:?}");
     }
 
     #[test]

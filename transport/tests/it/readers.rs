@@ -110,7 +110,7 @@ impl Drop for Process {
 /// Not a test itself, but the child process of the test below. It subscribes, sends queries, and stalls on
 /// the first reply or event.
 #[test]
-fn stands_still_where_it_is_told_to() {
+fn stalls_when_told_to() {
     let Ok(endpoint) = std::env::var(ENDPOINT) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let client =

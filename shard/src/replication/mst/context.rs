@@ -81,9 +81,9 @@ impl MstContext {
 
     /// Tells the table whether there is enough free disk space for the values in a peer's message.
     pub(super) fn check_free_space(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
-        let has_room = self.router.room().take(message.len() as u64);
-        table.set_has_room(has_room);
-        if !has_room {
+        let has_space = self.router.room().take(message.len() as u64);
+        table.set_has_space(has_space);
+        if !has_space {
             self.pending_exchanges.lock().unpoisoned().insert(sender);
         }
     }

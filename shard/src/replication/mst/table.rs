@@ -81,8 +81,8 @@ pub struct MstTable {
     newest: u64,
     /// Deadline adjustments pending after wall-clock steps, in order.
     moves: Vec<Move>,
-    /// See [`MstTable::set_has_room`].
-    has_room: bool,
+    /// See [`MstTable::set_has_space`].
+    has_space: bool,
     /// Set when memory and disk may have diverged; every later call fails.
     broken: bool,
 }
@@ -121,7 +121,7 @@ impl MstTable {
             tombstones,
             newest,
             moves: Vec::new(),
-            has_room: true,
+            has_space: true,
             broken: false,
         })
     }
@@ -218,8 +218,8 @@ impl MstTable {
     }
 
     /// Without free disk space, [`MstTable::merge`] applies deletions and skips values.
-    pub(super) fn set_has_room(&mut self, has_room: bool) {
-        self.has_room = has_room;
+    pub(super) fn set_has_space(&mut self, has_space: bool) {
+        self.has_space = has_space;
     }
 
     /// Merges the entries that another replica sent at the given time of its clock. A message sent before the
@@ -241,7 +241,7 @@ impl MstTable {
             return Ok(Merged::default());
         }
         let sent = entries.len();
-        entries.retain(|entry| self.has_room || entry.value().is_none());
+        entries.retain(|entry| self.has_space || entry.value().is_none());
         let left_out = (sent - entries.len()) as u64;
         Ok(Merged { left_out, ..self.take(entries, now, durability)? })
     }

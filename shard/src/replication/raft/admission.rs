@@ -40,7 +40,7 @@ impl<R: Runtime> Admission<R> {
         self.refused = (!admitted).then_some(stream);
         match (admitted, append.entries.is_empty()) {
             (_, true) => {}
-            (true, false) => self.router.room().goes_on(self.group),
+            (true, false) => self.router.room().catches_up(self.group),
             (false, false) => self.router.room().falls_behind(self.group),
         }
         admitted

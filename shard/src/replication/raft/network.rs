@@ -247,8 +247,8 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let answers = futures_util::stream::unfold(Some(pipeline), |pipeline| async move {
                 let mut pipeline = pipeline?;
                 let answer = pipeline.next().await?;
-                let goes_on = matches!(answer, Ok(Ok(_)));
-                Some((answer, goes_on.then_some(pipeline)))
+                let is_usable = matches!(answer, Ok(Ok(_)));
+                Some((answer, is_usable.then_some(pipeline)))
             });
             let answers: BoxStream<'s, _> = Box::pin(answers);
             Ok(answers)
@@ -313,7 +313,7 @@ impl<R: Runtime> Peer<R> {
         snapshot: Snapshot,
         idle: Duration,
     ) -> Result<SnapshotResponse<Types<R>>, StreamingError<Types<R>>> {
-        if self.router.room().is_without_room(self.group, NodeId(self.to.0)) {
+        if self.router.room().is_full(self.group, NodeId(self.to.0)) {
             return Err(StreamingError::Unreachable(Unreachable::from_string(
                 "follower has insufficient disk space for a snapshot",
             )));

@@ -24,7 +24,7 @@ use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::state_machine::Raft;
 use super::types::{Snapshot, Vote, position};
 use crate::object::GroupId;
-use crate::replication::room::SnapshotRoom;
+use crate::replication::disk_budget::SnapshotReservation;
 use crate::runtime::Runtime;
 
 /// Maximum number of ranges in flight.
@@ -40,14 +40,14 @@ const DISK_FULL_BACKOFF: Duration = Duration::from_secs(2);
 
 /// The reason why a snapshot was not installed.
 enum Failure {
-    NoRoom,
+    NoSpace,
     Other(String),
 }
 
 impl From<odgm_storage::Error> for Failure {
     fn from(error: odgm_storage::Error) -> Self {
         match error {
-            odgm_storage::Error::Full { .. } => Failure::NoRoom,
+            odgm_storage::Error::Full { .. } => Failure::NoSpace,
             other => Failure::Other(other.to_string()),
         }
     }
@@ -154,7 +154,7 @@ impl<R: Runtime> Job<R> {
         let (id, begun) = (install.id, R::Instant::now());
         let outcome = match self.take_over(install).await {
             Ok(vote) => InstallState::Done(vote),
-            Err(Failure::NoRoom) => {
+            Err(Failure::NoSpace) => {
                 self.router.room().falls_behind(self.header.group);
                 R::sleep(DISK_FULL_BACKOFF.max(begun.elapsed())).await;
                 InstallState::Failed("node has insufficient disk space for the snapshot".to_owned())
@@ -168,9 +168,9 @@ impl<R: Runtime> Job<R> {
     }
 
     async fn take_over(&self, install: Install) -> Result<Vote, Failure> {
-        let _room = self.pull(&install).await?;
+        let _reservation = self.pull(&install).await?;
         let handle = self.stage(&install).await?;
-        self.router.room().goes_on(self.header.group);
+        self.router.room().catches_up(self.header.group);
         let snapshot = Snapshot { meta: install.meta, snapshot: handle };
         let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
         match installed {
@@ -184,7 +184,7 @@ impl<R: Runtime> Job<R> {
 
     /// Downloads the missing part of the file. Returns the disk space reservation for the file and its
     /// import.
-    async fn pull(&self, install: &Install) -> Result<SnapshotRoom, Failure> {
+    async fn pull(&self, install: &Install) -> Result<SnapshotReservation, Failure> {
         let (store, id, total) = (self.snapshots.store().clone(), install.id, install.stored_bytes);
         let opened = R::blocking(move || {
             let present = store.list()?.iter().any(|info| info.meta.id == id);
@@ -193,8 +193,8 @@ impl<R: Runtime> Job<R> {
         let receiver = opened.await?;
         // Each byte of a snapshot is written twice: to the snapshot file and to the import.
         let present = receiver.as_ref().map_or(total, |receiver| receiver.offset());
-        let room = self.router.room().reserve(total - present / 2).ok_or(Failure::NoRoom)?;
-        let Some(mut receiver) = receiver else { return Ok(room) };
+        let reservation = self.router.room().reserve(total - present / 2).ok_or(Failure::NoSpace)?;
+        let Some(mut receiver) = receiver else { return Ok(reservation) };
         let mut failures = 0;
         while receiver.offset() < total {
             let before = receiver.offset();
@@ -208,7 +208,7 @@ impl<R: Runtime> Job<R> {
             R::sleep(PAUSE).await;
         }
         R::blocking(move || receiver.finish()).await?;
-        Ok(room)
+        Ok(reservation)
     }
 
     /// Pulls with several ranges in flight until the end of the file or the first failure.

@@ -138,7 +138,7 @@ impl<R: Runtime> RaftShard<R> {
             let taken = taken.await;
             let swept = move || {
                 snapshots.sweep_soon(started.elapsed())?;
-                Ok::<_, Error>(snapshots.current() == before && snapshots.takes_room()?)
+                Ok::<_, Error>(snapshots.current() == before && snapshots.holds_replaced_tables()?)
             };
             if R::blocking(swept).await? {
                 raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
@@ -322,7 +322,7 @@ impl<R: Runtime> ShardState for RaftShard<R> {
                     tracing::error!(%group, %error, "replica task failed");
                 }
             }
-            router.room().goes_on(group);
+            router.room().catches_up(group);
         })
     }
 }

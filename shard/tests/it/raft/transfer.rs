@@ -5,8 +5,8 @@ use odgm_shard::object::ReplicaId;
 use odgm_shard::replication::{Allowance, ShardState};
 
 use super::grid::{Grid, Layers, TIMEOUT, name, read, status, write};
+use super::low_disk::fill_disk;
 use super::options;
-use super::room::take_room;
 
 /// Starts three replicas with the same entries and returns their nodes, leader first.
 async fn three(layers: Layers) -> (Grid, [u64; 3]) {
@@ -46,7 +46,7 @@ async fn leader_is_unchanged_when_the_target_has_just_stopped_responding() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_is_unchanged_when_the_target_responds_but_does_not_catch_up() {
     let (grid, [leader, behind, other]) = three(Layers::Memory).await;
-    take_room(&grid, behind, &[leader, other]);
+    fill_disk(&grid, behind, &[leader, other]);
     write(grid.shard(leader), "alice", "2").await;
     assert_refused_and_undisturbed(&grid, leader, behind).await;
 }
@@ -56,7 +56,7 @@ async fn leader_serves_again_in_a_higher_term_when_the_target_stalls_during_tran
     let (grid, [leader, target, behind]) = three(Layers::Disk).await;
     let shard = grid.shard(leader);
     // Prevents the third replica from ending the transfer by winning an election.
-    take_room(&grid, behind, &[leader, target]);
+    fill_disk(&grid, behind, &[leader, target]);
     write(shard, "alice", "2").await;
     let term = status(shard).term;
     // The target responds, but cannot persist its own vote.

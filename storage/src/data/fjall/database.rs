@@ -46,7 +46,7 @@ pub(super) enum Purpose<'a> {
 pub(super) struct Database {
     small: Option<Small>,
     trees: Trees,
-    room: Arc<SharedSpace>,
+    space: Arc<SharedSpace>,
 }
 
 /// State of a database that uses the shared workers.
@@ -68,7 +68,7 @@ impl Database {
     pub(super) fn open(
         path: &Path,
         cache: &SharedCache,
-        room: &Arc<SharedSpace>,
+        space: &Arc<SharedSpace>,
         purpose: Purpose<'_>,
     ) -> Result<Arc<Self>> {
         let fail = |error| engine_error("open", path, error);
@@ -78,7 +78,7 @@ impl Database {
             Purpose::Serve(workers) => workers,
             Purpose::ServeSmall(..) | Purpose::Read => 0,
         };
-        let merges: Arc<dyn Factory> = Arc::new(MergeWatch { room: room.clone(), path: path.to_owned() });
+        let merges: Arc<dyn Factory> = Arc::new(MergeWatch { space: space.clone(), path: path.to_owned() });
         let builder = with_workers(Fjall::builder(path), workers)
             .journal_compression(CompressionType::Lz4)
             .max_journaling_size(JOURNALS_BYTES)
@@ -96,7 +96,7 @@ impl Database {
             }
             Purpose::Serve(_) | Purpose::Read => None,
         };
-        Ok(Arc::new(Database { small, trees, room: room.clone() }))
+        Ok(Arc::new(Database { small, trees, space: space.clone() }))
     }
 
     /// Returns whether the database uses the shared workers.
@@ -137,7 +137,7 @@ impl Database {
         let bytes =
             batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
         let bytes = bytes.sum::<usize>() as u64;
-        self.room.await_batch(self.path(), bytes)?;
+        self.space.await_batch(self.path(), bytes)?;
         let mode = match durability {
             Durability::Later => PersistMode::Buffer,
             Durability::Now => PersistMode::SyncData,
@@ -177,12 +177,12 @@ impl Database {
     /// Returns whether there is enough disk space to flush all memtables.
     pub(super) fn has_space_to_flush(&self) -> bool {
         let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
-        self.room.fits_flush(self.path(), memtables)
+        self.space.fits_flush(self.path(), memtables)
     }
 
     /// Returns whether there are enough inodes for a checkpoint.
     pub(super) fn has_inodes_for_checkpoint(&self) -> bool {
-        self.room.fits_checkpoint(self.path(), self.trees.tables())
+        self.space.fits_checkpoint(self.path(), self.trees.tables())
     }
 
     /// Returns the size of the tables or of the journals, whichever is larger, since they mostly hold the

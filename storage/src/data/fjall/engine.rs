@@ -37,7 +37,7 @@ use crate::{Error, Result};
 pub struct FjallEngine {
     cache: SharedCache,
     pub(super) buffers: Arc<WriteBuffers>,
-    pub(super) room: Arc<SharedSpace>,
+    pub(super) space: Arc<SharedSpace>,
     /// Checkpoints held open by a view. A directory can only be opened once at a time.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
     workers: usize,
@@ -55,8 +55,8 @@ impl FjallEngine {
     pub fn new(options: &DataStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
         let shared_workers = SharedWorkers::start()?;
-        let room = Arc::<SharedSpace>::default();
-        let buffers = WriteBuffers::new(options.write_buffer_bytes, room.clone());
+        let space = Arc::<SharedSpace>::default();
+        let buffers = WriteBuffers::new(options.write_buffer_bytes, space.clone());
         let thread = std::thread::Builder::new()
             .name("write-buffers".to_owned())
             .spawn({
@@ -67,7 +67,7 @@ impl FjallEngine {
         Ok(Arc::new(FjallEngine {
             cache: SharedCache::new(options.cache_bytes),
             buffers,
-            room,
+            space,
             checkpoints: Mutex::default(),
             workers: options.worker_threads,
             shared_workers,
@@ -85,22 +85,22 @@ impl FjallEngine {
     /// ([`FjallEngine::flush_bytes`], [`FjallEngine::merge_bytes`]) never reaches that point through its own
     /// data.
     pub fn wait_for_room(&self) {
-        self.room.hold_back();
+        self.space.hold_back();
     }
 
     /// Sets how many bytes an import must leave free if it uses more space than it releases.
     pub fn keep_free(&self, bytes: u64) {
-        self.room.keep(bytes);
+        self.space.keep(bytes);
     }
 
     /// Sets how much of the reported free space is withheld by a quota and must be ignored.
     pub fn set_withheld(&self, withheld: Space) {
-        self.room.set_withheld(withheld);
+        self.space.set_withheld(withheld);
     }
 
     /// Makes all current and future writes that wait for disk space fail with [`Error::Closed`].
     pub fn stop_waiting(&self) {
-        self.room.stop();
+        self.space.stop();
     }
 
     /// Returns the size of the memtables that are not yet flushed.
@@ -133,13 +133,13 @@ impl FjallEngine {
             return self.large_database(path);
         }
         version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.room, Purpose::ServeSmall(&self.shared_workers, bytes))
+        Database::open(path, &self.cache, &self.space, Purpose::ServeSmall(&self.shared_workers, bytes))
     }
 
     /// Opens a database with its own workers.
     pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
         version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.room, Purpose::Serve(self.workers))
+        Database::open(path, &self.cache, &self.space, Purpose::Serve(self.workers))
     }
 
     /// Opens the database of a checkpoint, which all concurrent readers share.
@@ -150,7 +150,7 @@ impl FjallEngine {
             return Ok(database);
         }
         journal::inspect(path)?;
-        let database = Database::open(path, &self.cache, &self.room, Purpose::Read)?;
+        let database = Database::open(path, &self.cache, &self.space, Purpose::Read)?;
         open.insert(path.to_owned(), Arc::downgrade(&database));
         Ok(database)
     }

@@ -112,7 +112,7 @@ fn ingest(store: &Inner, database: &Database, mut stream: StreamReader<'_>) -> R
             written += (key.len() + value.len()) as u64;
             if written >= checked_at_bytes + STEP {
                 checked_at_bytes = written;
-                if !store.engine.room.fits_import(path, written, replaced) {
+                if !store.engine.space.fits_import(path, written, replaced) {
                     return Err(Error::Full { path: path.to_owned() });
                 }
             }

@@ -44,7 +44,7 @@ pub(super) struct WriteBuffers {
     most: u64,
     generations: Mutex<Vec<Weak<Generation>>>,
     inbox: Arc<Inbox>,
-    room: Arc<SharedSpace>,
+    space: Arc<SharedSpace>,
     /// Memory used by all memtables: the last measurement plus the bytes written since.
     held: AtomicU64,
     /// The part of `held` that a flush frees. Memory retained by an open view does not stall writers.
@@ -57,12 +57,12 @@ pub(super) struct WriteBuffers {
 
 impl WriteBuffers {
     /// Creates write buffers with a memtable budget of `most` bytes.
-    pub(super) fn new(most: u64, room: Arc<SharedSpace>) -> Arc<Self> {
+    pub(super) fn new(most: u64, space: Arc<SharedSpace>) -> Arc<Self> {
         Arc::new(WriteBuffers {
             most,
             generations: Mutex::default(),
             inbox: Arc::default(),
-            room,
+            space,
             held: AtomicU64::new(0),
             pending: AtomicU64::new(0),
             unseen: AtomicU64::new(0),
@@ -172,7 +172,7 @@ impl WriteBuffers {
         let least_kept = KEPT_BYTES.min(self.most / 16 / (generations.len() as u64 + 1));
         let (mut held, mut pending, mut merge, mut sealed) = (0, 0, 0, 0);
         let mut candidates = Vec::new();
-        let (now, lacks_space) = (Instant::now(), self.room.was_wanted());
+        let (now, lacks_space) = (Instant::now(), self.space.was_wanted());
         for generation in &generations {
             let db = generation.db();
             if lacks_space && !db.is_small() {
@@ -213,7 +213,7 @@ impl WriteBuffers {
         self.held.store(held, Ordering::Relaxed);
         self.pending.store(pending, Ordering::Relaxed);
         self.merge.store(merge, Ordering::Relaxed);
-        self.room.set_queued_flushes(sealed);
+        self.space.set_queued_flushes(sealed);
         let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
         candidates.sort_unstable_by_key(|&(sizes, ..)| std::cmp::Reverse(sizes.active));
         for (sizes, generation, keyspace) in candidates {
@@ -238,7 +238,7 @@ impl WriteBuffers {
         seen: &mut TrackedMemtable,
         sizes: MemtableSizes,
     ) {
-        self.room.queue_flush();
+        self.space.queue_flush();
         match generation.db().rotate(keyspace) {
             Ok(()) => seen.sealed.push_back(sizes.active),
             // The error poisoned the database, so the shard's next write reports it.

@@ -188,45 +188,45 @@ mod tests {
 
     #[test]
     fn merges_run_sequentially_when_space_is_insufficient_for_both() {
-        let (dir, room) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
-        room.hold_back();
+        let (dir, space) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
+        space.hold_back();
         let most = free(dir.path()).bytes;
-        room.begin_merge(dir.path(), most);
+        space.begin_merge(dir.path(), most);
         std::thread::scope(|scope| {
-            let second = scope.spawn(|| room.begin_merge(dir.path(), 1));
+            let second = scope.spawn(|| space.begin_merge(dir.path(), 1));
             let deadline = std::time::Instant::now() + 3 * PAUSE;
             while std::time::Instant::now() < deadline {
                 assert!(!second.is_finished());
                 std::thread::yield_now();
             }
-            room.end_merge(most);
+            space.end_merge(most);
             second.join().unwrap();
         });
-        let merges = room.merges();
+        let merges = space.merges();
         assert_eq!((merges.count, merges.bytes), (1, 1));
     }
 
     #[test]
     fn import_uses_the_reserve_only_if_it_frees_more_space() {
-        let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
-        room.hold_back();
-        room.keep(free(dir.path()).bytes * 2);
-        assert!(room.fits_import(dir.path(), 10, 10));
-        assert!(!room.fits_import(dir.path(), 11, 10));
-        room.keep(0);
-        assert!(room.fits_import(dir.path(), 11, 10));
+        let (dir, space) = (tempfile::tempdir().unwrap(), SharedSpace::default());
+        space.hold_back();
+        space.keep(free(dir.path()).bytes * 2);
+        assert!(space.fits_import(dir.path(), 10, 10));
+        assert!(!space.fits_import(dir.path(), 11, 10));
+        space.keep(0);
+        assert!(space.fits_import(dir.path(), 11, 10));
     }
 
     #[test]
     fn batch_without_disk_space_waits_until_the_node_stops() {
-        let (dir, room) = (tempfile::tempdir().unwrap(), SharedSpace::default());
+        let (dir, space) = (tempfile::tempdir().unwrap(), SharedSpace::default());
         let more = free(dir.path()).bytes * 2;
-        room.await_batch(dir.path(), more).unwrap();
-        room.hold_back();
-        room.await_batch(dir.path(), 1).unwrap();
+        space.await_batch(dir.path(), more).unwrap();
+        space.hold_back();
+        space.await_batch(dir.path(), 1).unwrap();
         std::thread::scope(|scope| {
-            let waiting = scope.spawn(|| room.await_batch(dir.path(), more));
-            room.stop();
+            let waiting = scope.spawn(|| space.await_batch(dir.path(), more));
+            space.stop();
             assert!(matches!(waiting.join().unwrap(), Err(Error::Closed)));
         });
     }

@@ -48,7 +48,7 @@ impl SimFile {
             Ok(half) => half,
         };
         let len = state.inodes.get(&self.inode).map_or(0, |inode| inode.cached.len());
-        state.room(&self.path, grow_to.saturating_sub(len))?;
+        state.check_space(&self.path, grow_to.saturating_sub(len))?;
         let State { inodes, rng, .. } = &mut *state;
         if let Some(inode) = inodes.get_mut(&self.inode) {
             change(inode, half.then_some(rng));

@@ -86,7 +86,7 @@ impl State {
         self.names.values().map(|inode| self.inodes[inode].cached.len() as u64).sum()
     }
 
-    pub(super) fn room(&self, path: &Path, grow: usize) -> Result<()> {
+    pub(super) fn check_space(&self, path: &Path, grow: usize) -> Result<()> {
         if grow > 0 && self.used() + grow as u64 > self.capacity {
             return Err(Error::Full { path: path.to_owned() });
         }

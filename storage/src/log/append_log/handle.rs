@@ -28,8 +28,8 @@ impl GroupLog {
 
     fn item(&self, change: Change, durable: Option<Durable>) -> Result<Queued> {
         let item = Queued::new(Some(Arc::clone(&self.group)), change, durable);
-        let room = self.shared.options.segment_bytes - writer::MARK_RESERVE_BYTES - frame::BLOCK as u64;
-        let limit = room - frame::FrameHeader::frame_bytes(item.slots, 0).min(room as usize) as u64;
+        let capacity = self.shared.options.segment_bytes - writer::MARK_RESERVE_BYTES - frame::BLOCK as u64;
+        let limit = capacity - frame::FrameHeader::frame_bytes(item.slots, 0).min(capacity as usize) as u64;
         if item.bytes as u64 > limit {
             return Err(Error::TooLarge { what: "an append or vote", found: item.bytes as u64, limit });
         }

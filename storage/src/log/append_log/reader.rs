@@ -28,7 +28,7 @@ pub(super) fn read(
 ) -> Result<Vec<LogEntry>> {
     let mut entries = Vec::new();
     let mut next = from;
-    let mut room = max_bytes;
+    let mut remaining = max_bytes;
     let mut begun = None;
     loop {
         let wanted = {
@@ -36,7 +36,7 @@ pub(super) fn read(
             if begun.is_some_and(|begun| begun != state.stamp) {
                 // Truncated in the meantime: the entries read so far may no longer exist.
                 (entries, begun) = (Vec::new(), None);
-                (next, room) = (from, max_bytes);
+                (next, remaining) = (from, max_bytes);
                 continue;
             }
             begun = Some(state.stamp);
@@ -47,18 +47,18 @@ pub(super) fn read(
             }
             let cached_from = state.cached_from();
             if start >= cached_from {
-                state.take_cached(start, end, room, &mut entries);
+                state.take_cached(start, end, remaining, &mut entries);
                 return Ok(entries);
             }
             let mut wanted = Vec::new();
             for index in start..end.min(cached_from) {
                 let Some(entry) = state.get(index) else { break };
                 let bytes = u64::from(entry.payload_bytes);
-                if bytes > room && !(entries.is_empty() && wanted.is_empty()) {
-                    room = 0;
+                if bytes > remaining && !(entries.is_empty() && wanted.is_empty()) {
+                    remaining = 0;
                     break;
                 }
-                room = room.saturating_sub(bytes);
+                remaining = remaining.saturating_sub(bytes);
                 wanted.push((LogPosition { term: entry.term, index }, *entry));
             }
             wanted
@@ -71,10 +71,10 @@ pub(super) fn read(
             None => {
                 next = entries.last().map_or(from, |entry: &LogEntry| entry.position.index + 1);
                 let taken: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-                room = max_bytes.saturating_sub(taken);
+                remaining = max_bytes.saturating_sub(taken);
             }
         }
-        if next >= to || (room == 0 && !entries.is_empty()) {
+        if next >= to || (remaining == 0 && !entries.is_empty()) {
             return Ok(entries);
         }
     }

@@ -102,7 +102,7 @@ impl RaftLogStorage for GroupLog {
         let mut begun = None;
         loop {
             let taken: u64 = entries.iter().map(|entry| entry.payload.len() as u64).sum();
-            let mut room = max_bytes.saturating_sub(taken);
+            let mut remaining = max_bytes.saturating_sub(taken);
             let next = entries.last().map_or(from, |last| last.position.index + 1);
             let (start, end, full, stamp) = {
                 let window = &self.group.lock().window;
@@ -119,18 +119,18 @@ impl RaftLogStorage for GroupLog {
                 }
                 let cached_from = window.cached_from();
                 if start >= cached_from {
-                    window.take_cached(start, end, room, &mut entries);
+                    window.take_cached(start, end, remaining, &mut entries);
                     return Ok(entries);
                 }
                 let mut stop = start;
                 let mut full = false;
                 while let Some(entry) = window.get(stop).filter(|_| stop < end.min(cached_from)) {
                     let bytes = u64::from(entry.payload_bytes);
-                    full = bytes > room && (stop > start || !entries.is_empty());
+                    full = bytes > remaining && (stop > start || !entries.is_empty());
                     if full {
                         break;
                     }
-                    room = room.saturating_sub(bytes);
+                    remaining = remaining.saturating_sub(bytes);
                     stop += 1;
                 }
                 (start, stop, full, window.stamp)

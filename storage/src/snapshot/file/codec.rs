@@ -81,9 +81,9 @@ impl Packer {
         })
     }
 
-    /// Returns the codec and the stored form of `content`, preceded by `room` zero bytes. The codec is `None`
+    /// Returns the codec and the stored form of `content`, preceded by `prefix` zero bytes. The codec is `None`
     /// if compression gains nothing.
-    pub(super) fn pack(&mut self, content: &[u8], room: usize) -> (FrameCodec, Vec<u8>) {
+    pub(super) fn pack(&mut self, content: &[u8], prefix: usize) -> (FrameCodec, Vec<u8>) {
         let raw = content.len();
         let mut out = Vec::new();
         // On any failure the content is stored uncompressed, which is always valid.
@@ -91,30 +91,31 @@ impl Packer {
             Packer::None => None,
             Packer::Zstd(zstd) => {
                 // One byte smaller than the content, so that output that does not shrink does not fit.
-                out.resize(room + raw - 1, 0);
-                let packed = zstd.compress_to_buffer(content, &mut out[room..]);
+                out.resize(prefix + raw - 1, 0);
+                let packed = zstd.compress_to_buffer(content, &mut out[prefix..]);
                 packed.ok().map(|stored| (FrameCodec::Zstd, stored))
             }
             Packer::Lz4 => {
-                out.resize(room + lz4_flex::block::get_maximum_output_size(raw), 0);
-                let packed = lz4_flex::block::compress_into(content, &mut out[room..]);
+                out.resize(prefix + lz4_flex::block::get_maximum_output_size(raw), 0);
+                let packed = lz4_flex::block::compress_into(content, &mut out[prefix..]);
                 packed.ok().map(|stored| (FrameCodec::Lz4, stored))
             }
             Packer::Gzip(level) => {
-                out.reserve(room + raw);
-                out.resize(room, 0);
+                out.reserve(prefix + raw);
+                out.resize(prefix, 0);
                 let mut gzip = GzEncoder::new(&mut out, *level);
-                let packed = gzip.write_all(content).and_then(|()| gzip.finish().map(|out| out.len() - room));
+                let packed =
+                    gzip.write_all(content).and_then(|()| gzip.finish().map(|out| out.len() - prefix));
                 packed.ok().map(|stored| (FrameCodec::Gzip, stored))
             }
         };
         if let Some((codec, stored)) = packed.filter(|(_, stored)| *stored < raw) {
-            out.truncate(room + stored);
+            out.truncate(prefix + stored);
             return (codec, out);
         }
         out.clear();
-        out.reserve(room + raw);
-        out.resize(room, 0);
+        out.reserve(prefix + raw);
+        out.resize(prefix, 0);
         out.extend_from_slice(content);
         (FrameCodec::None, out)
     }

@@ -115,8 +115,8 @@ impl Parser<'_> {
         let word = |at: usize| u64::from_le_bytes(trailer[at..at + 8].try_into().expect("eight bytes"));
         let sound = trailer[24..] == END_MAGIC && word(16) == xxh3_64(&trailer[..16]) && word(8) == length;
         let offset = word(0);
-        let room = at.checked_sub(FRAME_HEADER_BYTES as u64).and_then(|last| last.checked_sub(offset));
-        if !sound || offset < HEADER_BYTES as u64 || room.is_none() {
+        let slack = at.checked_sub(FRAME_HEADER_BYTES as u64).and_then(|last| last.checked_sub(offset));
+        if !sound || offset < HEADER_BYTES as u64 || slack.is_none() {
             return Err(self.corrupt(at, "trailer"));
         }
         let corrupt = || self.corrupt(offset, "manifest");

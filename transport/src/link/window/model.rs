@@ -82,7 +82,7 @@ impl Run {
         }
         while me == 0 || self.model.both {
             let side = &mut self.sides[me];
-            let Ok(bytes) = side.window.room(now) else { break };
+            let Ok(bytes) = side.window.available(now) else { break };
             side.carried += bytes;
             let item = side.window.send(bytes, now).map_or(Item::Bytes, Item::Mark);
             self.put(me, bytes, now, item);

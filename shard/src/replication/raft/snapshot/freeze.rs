@@ -38,7 +38,7 @@ impl SnapshotSet {
     /// Returns whether a new checkpoint would use less space than the current snapshot. It would if the
     /// snapshot has a portable file, or retains files that the data no longer uses, such as after a table
     /// merge.
-    pub(crate) fn takes_room(&self) -> Result<bool> {
+    pub(crate) fn holds_replaced_tables(&self) -> Result<bool> {
         let (ReplicaData::Checkpointed(data), Some(current)) = (&self.data, self.current()) else {
             return Ok(false);
         };

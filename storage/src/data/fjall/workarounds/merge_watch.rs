@@ -20,7 +20,7 @@ const MERGE_STEP: u64 = 1 << 20;
 /// Throttles the merges of one keyspace.
 #[derive(Debug)]
 pub(in crate::data::fjall) struct MergeWatch {
-    pub(in crate::data::fjall) room: Arc<SharedSpace>,
+    pub(in crate::data::fjall) space: Arc<SharedSpace>,
     /// Path of the database.
     pub(in crate::data::fjall) path: PathBuf,
 }
@@ -31,13 +31,18 @@ impl Factory for MergeWatch {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(Merge { room: self.room.clone(), path: self.path.clone(), begun: None, unseen: MERGE_STEP })
+        Box::new(Merge {
+            space: self.space.clone(),
+            path: self.path.clone(),
+            begun: None,
+            unseen: MERGE_STEP,
+        })
     }
 }
 
 /// A merge in progress, as a filter that keeps every row.
 struct Merge {
-    room: Arc<SharedSpace>,
+    space: Arc<SharedSpace>,
     path: PathBuf,
     /// The size with which the merge was registered.
     begun: Option<u64>,
@@ -50,12 +55,12 @@ impl CompactionFilter for Merge {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> CompactionFilterResult {
         if self.begun.is_none() {
             let bytes = merge_bytes(tree_bytes(&self.path).max().unwrap_or(0));
-            self.room.begin_merge(&self.path, bytes);
+            self.space.begin_merge(&self.path, bytes);
             self.begun = Some(bytes);
         }
         self.unseen += (item.key().len() + item.value()?.len()) as u64;
         if self.unseen >= MERGE_STEP {
-            if !self.room.wait_for_space(&self.path, self.unseen, Margin::Merge) {
+            if !self.space.wait_for_space(&self.path, self.unseen, Margin::Merge) {
                 return Err(LsmError::Io(std::io::ErrorKind::StorageFull.into()));
             }
             self.unseen = 0;
@@ -67,7 +72,7 @@ impl CompactionFilter for Merge {
 impl Drop for Merge {
     fn drop(&mut self) {
         if let Some(bytes) = self.begun {
-            self.room.end_merge(bytes);
+            self.space.end_merge(bytes);
         }
     }
 }
@@ -81,24 +86,24 @@ mod tests {
     #[test]
     fn a_paused_merge_blocks_neither_writes_nor_flushes() {
         fixture::without_blocking(|| {
-            let (dir, room) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
+            let (dir, space) = (tempfile::tempdir().unwrap(), Arc::new(SharedSpace::default()));
             let watch: Arc<dyn Factory> =
-                Arc::new(MergeWatch { room: room.clone(), path: dir.path().to_owned() });
+                Arc::new(MergeWatch { space: space.clone(), path: dir.path().to_owned() });
             let builder = fixture::builder(dir.path())
                 .with_compaction_filter_factories(Arc::new(move |_| Some(watch.clone())));
             let trees = fixture::trees(dir.path(), builder.open().unwrap());
             fixture::put_table(&trees, "a");
             fixture::put_table(&trees, "b");
-            room.hold_back();
-            room.set_withheld(Space::UNLIMITED);
+            space.hold_back();
+            space.set_withheld(Space::UNLIMITED);
             std::thread::scope(|scope| {
                 let merging = scope.spawn(|| trees.compact().unwrap());
-                while !room.was_wanted() {
+                while !space.was_wanted() {
                     assert!(!merging.is_finished(), "the merge was not paused");
                     std::thread::yield_now();
                 }
                 fixture::put_table(&trees, "c");
-                room.set_withheld(Space::bytes(0));
+                space.set_withheld(Space::bytes(0));
             });
             assert_eq!(trees.tables(), 2);
         });

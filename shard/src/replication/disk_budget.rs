@@ -37,12 +37,12 @@ struct State {
     /// Bytes reserved for snapshots in progress.
     reserved_bytes: u64,
     behind: BTreeSet<GroupId>,
-    without_room: BTreeSet<(GroupId, NodeId)>,
+    full_followers: BTreeSet<(GroupId, NodeId)>,
 }
 
 /// A disk space reservation for a snapshot, released on drop.
 #[derive(Debug)]
-pub(super) struct SnapshotRoom {
+pub(super) struct SnapshotReservation {
     room: Arc<Room>,
     bytes: u64,
 }
@@ -61,11 +61,11 @@ impl Room {
     /// Replaces the set of followers, in groups led by this node, that have no space for a snapshot. No
     /// snapshot is written for them, because it would use up local space.
     pub fn set_without_room(&self, followers: BTreeSet<(GroupId, NodeId)>) {
-        self.lock().without_room = followers;
+        self.lock().full_followers = followers;
     }
 
-    pub(super) fn is_without_room(&self, group: GroupId, node: NodeId) -> bool {
-        self.lock().without_room.contains(&(group, node))
+    pub(super) fn is_full(&self, group: GroupId, node: NodeId) -> bool {
+        self.lock().full_followers.contains(&(group, node))
     }
 
     /// Returns whether a majority of these voters is on other nodes that have free space.
@@ -81,18 +81,18 @@ impl Room {
     }
 
     /// Reserves `bytes` of stored snapshot data, if they fit.
-    pub(super) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<SnapshotRoom> {
+    pub(super) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<SnapshotReservation> {
         let mut state = self.lock();
         let all = state.reserved_bytes.checked_add(bytes);
         state.reserved_bytes = all.filter(|all| *all <= state.allowance.snapshot_bytes)?;
-        Some(SnapshotRoom { room: self.clone(), bytes })
+        Some(SnapshotReservation { room: self.clone(), bytes })
     }
 
     pub(super) fn falls_behind(&self, group: GroupId) {
         self.lock().behind.insert(group);
     }
 
-    pub(super) fn goes_on(&self, group: GroupId) {
+    pub(super) fn catches_up(&self, group: GroupId) {
         self.lock().behind.remove(&group);
     }
 
@@ -109,7 +109,7 @@ pub(super) fn is_majority(
     voters.into_iter().map(|voter| if has_space(voter) { 1 } else { -1 }).sum::<i64>() > 0
 }
 
-impl Drop for SnapshotRoom {
+impl Drop for SnapshotReservation {
     fn drop(&mut self) {
         self.room.lock().reserved_bytes -= self.bytes;
     }

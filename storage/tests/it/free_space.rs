@@ -60,7 +60,7 @@ fn fill(path: &Path) {
 
 /// Waits until more than `free_bytes` are free. Files are removed in the background, so writes may be
 /// accepted again before all space is reclaimed.
-fn await_room(storage: &CompositeStorage, free_bytes: u64) {
+fn await_free_space(storage: &CompositeStorage, free_bytes: u64) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let room = storage.look_at_room(0).unwrap();
@@ -97,7 +97,7 @@ fn a_disk_filled_with_data_accepts_deletes_and_reclaims_space() {
 
     fill(&filler);
     let storage = open(&data).unwrap();
-    assert!(!data.join("ballast").exists(), "it made room for the start");
+    assert!(!data.join("ballast").exists(), "the ballast was released at startup");
     storage.note_boot("this one").unwrap();
     let shard = storage.shard(GROUP, 1).unwrap();
     wait_durable(|durable| shard.log().save_vote("vote".into(), durable)).unwrap();
@@ -111,9 +111,9 @@ fn a_disk_filled_with_data_accepts_deletes_and_reclaims_space() {
     assert_eq!(storage.check(Duration::ZERO).data, Status::Healthy);
     shard.data().compact().unwrap();
     shard.data().give_back().unwrap();
-    await_room(&storage, 300 << 20);
+    await_free_space(&storage, 300 << 20);
     shard.data().write(object(0), Durability::Now).unwrap();
-    await_room(&storage, 0);
+    await_free_space(&storage, 0);
     assert!(data.join("ballast").exists(), "it is there for the next time");
 }
 
@@ -186,7 +186,7 @@ fn inode_exhaustion_rejects_new_files_and_the_store_survives() {
     assert!(matches!(shard.data().flush(), Err(Error::Full { .. })));
 
     std::fs::remove_dir_all(&filler).unwrap();
-    await_room(&storage, 0);
+    await_free_space(&storage, 0);
     shard.data().flush().unwrap();
     assert_eq!(storage.check(Duration::ZERO).overall(), &Status::Healthy);
 }

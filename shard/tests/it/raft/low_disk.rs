@@ -11,7 +11,7 @@ use super::grid::{GROUP, Grid, Layers, TIMEOUT, key, read, write};
 use super::options;
 
 /// Leaves a node no free space for values or snapshots. The nodes in `others` have free space.
-pub(super) fn take_room(grid: &Grid, node: u64, others: &[u64]) {
+pub(super) fn fill_disk(grid: &Grid, node: u64, others: &[u64]) {
     let others_with_room = others.iter().copied().map(NodeId).collect();
     grid.nodes[&node].router.room().allow(Allowance { value_bytes: 0, snapshot_bytes: 0, others_with_room });
 }
@@ -38,7 +38,7 @@ async fn three() -> (Grid, [u64; 3]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_out_of_space_accepts_deletes_and_defers_values_until_space_is_free() {
     let (grid, [leader, other, short]) = three().await;
-    take_room(&grid, short, &[leader, other]);
+    fill_disk(&grid, short, &[leader, other]);
     let operation = Operation::Delete { key: key("old"), if_revision: None };
     grid.shard(leader).write(Command { rid: None, operation }).await.unwrap();
     grid.settled(leader).await;
@@ -57,8 +57,8 @@ async fn follower_out_of_space_accepts_deletes_and_defers_values_until_space_is_
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_out_of_space_accept_values_when_needed_for_a_quorum() {
     let (grid, [leader, first, second]) = three().await;
-    take_room(&grid, first, &[leader]);
-    take_room(&grid, second, &[leader]);
+    fill_disk(&grid, first, &[leader]);
+    fill_disk(&grid, second, &[leader]);
     write(grid.shard(leader), "new", "2").await;
     assert_eq!(read(grid.shard(leader), "new").unwrap(), "2");
 }
