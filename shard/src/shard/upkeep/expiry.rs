@@ -46,21 +46,18 @@ impl Expiry {
         self.earliest.expect(0);
     }
 
-    /// Deletes the keys whose deadline has passed.
+    /// Deletes the keys whose deadline has passed. Keys that expire meanwhile are left to the next call, so that
+    /// a steady stream of them cannot starve the rest of the upkeep.
     pub(super) async fn run<R: Runtime>(&mut self) -> Result<()> {
-        loop {
-            let time = self.replica.log_time();
-            self.encoder.set_ahead(time.ahead_ms);
-            let now = time.unix_ms;
-            let Some(noted) = self.earliest.take_due(now) else { return Ok(()) };
+        let time = self.replica.log_time();
+        self.encoder.set_ahead(time.ahead_ms);
+        let now = time.unix_ms;
+        if let Some(noted) = self.earliest.take_due(now) {
             let next = self.sweep::<R>(Arc::new(time), noted).await?;
             self.swept_unix_ms = next.min(now);
             self.earliest.finish(next);
-            // The key waits for an earlier clock, or log time lagged where the command was applied.
-            if next <= now {
-                return Ok(());
-            }
         }
+        Ok(())
     }
 
     /// Deletes the keys that are due on each clock, and returns the earliest remaining deadline (`u64::MAX`
