@@ -47,12 +47,15 @@ impl NodeBuilder {
     /// variable, which is the only way to give zenoh the threads that a node needs.
     ///
     /// # Errors
-    /// Fails if the node does not start, if the node fails, which cancels `program`, or if `program` fails.
+    /// Fails if the configuration is invalid, if the node does not start, if the node fails, which cancels
+    /// `program`, or if `program` fails. Start the process again after a failure of the node: a node that has to
+    /// rebuild its copy of the cluster records does so at its next start.
     pub fn run<T>(self, program: impl AsyncFnOnce(&Node) -> anyhow::Result<T>) -> anyhow::Result<T> {
         anyhow::ensure!(
             tokio::runtime::Handle::try_current().is_err(),
             "NodeBuilder::run starts its own runtime; inside a runtime, call Node::start"
         );
+        self.config.validate()?;
         if let Err(error) = odgm_transport::zenoh::prepare_runtime() {
             tracing::warn!(%error, "zenoh runs with its default threads");
         }
@@ -73,5 +76,18 @@ impl NodeBuilder {
             node.stop().await;
             result
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_configuration_starts_nothing() {
+        let mut config = NodeConfig::default();
+        config.cluster.expected_nodes = 0;
+        let error = Node::builder(config).run(async |_| Ok(())).unwrap_err();
+        assert!(error.to_string().contains("cluster.expected_nodes"), "{error}");
     }
 }
