@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::relay::{Gateway, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::zenoh::ZenohSession;
-use odgm_transport::{Session, endpoint};
 use serde_json::json;
 
 use self::credentials::Credentials;
@@ -27,8 +27,6 @@ use crate::open_files;
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Delay between attempts to open the next session.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of additional endpoints. An endpoint is dialed until this node restarts.
-const MAX_DIALED: usize = 2_000;
 
 /// Reloads the `access` section.
 pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
@@ -87,24 +85,25 @@ impl ClientPort {
         self.endpoint.clone()
     }
 
-    /// Connects to the client port of another node, and reconnects whenever the connection is lost.
-    async fn dial(&self, to: String) {
-        if endpoint::is_own(&self.opener.config.zenoh.listen, &to) || self.endpoint.closed().is_some() {
-            return;
-        }
+    /// Sets the client ports of other nodes to which this node connects, and reconnects whenever a connection is
+    /// lost.
+    async fn set_dialed(&self, wanted: BTreeSet<String>) {
         let installed = self.installed.lock().await;
         let session = match &*installed {
             (Credentials { access: Some(_), .. }, _) => self.dialer.as_ref(),
             (_, opened) => opened.as_ref().map(|opened| &opened.session),
         };
+        let Some(session) = session.filter(|_| self.endpoint.closed().is_none()) else { return };
         let mut dialed = self.dialed.lock().await;
-        if let Some(session) = session
-            && dialed.len() < MAX_DIALED
-            && dialed.insert(to.clone())
-        {
-            tracing::info!(endpoint = to, "connecting to the client port of another node");
-            session.dial(to).await;
+        for endpoint in dialed.difference(&wanted) {
+            tracing::info!(endpoint, "no longer connecting to the former client port of another node");
+            session.stop_dialing(endpoint).await;
         }
+        for endpoint in wanted.difference(&dialed) {
+            tracing::info!(endpoint, "connecting to the client port of another node");
+            session.dial(endpoint.clone()).await;
+        }
+        *dialed = wanted;
     }
 
     /// Closes the ports of the gateway, after the session has closed. Blocks for less than a second.
@@ -190,7 +189,6 @@ impl ClientPort {
 
     async fn resume(&self, credentials: &Credentials) -> anyhow::Result<Opened> {
         let mut options = self.opener.options(credentials);
-        options.connect.extend(self.dialed.lock().await.iter().cloned());
         // The connections of the old session may hold one of zenoh's own ports for some seconds.
         let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
         options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));
@@ -198,6 +196,12 @@ impl ClientPort {
         let (session, next) = (self.endpoint.clone(), opened.session.clone());
         tokio::task::spawn_blocking(move || session.resume(next)).await??;
         self.endpoint.set_locators(self.opener.attach(&opened));
+        // With access control, the dialer makes these connections, and it is never replaced.
+        if credentials.access.is_none() {
+            for endpoint in self.dialed.lock().await.iter() {
+                opened.session.dial(endpoint.clone()).await;
+            }
+        }
         Ok(opened)
     }
 }

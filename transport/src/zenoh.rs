@@ -17,7 +17,8 @@ mod workarounds;
 use std::fmt;
 use std::sync::Arc;
 
-use tokio::sync::mpsc::unbounded_channel;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use zenoh::Wait;
 use zenoh::internal::runtime::Runtime;
@@ -73,6 +74,7 @@ pub struct ZenohSession {
     /// The gateway, if it closes with this session.
     gateway: Option<Gateway>,
     _clients: Option<ClientWatch>,
+    dial_changes: UnboundedSender<(dialing::Change, oneshot::Sender<()>)>,
     _dialing: AbortOnDropHandle<()>,
 }
 
@@ -128,9 +130,11 @@ impl ZenohSession {
         });
         let Started { runtime, session, tunnels, socket } =
             Box::pin(opening::start(options, links.clone())).await?;
-        let dialing = tokio::spawn(dialing::follow(runtime.clone(), opened, links.clone()));
+        let (dial_changes, changes) = unbounded_channel();
+        let dialing = tokio::spawn(dialing::follow(runtime.clone(), opened, changes, links.clone()));
         Ok(Arc::new(ZenohSession {
             name: name.to_owned(),
+            dial_changes,
             _dialing: AbortOnDropHandle::new(dialing),
             runtime,
             session,
@@ -198,8 +202,23 @@ impl ZenohSession {
     /// Connects to an additional endpoint as soon as it is listening, and reconnects whenever the connection
     /// is lost.
     pub async fn dial(&self, endpoint: String) {
-        match self.tunnels.endpoint(&endpoint) {
-            Ok(dialed) => dialing::dial(&self.runtime, dialed).await,
+        self.change_dialing(&endpoint, dialing::Change::Add).await;
+    }
+
+    /// Makes no further connection to an endpoint that was passed to [`ZenohSession::dial`]. An open connection
+    /// stays open.
+    pub async fn stop_dialing(&self, endpoint: &str) {
+        self.change_dialing(endpoint, dialing::Change::Remove).await;
+    }
+
+    async fn change_dialing(&self, endpoint: &str, change: fn(String) -> dialing::Change) {
+        match self.tunnels.endpoint(endpoint) {
+            Ok(dialed) => {
+                let (done, applied) = oneshot::channel();
+                // Both fail only in client mode, in which a session has a single connection.
+                let _ = self.dial_changes.send((change(dialed), done));
+                let _ = applied.await;
+            }
             Err(error) => tracing::warn!(endpoint, %error, "failed to dial a peer"),
         }
     }

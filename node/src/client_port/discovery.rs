@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use odgm_shard::object::NodeId;
 use odgm_transport::endpoint;
 use odgm_transport::link::PeerId;
 use uuid::Uuid;
@@ -16,53 +17,86 @@ use crate::config::NodeConfig;
 use crate::context::NodeContext;
 use crate::messages::{NodeReply, NodeRequest, ask};
 
-/// Interval between requests to a node whose endpoint is not known, and between checks for restarted nodes.
+/// Interval between requests to a node whose endpoint is not known, and between checks for restarted and removed
+/// nodes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The protocols on which a node is dialed, in order of preference.
 const PROTOCOLS: [&str; 3] = ["tls", "tcp", "quic"];
 
-/// Dials the other nodes as they appear on the cluster session. Never completes while the links are open.
+/// The client port of another node.
+struct Known {
+    /// The start of the node that the endpoints belong to.
+    epoch: Option<u64>,
+    endpoints: Vec<String>,
+}
+
+/// Dials the other nodes as they appear on the cluster session, until they leave the cluster or change their
+/// endpoint: a stranger may get the old address. Never completes while the links are open.
 pub(crate) async fn dial_peers(context: Arc<NodeContext>, port: Arc<ClientPort>) {
     let mut present = context.links.watch();
-    // The start of each node whose endpoint was dialed.
-    let mut known = BTreeMap::<PeerId, Option<u64>>::new();
-    let discovers = context.config.discovers_client_endpoints();
+    let mut known = BTreeMap::<PeerId, Known>::new();
     loop {
         let peers = present.borrow_and_update().clone();
-        // Without access control, the nodes with higher ordinals dial this one, which is enough.
-        for name in peers.values().filter(|_| context.config.access.is_some()) {
-            for endpoint in context.config.later_nodes(name) {
-                port.dial(endpoint).await;
-            }
-        }
-        known.retain(|peer, epoch| context.links.epoch_of(*peer) == *epoch);
-        let unknown: Vec<PeerId> = peers.keys().copied().filter(|peer| !known.contains_key(peer)).collect();
-        if discovers && !unknown.is_empty() && !context.links.cluster().is_nil() {
-            let own = advertise(&context, None).await;
-            let requests = unknown.into_iter().map(|peer| request(&context, peer, own.clone()));
-            for (peer, epoch, endpoint) in join_all(requests).await.into_iter().flatten() {
-                known.insert(peer, epoch);
-                port.dial(endpoint).await;
-            }
-        }
+        let records = context.records();
+        known.retain(|peer, _| peers.contains_key(peer) || records.nodes.contains_key(&NodeId(peer.0)));
+        let is_current =
+            |peer: &PeerId| known.get(peer).is_some_and(|known| known.epoch == context.links.epoch_of(*peer));
+        let unknown: Vec<(PeerId, String)> = peers
+            .iter()
+            .filter(|(peer, _)| !is_current(peer))
+            .map(|(peer, name)| (*peer, name.clone()))
+            .collect();
+        let is_settled = known.is_empty() && peers.is_empty();
+        known.extend(learn(&context, unknown).await);
+        port.set_dialed(known.values().flat_map(|known| known.endpoints.clone()).collect()).await;
         tokio::select! {
             changed = present.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_INTERVAL), if discovers && !peers.is_empty() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if !is_settled => {}
         }
     }
+}
+
+/// Returns the client ports of those of the named nodes for which they can be determined now.
+async fn learn(context: &NodeContext, nodes: Vec<(PeerId, String)>) -> Vec<(PeerId, Known)> {
+    let config = &context.config;
+    if !config.discovers_client_endpoints() {
+        let by_ordinal = |(peer, name): (PeerId, String)| {
+            // Without access control, the nodes with higher ordinals dial this one, which is enough.
+            let endpoints = if config.access.is_some() { config.later_nodes(&name) } else { Vec::new() };
+            (peer, Known { epoch: context.links.epoch_of(peer), endpoints })
+        };
+        return nodes.into_iter().map(by_ordinal).collect();
+    }
+    if nodes.is_empty() || context.links.cluster().is_nil() {
+        return Vec::new();
+    }
+    let own = advertise(context, None).await;
+    let requests = nodes.into_iter().map(|(peer, name)| request(context, peer, name, own.clone()));
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Returns `None` if the node does not reply, belongs to another cluster or runs an earlier version.
 async fn request(
     context: &NodeContext,
     peer: PeerId,
+    name: String,
     own: Option<String>,
-) -> Option<(PeerId, Option<u64>, String)> {
+) -> Option<(PeerId, Known)> {
     let epoch = context.links.epoch_of(peer);
-    match ask(&context.links, peer, &NodeRequest::ClientEndpoint { own }).await {
-        Ok(NodeReply::ClientEndpoint(endpoint)) if is_plain(&endpoint) => Some((peer, epoch, endpoint)),
-        _ => None,
+    let endpoint = match ask(&context.links, peer, &NodeRequest::ClientEndpoint { own }).await {
+        Ok(NodeReply::ClientEndpoint(endpoint)) if is_plain(&endpoint) => endpoint,
+        _ => return None,
+    };
+    if endpoint::is_own(&context.config.zenoh.listen, &endpoint) {
+        tracing::warn!(
+            peer = name,
+            endpoint,
+            "cannot connect to the client port of another node, because its endpoint leads to this node; \
+             set zenoh.listen to an address that the other nodes can reach"
+        );
+        return Some((peer, Known { epoch, endpoints: Vec::new() }));
     }
+    Some((peer, Known { epoch, endpoints: vec![endpoint] }))
 }
 
 /// Replies to a node of `cluster` whose own client endpoint is `requester`.
@@ -84,15 +118,15 @@ async fn advertise(context: &NodeContext, requester: Option<String>) -> Option<S
 /// addresses, the host is the one at which they reach its cluster port: the host of `cluster.listen`, this
 /// node's entry in `cluster.peers`, or else the local address on the route to another node.
 fn advertised(config: &NodeConfig, bound: &[String], requester: Option<&String>) -> Option<String> {
-    let first = |endpoints: &[String], protocol| -> Option<(String, u16)> {
-        let (_, host, port) =
-            endpoints.iter().filter_map(|text| parts(text)).find(|found| found.0 == protocol)?;
-        Some((host.to_owned(), port))
+    let preferred = |endpoints: &[String]| -> Option<(String, String, u16)> {
+        let rank = |protocol| PROTOCOLS.iter().position(|known| *known == protocol);
+        let usable = endpoints.iter().filter_map(|text| parts(text)).filter(|found| rank(found.0).is_some());
+        let (protocol, host, port) =
+            usable.min_by_key(|(protocol, host, _)| (is_loopback(host), rank(protocol)))?;
+        Some((protocol.to_owned(), host.to_owned(), port))
     };
-    let (protocol, (host, port)) = PROTOCOLS
-        .into_iter()
-        .find_map(|protocol| Some((protocol, first(&config.zenoh.listen, protocol)?)))?;
-    let port = if port == 0 { first(bound, protocol)?.1 } else { port };
+    let (protocol, host, port) = preferred(&config.zenoh.listen)?;
+    let port = if port == 0 { preferred(bound)?.2 } else { port };
     let specific =
         |text: &String| parts(text).map(|(_, host, _)| host.to_owned()).filter(|host| !is_any(host));
     let (listen, peers) = (&config.cluster.listen, config.cluster_session().connect);
@@ -122,6 +156,11 @@ fn is_any(host: &str) -> bool {
     host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_unspecified())
 }
 
+fn is_loopback(host: &str) -> bool {
+    host == "localhost"
+        || host.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
 /// Asks the kernel for the source address of the route to an endpoint. Sends nothing.
 fn local_host_towards(endpoint: &str) -> Option<String> {
     let (_, host, port) = parts(endpoint)?;
@@ -148,6 +187,7 @@ mod tests {
         for (clients, cluster, peers, requester, expected) in [
             ("tcp/a:1", "tcp/b:2", "", None, Some("tcp/a:1")),
             ("quic/a:1 tls/a:3#listen_private_key_file=k", any, "", None, Some("tls/a:3")),
+            ("tls/127.0.0.1:1 tcp/localhost:2 tcp/a:3", any, "", None, Some("tcp/a:3")),
             ("tcp/a:0", any, "", None, Some("tcp/a:4711")),
             ("tcp/[::]:1", "tcp/b:2", "", None, Some("tcp/b:1")),
             ("tcp/0.0.0.0:1", any, "tcp/n-0.grid:2 tcp/n-1.grid:2", None, Some("tcp/n-1.grid:1")),

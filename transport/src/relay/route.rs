@@ -82,13 +82,14 @@ impl SessionOptions {
 }
 
 /// Returns whether a session works without zenoh seeing its real links. Gossip announces only zenoh's own
-/// listeners; nodes with access control never dial through gossip, and their rules match on users.
+/// listeners. A session without a connect list needs no gossip, because its peers list it or learn its endpoint.
+/// Nodes with access control never dial through gossip, and their rules match on users.
 fn is_relayed(options: &SessionOptions) -> bool {
     let has_access_control = !options.identities.is_empty();
     let mut sections =
         options.config.iter().filter(|(key, _)| !has_access_control || *key != "access_control");
     let gossip = options.get("scouting/gossip/enabled").is_none_or(|on| *on != false && on != "false");
-    let is_in_mesh = options.mode != Mode::Client && (options.is_dialed || !options.connect.is_empty());
+    let is_in_mesh = options.mode != Mode::Client && !options.connect.is_empty();
     !sections.any(|(_, section)| selects_links(section)) && (has_access_control || !gossip || !is_in_mesh)
 }
 
@@ -124,7 +125,7 @@ mod tests {
     #[test]
     fn zenoh_keeps_the_endpoints_that_it_must_see() {
         let alone = SessionOptions::default();
-        let mesh = SessionOptions { is_dialed: true, ..alone.clone() };
+        let mesh = SessionOptions { connect: vec!["tls/b:1".to_owned()], ..alone.clone() };
         let with = |options: &SessionOptions, key, value| {
             let mut options = options.clone();
             options.set(key, value);
@@ -139,6 +140,7 @@ mod tests {
             (alone.clone(), "tls/a:1#iface=lo", false),
             (alone.clone(), "tcp/a:1", false),
             (with(&alone, "access_control", rules()), "tls/a:1", false),
+            (SessionOptions { is_dialed: true, ..alone.clone() }, "tls/a:1", true),
             (mesh.clone(), "tls/a:1", false),
             (with(&mesh, "scouting/gossip/enabled", json!(false)), "tls/a:1", true),
             (guarded.clone(), "tcp/a:1", true),

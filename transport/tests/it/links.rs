@@ -10,6 +10,7 @@ use odgm_transport::tcp_proxy::TcpProxy;
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 use serde_json::json;
+use zenoh::sample::SampleKind;
 
 /// Only a test that fails waits this long.
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -158,6 +159,32 @@ async fn session(id: &str, listen: &HeldPort, connect: Option<&HeldPort>) -> Arc
     options.config.insert("id".to_owned(), id.into());
     options.config.insert("scouting".to_owned(), json!({"gossip": {"enabled": false}}));
     ZenohSession::open(&options, "test").await.expect("a session opens")
+}
+
+/// zenoh keeps dialing an endpoint until something answers there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stranger_at_a_removed_endpoint_is_disconnected() {
+    let (own, removed) = (HeldPort::any(), HeldPort::any());
+    let node = session("a0", &own, None).await;
+    let _served = serve(&node, "node");
+    let wire = TcpProxy::to(removed.endpoint());
+    wire.there().close();
+    node.dial(wire.endpoint().to_owned()).await;
+    assert_eq!(dialed(&node), [wire.endpoint()]);
+    node.stop_dialing(wire.endpoint()).await;
+    assert!(dialed(&node).is_empty());
+
+    let stranger = session("b0", &removed, None).await;
+    let events = stranger.zenoh().info().transport_events_listener().await.expect("a listener");
+    wire.there().restore();
+    for kind in [SampleKind::Put, SampleKind::Delete] {
+        let event = tokio::time::timeout(DEADLINE, events.recv_async()).await.expect("an event in time");
+        assert_eq!(event.expect("an event").kind(), kind);
+    }
+    assert_eq!(ask(&stranger, "node").await, None);
+
+    node.dial(wire.endpoint().to_owned()).await;
+    answers(&stranger, "node").await;
 }
 
 /// A restarted node may have a different endpoint list, while its peers still rely on it to dial.

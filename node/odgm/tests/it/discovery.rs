@@ -1,7 +1,7 @@
 //! A cluster whose peers are listed once: nodes learn each other's client endpoints over the cluster port.
 
 use odgm::{ClientOptions, GridClient};
-use odgm_harness::{Cluster, DEADLINE, Setup};
+use odgm_harness::{Authority, Cluster, DEADLINE, Setup, odgm};
 
 use crate::access::cluster::{ACCESS, alice, reach_everything_with, secret};
 
@@ -38,4 +38,32 @@ async fn nodes_with_access_control_need_no_list_either() {
         alice(vec![endpoint]).await
     })
     .await;
+}
+
+#[test]
+fn nodes_that_learn_tls_endpoints_terminate_tls_themselves() {
+    let settings = vec!["zenoh.connect=[]".to_owned()];
+    let mut cluster = Cluster::prepare(&Setup { settings, ..Setup::default() });
+    let dir = cluster.dir().to_owned();
+    Authority::create(&dir, "ca").sign("node");
+    for node in cluster.iter_mut() {
+        node.listen_by("tls");
+        for (key, name) in [
+            ("root_ca_certificate", "ca.pem"),
+            ("listen_certificate", "node.pem"),
+            ("listen_private_key", "node.key"),
+        ] {
+            node.set(&format!("zenoh.config.transport.link.tls.{key}={}", dir.join(name).display()));
+        }
+    }
+    cluster.restart();
+    let authority = dir.join("ca.pem").display().to_string();
+    for node in cluster.iter() {
+        for object in 0..8 {
+            let key = format!("default/o{object}");
+            let output = odgm(&["put", &key, "x", "--connect", node.endpoint(), "--cacert", &authority]);
+            assert!(output.status.success(), "{output:?}");
+        }
+        assert!(!node.log().contains("zenoh issue 2557"), "{}", node.log());
+    }
 }

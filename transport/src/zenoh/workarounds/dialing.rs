@@ -13,7 +13,8 @@
 //!
 //! Upstream cause: `closed_link` and `closed_session` (zenoh, net/runtime/orchestrator.rs) redial every lost
 //! endpoint that is in the connect list, at both ends, and no other endpoint. The functions that dial with retries
-//! are private, and only `Runtime::start` calls them for a new endpoint.
+//! are private, and only `Runtime::start` calls them for a new endpoint. They cannot be cancelled: they retry until
+//! something answers, so that connection is [rejected](TransportGuard::retired) if the endpoint was removed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::sync::oneshot;
 use tokio::time::MissedTickBehavior;
 use zenoh::internal::runtime::Runtime;
 use zenoh_link::{Link, Locator};
@@ -55,10 +57,21 @@ struct Unlisted {
     is_awake: bool,
 }
 
-/// Tracks the transports of a session until it closes.
+/// A change to the endpoints that a session dials.
+#[derive(Debug)]
+pub(crate) enum Change {
+    /// Dial the endpoint, and redial it whenever the connection is lost.
+    Add(String),
+    /// Make no further connection to the endpoint.
+    Remove(String),
+}
+
+/// Tracks the transports of a session until it closes. Only this task writes the connect list; it confirms each
+/// change on the channel that comes with it.
 pub(crate) async fn follow(
     runtime: Runtime,
     mut opened: UnboundedReceiver<Opened>,
+    mut changes: UnboundedReceiver<(Change, oneshot::Sender<()>)>,
     links: Arc<TransportGuard>,
 ) {
     let own = u128::from_le_bytes(runtime.zid().to_le_bytes());
@@ -83,6 +96,11 @@ pub(crate) async fn follow(
                 if is_self {
                     links.end_with(peer).await;
                 }
+            }
+            Some((change, done)) = changes.recv() => {
+                apply(&runtime, &links, &mut unlisted, change).await;
+                // The caller may have stopped waiting.
+                let _ = done.send(());
             }
             _ = check.tick(), if !unlisted.is_empty() => {
                 let due = take_due_peers(&links, own, &mut unlisted);
@@ -204,11 +222,27 @@ async fn note(runtime: &Runtime, dialed: Vec<Link>, leave_it: bool) -> Option<Un
     }
 }
 
-/// Makes zenoh dial an additional endpoint, and redial it whenever the connection is lost.
-pub(crate) async fn dial(runtime: &Runtime, endpoint: String) {
-    let endpoints = vec![endpoint];
-    dial_again(runtime, Unlisted { endpoints, was_listed: true, is_node: true, missed: 0, is_awake: true })
-        .await;
+async fn apply(
+    runtime: &Runtime,
+    links: &TransportGuard,
+    unlisted: &mut HashMap<u128, Unlisted>,
+    change: Change,
+) {
+    match change {
+        Change::Add(endpoint) => {
+            links.retired().remove(&endpoint);
+            let endpoints = vec![endpoint];
+            let peer = Unlisted { endpoints, was_listed: true, is_node: true, missed: 0, is_awake: true };
+            dial_again(runtime, peer).await;
+        }
+        Change::Remove(endpoint) => {
+            unlisted.retain(|_, peer| !peer.endpoints.contains(&endpoint));
+            let mut others = listed(runtime);
+            others.retain(|other| *other != endpoint);
+            set(runtime, ENDPOINTS, &json!(others));
+            links.retired().insert(endpoint);
+        }
+    }
 }
 
 /// Makes zenoh dial a peer until it responds. The only way to trigger this is to start the runtime again,

@@ -12,7 +12,7 @@
 //! a link to the transport that has the peer's id, without checking that the peer still has that transport.
 
 use std::any::Any;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -34,6 +34,7 @@ use zenoh_transport::{
 
 use super::follower::Follower;
 use super::succession::{self, Succession, Tenure};
+use crate::endpoint;
 use crate::relay::LOCAL_PROTOCOL;
 use crate::unpoisoned::Unpoisoned;
 
@@ -64,6 +65,7 @@ pub(crate) struct TransportGuard {
     succession: Arc<Succession>,
     /// Accepted names in peer certificates. If empty, any name is accepted.
     certified: Arc<[String]>,
+    retired: Arc<Mutex<BTreeSet<String>>>,
     /// Notified of the initial links of each transport.
     opened: Option<UnboundedSender<Opened>>,
     /// The guards of other sessions in this process, whose transports close together with these, each with
@@ -110,6 +112,12 @@ impl TransportGuard {
     pub(crate) fn transports(&self) -> Vec<(ZenohIdProto, TransportUnicast)> {
         let last = self.last.lock().unpoisoned();
         last.iter().map(|(peer, (transport, _))| (*peer, transport.clone())).collect()
+    }
+
+    /// Returns the endpoints that were removed from the connect list, and that zenoh may still be dialing. The
+    /// next link to each is rejected.
+    pub(crate) fn retired(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.retired.lock().unpoisoned()
     }
 
     /// Returns whether there is a transport with the given peer.
@@ -177,6 +185,7 @@ impl TransportEventHandler for TransportGuard {
             last: self.last.clone(),
             followers: self.followers.clone(),
             certified: self.certified.clone(),
+            retired: self.retired.clone(),
             tell: self.opened.clone(),
             peer: peer.zid.to_string(),
             transport: transport.clone(),
@@ -205,6 +214,7 @@ struct Watched {
     last: Arc<Last>,
     followers: Arc<Followers>,
     certified: Arc<[String]>,
+    retired: Arc<Mutex<BTreeSet<String>>>,
     tell: Option<UnboundedSender<Opened>>,
     peer: String,
     transport: TransportUnicast,
@@ -227,6 +237,14 @@ impl Watched {
         let links = self.transport.get_links().ok()?;
         let stood = before.iter().any(|link| known.contains(link) && links.contains(link));
         stood.then_some(links)
+    }
+
+    /// Returns whether the link leads to a retired endpoint, and forgets that endpoint: zenoh has stopped dialing.
+    fn take_retired(&self, link: &Link) -> bool {
+        let (retired, remote) = (self.retired.lock().unpoisoned().clone(), [link.dst.to_string()]);
+        // This may block on name resolution, but only if the ports are equal.
+        let found = retired.iter().find(|endpoint| endpoint::is_own_by_name(&remote, endpoint));
+        found.is_some_and(|endpoint| self.retired.lock().unpoisoned().remove(endpoint))
     }
 
     fn lost(&self) -> MutexGuard<'_, Option<Link>> {
@@ -292,6 +310,9 @@ impl TransportPeerEventHandler for Watched {
         }
         if let Some(reason) = self.tenure.refusal {
             return self.refuse(new, reason);
+        }
+        if self.take_retired(&new) {
+            return self.refuse(new, "the endpoint no longer belongs to a peer");
         }
         let name = new.auth_identifier.get_cert_common_name();
         // The relay has verified the certificates of its connections.
