@@ -170,9 +170,11 @@ pub struct ZenohOptions {
     /// The zenoh mode of the session. Default `peer`.
     pub mode: ZenohMode,
     /// The endpoints on which this node listens for clients. Default `tcp/127.0.0.1:7447`.
+    #[serde(serialize_with = "secret::endpoints_without_secrets")]
     pub listen: Vec<String>,
     /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`. If empty, the default,
     /// the node learns the other nodes' endpoints over the cluster port.
+    #[serde(serialize_with = "secret::endpoints_without_secrets")]
     pub connect: Vec<String>,
     /// Native zenoh settings, which override the others.
     #[serde(serialize_with = "secret::without_secrets")]

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::arguments::Layers;
 use crate::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
+use crate::http::TokenFile;
 use crate::output::{self, Failure, Format};
 
 /// Returns the environment variables of this process.
@@ -42,7 +43,12 @@ pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
     let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
     let is_unmounted =
         |directory: &std::path::Path| is_in_pod && directory.is_absolute() && !directory.exists();
-    let errors = loaded(layers)?.check_files(is_unmounted);
+    let config = loaded(layers)?;
+    let mut errors = config.check_files(is_unmounted);
+    let token = &config.http.token_file;
+    if !token.is_empty() && !std::path::Path::new(token).parent().is_some_and(is_unmounted) {
+        errors.extend(TokenFile::open(token).err().map(|error| format!("http.token_file {token}: {error}")));
+    }
     if !errors.is_empty() {
         return Err(Failure::Refused(errors.join("\n")));
     }

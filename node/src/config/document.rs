@@ -10,7 +10,8 @@ use serde::de::{
 };
 
 use super::ConfigError;
-use super::error::{at, dotted, explain, json};
+use super::error::{at, dotted, explain, is_unknown_key, json};
+use super::secret::{hidden_if_misplaced, shown_parser_error, shown_path};
 
 /// A parsed document.
 #[derive(Debug)]
@@ -35,9 +36,9 @@ impl Document {
         };
         let text = text::decode(bytes).map_err(|error| refuse(error.to_string()))?.into_owned();
         // Parse into a YAML value first, because that rejects duplicate keys.
-        let yaml: serde_yaml::Value =
-            serde_yaml::from_str(&text).map_err(|error| refuse(format!("invalid YAML: {error}")))?;
-        let tree = Value::serialize(&yaml).map_err(|error| refuse(error.to_string()))?;
+        let yaml: serde_yaml::Value = serde_yaml::from_str(&text)
+            .map_err(|error| refuse(shown_parser_error(&format!("invalid YAML: {error}"))))?;
+        let tree = Value::serialize(&yaml).map_err(|error| refuse(shown_parser_error(&error.to_string())))?;
         let tree =
             if matches!(tree, Value::Empty(..)) { Value::from(figment::value::Dict::new()) } else { tree };
         Ok(Document { source, text, tree })
@@ -108,8 +109,9 @@ impl Document {
         let mut tree = self.tree.clone();
         let read = read(&mut tree).map_err(|error| {
             let (path, problem) = explain(&error);
-            let value = at(&self.tree, &path).map(json);
-            ConfigError { key: dotted(&path), value, source: self.place(&path), problem }
+            let shown = |value| json(&hidden_if_misplaced(&path, value, is_unknown_key(&error)));
+            let value = at(&self.tree, &path).map(shown);
+            ConfigError { key: dotted(&shown_path(&path)), value, source: self.place(&path), problem }
         })?;
         // This fails only for numbers wider than 64 bits, which no specification contains.
         Ok((read, serde_json::to_value(&tree).unwrap_or_default()))

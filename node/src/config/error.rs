@@ -86,6 +86,10 @@ pub(super) fn explain(error: &figment::Error) -> (Vec<String>, String) {
     (path, problem)
 }
 
+pub(super) fn is_unknown_key(error: &figment::Error) -> bool {
+    matches!(error.kind, Kind::UnknownField(..))
+}
+
 /// Returns the value at a path.
 pub(super) fn at<'a>(tree: &'a Value, path: &[String]) -> Option<&'a Value> {
     path.iter().try_fold(tree, |value, step| match value {

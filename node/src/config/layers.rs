@@ -154,8 +154,8 @@ impl Merged {
             let source = format!("environment variable {name}");
             let layer = Layer::single(source, &path, &value, &shape);
             // Kubernetes sets such variables for services, and users may use the prefix for their own
-            // variables.
-            if path.len() == 1 && !layer.fits(&shape) {
+            // variables. `access` has no default, and ignoring it would leave the port open.
+            if path.len() == 1 && path[0] != "access" && !layer.fits(&shape) {
                 if CLIENTS.contains(&name.as_str()) {
                     continue;
                 }
@@ -166,7 +166,8 @@ impl Merged {
             figment = figment.merge(layer);
         }
         for Setting { path, value } in settings {
-            let source = format!("--set {}={}", path.join("."), shown_setting(path, value));
+            let is_known = shape_at(&shape, path).is_some_and(|default| default.as_dict().is_none());
+            let source = format!("--set {}={}", path.join("."), shown_setting(path, value, is_known));
             figment = figment.merge(Layer::single(source, path, value, &shape));
         }
         Ok(Merged { figment, file, warnings })
@@ -215,7 +216,9 @@ impl Layer {
 
     /// Creates a layer with a single value at a path.
     fn single(source: String, path: &[String], text: &str, shape: &Value) -> Self {
-        let leaf = value_like(shape_at(shape, path), text);
+        // As YAML, a password could lose a part that looks like a comment. Quotes are still removed.
+        let is_password = path.last().is_some_and(|key| key == "password") && !text.starts_with(['"', '\'']);
+        let leaf = if is_password { Value::from(text) } else { value_like(shape_at(shape, path), text) };
         let tree =
             path.iter().rev().fold(leaf, |value, step| Value::from(Dict::from([(step.clone(), value)])));
         // Splitting a string always yields at least one segment.

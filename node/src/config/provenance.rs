@@ -5,8 +5,8 @@ use figment::value::Value;
 
 use super::ConfigError;
 use super::document::Document;
-use super::error::{at, dotted, explain, json};
-use super::secret::{hidden, shown_key};
+use super::error::{at, dotted, explain, is_unknown_key, json};
+use super::secret::{hidden, hidden_if_misplaced, shown_path};
 
 /// The merged layers and the configuration file.
 pub(super) struct Provenance<'a> {
@@ -22,6 +22,21 @@ impl<'a> Provenance<'a> {
 
     /// Builds an error for a key that was deserialized successfully.
     pub(super) fn error(&self, path: &[String], problem: String) -> ConfigError {
+        self.error_showing(path, problem, |value| hidden(path, value))
+    }
+
+    /// Converts a serde error.
+    pub(super) fn refused(&self, error: &figment::Error) -> ConfigError {
+        let (path, problem) = explain(error);
+        self.error_showing(&path, problem, |value| hidden_if_misplaced(&path, value, is_unknown_key(error)))
+    }
+
+    fn error_showing(
+        &self,
+        path: &[String],
+        problem: String,
+        shown: impl Fn(&Value) -> Value,
+    ) -> ConfigError {
         let found = self.find(path);
         // A default value inside a list has no source of its own, so report the source of the list.
         let source = (0..=path.len())
@@ -31,15 +46,8 @@ impl<'a> Provenance<'a> {
             .map(|metadata| metadata.name.to_string());
         let file = self.file.filter(|file| file.source() == source.as_deref());
         let source = file.map_or(source, |file| file.place(path));
-        let shown = found.map(|value| json(&hidden(path, value)));
-        let key: Vec<String> = (0..path.len()).map(|at| shown_key(&path[..at], &path[at])).collect();
-        ConfigError { key: dotted(&key), value: shown, source, problem }
-    }
-
-    /// Converts a serde error.
-    pub(super) fn refused(&self, error: &figment::Error) -> ConfigError {
-        let (path, problem) = explain(error);
-        self.error(&path, problem)
+        let value = found.map(|value| json(&shown(value)));
+        ConfigError { key: dotted(&shown_path(path)), value, source, problem }
     }
 
     fn find(&self, path: &[String]) -> Option<&Value> {

@@ -7,6 +7,8 @@ use odgm_transport::redact::{is_key_material, names_secret, without_private_keys
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 
+use super::error::json;
+
 /// Placeholder for a password in displayed configuration.
 const HIDDEN: &str = "***";
 /// An attacker who captures a login on the network can guess passwords offline.
@@ -54,9 +56,10 @@ pub(super) fn without_secrets<S: Serializer>(
     fn hide(map: &mut Map<String, Value>) {
         for (key, value) in map {
             match value {
-                Value::Object(inner) => hide(inner),
                 Value::Null => {}
                 value if is_secret(key) => *value = HIDDEN.into(),
+                Value::String(text) if names_secret(key) && is_key_material(text) => *value = HIDDEN.into(),
+                Value::Object(inner) => hide(inner),
                 _ => {}
             }
         }
@@ -66,9 +69,22 @@ pub(super) fn without_secrets<S: Serializer>(
     shown.serialize(serializer)
 }
 
-/// Whether the value of a key must not be shown.
+/// Serializes endpoints without the private keys in their options.
+pub(super) fn endpoints_without_secrets<S: Serializer>(
+    endpoints: &[String],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(endpoints.iter().map(|endpoint| without_private_keys(endpoint)))
+}
+
+/// Whether the value of a key must not be shown. zenoh also accepts keys that are paths.
 fn is_secret(key: &str) -> bool {
-    key == "password" || key.ends_with("private_key_base64")
+    key == "password" || key.ends_with("/password") || key.ends_with("private_key_base64")
+}
+
+/// Whether text that is not where it belongs is long enough to be a secret.
+fn could_be_secret(text: &str) -> bool {
+    text.len() >= SHORTEST_PASSWORD
 }
 
 /// Whether this path may hold a secret, including one that is misplaced or under a misspelled key.
@@ -84,9 +100,13 @@ fn may_be_secret(path: &[String]) -> bool {
     }
 }
 
-/// Returns a key, redacted for error messages. In `{password: two, words}` and `{password:secret}`, part of a
-/// password becomes a key.
-pub(super) fn shown_key(parent: &[String], key: &str) -> String {
+/// Returns a path, redacted for error messages.
+pub(super) fn shown_path(path: &[String]) -> Vec<String> {
+    (0..path.len()).map(|at| shown_key(&path[..at], &path[at])).collect()
+}
+
+/// Redacts a key. In `{password: two, words}` and `{password:secret}`, part of a password becomes a key.
+fn shown_key(parent: &[String], key: &str) -> String {
     const KNOWN: [&str; 4] = ["password", "roles", "user", "dictionary_file"];
     let is_login = matches!(parent, [.., users, _] if users == "users")
         || parent.last().is_some_and(|key| key == "usrpwd");
@@ -94,8 +114,45 @@ pub(super) fn shown_key(parent: &[String], key: &str) -> String {
         key.len() <= 16 && key.bytes().all(|byte| byte.is_ascii_alphabetic() || matches!(byte, b'_' | b'-'));
     let is_known = is_word
         && KNOWN.iter().any(|known| key.get(..3).is_some_and(|start| known[..3].eq_ignore_ascii_case(start)));
-    let has_value = may_be_secret(parent) && key.contains([':', '=']) && names_secret(key);
-    if is_login && !is_known || has_value { HIDDEN.to_owned() } else { key.to_owned() }
+    if is_login && !is_known || parent.iter().any(|key| is_secret(key)) {
+        return HIDDEN.to_owned();
+    }
+    match key.find([':', '=', ' ']) {
+        Some(end) if could_be_secret(&key[end + 1..]) => format!("{}{HIDDEN}", &key[..=end]),
+        _ => key.to_owned(),
+    }
+}
+
+/// Like [`hidden`], for a value that is under an unknown key or has the wrong structure. Its keys say nothing
+/// about what it holds, so all text that could be a secret is redacted.
+pub(super) fn hidden_if_misplaced(path: &[String], value: &Tree, is_unknown_key: bool) -> Tree {
+    fn redact(value: Tree, is_misplaced: bool) -> Tree {
+        match value {
+            Tree::Dict(tag, dict) => {
+                let shown = |(key, value): (String, Tree)| match value {
+                    Tree::Empty(..) if could_be_secret(&key) => (HIDDEN.to_owned(), value),
+                    value => (key, redact(value, true)),
+                };
+                Tree::Dict(tag, dict.into_iter().map(shown).collect())
+            }
+            Tree::Array(tag, items) => {
+                Tree::Array(tag, items.into_iter().map(|item| redact(item, is_misplaced)).collect())
+            }
+            value if is_misplaced && could_be_secret(json(&value).trim_matches('"')) => Tree::from(HIDDEN),
+            value => value,
+        }
+    }
+    redact(hidden(path, value), is_unknown_key)
+}
+
+/// Returns the message of a YAML parser without the value that it quotes, if it concerns a secret.
+pub(super) fn shown_parser_error(message: &str) -> String {
+    match (message.find(['"', '`']), message.rfind(['"', '`'])) {
+        (Some(start), Some(end)) if names_secret(message) || message.contains("for key") => {
+            format!("{}{HIDDEN}{}", &message[..start], &message[end + 1..])
+        }
+        _ => message.to_owned(),
+    }
 }
 
 /// Returns the value at a configuration path, redacted for error messages.
@@ -125,9 +182,11 @@ pub(super) fn shown_text(text: &str) -> String {
     if has_secret { HIDDEN.to_owned() } else { without_keys }
 }
 
-/// Returns the value of a `--set`, redacted for error messages.
-pub(super) fn shown_setting(path: &[String], value: &str) -> String {
-    let is_shown = path[0] != "access" && !may_be_secret(path) && shown_text(value) == value;
+/// Returns the value of a `--set`, redacted for error messages. `is_known` says whether the path names a
+/// single value or a list of the configuration.
+pub(super) fn shown_setting(path: &[String], value: &str, is_known: bool) -> String {
+    let is_plain = is_known && !value.contains('{') || !could_be_secret(value);
+    let is_shown = is_plain && path[0] != "access" && !may_be_secret(path) && shown_text(value) == value;
     if is_shown { value.to_owned() } else { "…".to_owned() }
 }
 

@@ -341,6 +341,28 @@ fn invalid_collections_are_rejected_by_name() {
 }
 
 #[test]
+fn the_access_variable_is_never_ignored() {
+    let section = "{users: {alice: {password: password of alice, roles: [admin]}}}";
+    assert!(load("", &[("ODGM_ACCESS", section)], &[]).unwrap().config.access.is_some());
+    for malformed in ["{users: ", "on", ""] {
+        let error = load("", &[("ODGM_ACCESS", malformed)], &[]).unwrap_err().to_string();
+        assert!(error.starts_with("access") && error.contains("ODGM_ACCESS"), "{error}");
+    }
+}
+
+#[test]
+fn a_password_in_a_variable_is_text() {
+    for (given, meant) in
+        [("abcdefgh #ijkl", "abcdefgh #ijkl"), ("123456789", "123456789"), ("'[abcdefgh]'", "[abcdefgh]")]
+    {
+        let variables =
+            [("ODGM_ACCESS__USERS__A__PASSWORD", given), ("ODGM_ACCESS__USERS__A__ROLES", "[admin]")];
+        let access = load("", &variables, &[]).unwrap().config.access.unwrap();
+        assert_eq!(access.users["a"].password, meant.to_owned().into(), "{given}");
+    }
+}
+
+#[test]
 fn an_unknown_key_is_rejected_with_its_path_and_the_known_keys() {
     for (yaml, key) in [("nod: 1", "nod"), ("storage: {log: {snyc: batch}}", "storage.log.snyc")] {
         let error = load(yaml, &[], &[]).unwrap_err().to_string();

@@ -21,7 +21,18 @@ fn errors_for_an_invalid_configuration_do_not_reveal_secrets() {
         "access: {alice: {password: SECRET}}",
         "access: '{users: {alice: {password: SECRET}'",
         "acess: {users: {alice: {password: SECRET}}}",
+        "acess: {user: {alice: {pass: SECRET}}}",
+        "access: {roles: {bob: {password: SECRET, roles: [admin]}}}",
+        "access: {certificates: {bob: {password: SECRET, roles: [admin]}}}",
+        "access: {users: {alice: {roles: [admin, {password: SECRET}]}}}",
+        "access: {users: {alice:SECRET}}",
+        "access: {users: {alice: {password: !!int SECRET}}}",
+        "access: {users: {alice: {password: {SECRET, SECRET}}}}",
         "users: {alice: SECRET}",
+        "cluster: {secrte: SECRET}",
+        "http: {token:SECRET}",
+        "zenoh: {config: {transport: {auth: {usrpwd: {user: alice, password: {SECRET: 1}}}}}}",
+        "zenoh: {config: {transport: {link: {tls: {listen_private_key_base64:KEY}}}}}",
         "cluster: {secret: SECRET}",
         "http: {token: SECRET}",
         "zenoh: {config: {transport: {auth: {usrpwd: 'alice:SECRET'}}}}",
@@ -48,5 +59,19 @@ fn errors_for_an_invalid_configuration_do_not_reveal_secrets() {
             let said = stdout(&output) + &stderr(&output);
             assert!(!output.status.success() && !said.contains(SECRET), "{text} by {arguments}: {said}");
         }
+    }
+}
+
+#[test]
+fn the_effective_configuration_is_shown_without_secrets() {
+    let key = format!("{}{SECRET}", "LS0tLS1CRUdJTiBQUklWQVRF".repeat(6));
+    for setting in [
+        format!("zenoh.config={{transport/auth/usrpwd/user: a, transport/auth/usrpwd/password: {SECRET}}}"),
+        format!("zenoh.config.transport.link.tls.connect_private_key={key}"),
+        format!("zenoh.connect=tls/a:1#connect_private_key_base64={key}"),
+    ] {
+        let output = odgm_with(&["config", "show", "--set", &setting], "", &[]);
+        let shown = stdout(&output);
+        assert!(shown.contains("***") && !shown.contains(SECRET), "{setting}: {output:?}");
     }
 }
