@@ -30,7 +30,7 @@ fn errors_for_an_invalid_configuration_do_not_reveal_secrets() {
         "access: {users: {alice: {password: {SECRET, SECRET}}}}",
         "users: {alice: SECRET}",
         "cluster: {secrte: SECRET}",
-        "http: {token:SECRET}",
+        "http: {tokn: SECRET}",
         "zenoh: {config: {transport: {auth: {usrpwd: {user: alice, password: {SECRET: 1}}}}}}",
         "zenoh: {config: {transport: {link: {tls: {listen_private_key_base64:KEY}}}}}",
         "cluster: {secret: SECRET}",
