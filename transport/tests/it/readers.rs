@@ -144,11 +144,14 @@ async fn a_stalled_client_does_not_block_other_clients() {
     let _served = node.serve(&key("answer/*"), false, Arc::new(answer)).unwrap();
     let endpoint = node.locators().remove(0);
     let mut still = Command::new(std::env::current_exe().unwrap());
-    still.args(["--exact", "readers::stands_still_where_it_is_told_to"]).env(ENDPOINT, &endpoint);
+    still.args(["--exact", "readers::stalls_when_told_to"]).env(ENDPOINT, &endpoint);
     let still = Process(still.spawn().unwrap());
-    while asked.load(Ordering::SeqCst) < QUERIES {
-        tokio::task::yield_now().await;
-    }
+    let all_asked = async {
+        while asked.load(Ordering::SeqCst) < QUERIES {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(SOON, all_asked).await.expect("the child process sends its queries");
 
     let client = ZenohSession::open(&SessionOptions::client(vec![endpoint]), "client").await.unwrap();
     let mut events = subscribed(&node, &client).await;
