@@ -1,3 +1,5 @@
+//! Tests of the client endpoint over a simulated network.
+
 use std::collections::HashSet;
 use std::time::Duration;
 
