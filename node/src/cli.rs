@@ -11,10 +11,12 @@ mod description;
 mod doctor;
 mod health;
 mod kubernetes;
+mod list;
 mod objects;
 mod session;
 mod snapshot;
 mod start;
+mod watch;
 
 use std::process::ExitCode;
 
@@ -127,8 +129,8 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         Command::Delete(delete) => objects::delete(client, format, delete).await,
         Command::Increment(increment) => objects::increment(client, format, increment).await,
         Command::Touch(touch) => objects::touch(client, format, touch).await,
-        Command::List(list) => objects::list(client, format, list).await,
-        Command::Watch(watch) => objects::watch(client, format, watch).await,
+        Command::List(list) => list::list(client, format, list).await,
+        Command::Watch(watch) => watch::watch(client, format, watch).await,
         Command::Txn(txn) => objects::txn(client, format, txn).await,
         Command::Meta { collection } => administration::meta(client, format, &collection).await,
         Command::Collection(command) => administration::collection(client, format, command).await,

@@ -5,8 +5,11 @@
 //! decode replies. Parsing never panics on any input.
 
 pub mod attachment;
+mod command;
 pub mod cursor;
 mod encode;
+mod encode_read;
+mod end;
 pub mod keys;
 pub(crate) mod limits;
 pub mod pack;

@@ -6,6 +6,7 @@ mod dashes;
 mod help;
 mod keys;
 mod kubernetes;
+mod lists;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,8 @@ pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
-pub(super) use objects::{Consistency, Delete, Get, Increment, List, Put, Touch, Txn, WatchArguments};
+pub(super) use lists::{List, WatchArguments};
+pub(super) use objects::{Consistency, Delete, Get, Increment, Put, Touch, Txn};
 
 /// A Zenoh-native object data grid: run a node, or connect to one.
 #[derive(Debug, Parser)]

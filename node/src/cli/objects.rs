@@ -3,19 +3,15 @@
 use std::io::Read;
 use std::path::Path;
 
-use odgm_shard::client::{self, ClientError, Event, Find, GridClient, PutCondition, Seen, Selected};
-use odgm_shard::object::{CollectionName, ObjectId, Partition};
+use odgm_shard::client::{self, ClientError, GridClient, PutCondition, Selected};
+use odgm_shard::object::{ObjectId, Partition};
 use odgm_shard::protocol::{Code, Refusal, check_transaction};
 use odgm_shard::text;
 use serde_json::{Value, json};
 
-use super::arguments::{
-    Consistency, Delete, Get, Increment, KeyArgument, List, PatternArgument, Put, Touch, Txn, WatchArguments,
-};
+use super::arguments::{Delete, Get, Increment, KeyArgument, PatternArgument, Put, Touch, Txn};
+use super::list::{consistency, selected};
 use crate::output::{self, Failure, Format};
-
-/// Keys per page of a list.
-const PAGE: usize = 500;
 
 pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
     let mut failure = None;
@@ -159,139 +155,6 @@ fn acknowledged(format: Format, done: &client::Acknowledged) -> Result<(), Failu
     Ok(())
 }
 
-pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Result<(), Failure> {
-    let chunks = match (&list.pattern.pattern, list.pattern.key()) {
-        (None, _) => "*".to_owned(),
-        // An object: its value and its entries.
-        (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
-        (Some(pattern), _) => pattern.clone(),
-    };
-    let collection = &list.pattern.collection;
-    let mut what = selected(&list.pattern, chunks, list.cons);
-    if let Some(key) = list.pattern.key() {
-        what.partition = Some(client.partition(collection, &key.key.object).await?);
-    }
-    what.values = list.values;
-    what.find = list.index.map(|index| Find { index, eq: list.eq, ge: list.ge, lt: list.lt });
-    what.page = list.limit.unwrap_or(PAGE).clamp(1, PAGE);
-    if list.count {
-        let count = client.count(what).await?;
-        let shown = match format {
-            Format::Text => count.to_string(),
-            Format::Json => json!({"count": count}).to_string(),
-        };
-        return Ok(output::line(shown)?);
-    }
-    let mut left = list.limit.unwrap_or(usize::MAX);
-    let mut shown = 0;
-    let mut lister = client.list(what);
-    while left > 0 {
-        let Some(page) = lister.next_page().await? else { break };
-        for listed in page.objects.iter().take(left) {
-            match format {
-                Format::Text => output::line(output::listed_line(collection, listed, list.values))?,
-                Format::Json => {
-                    let partition = Some(page.partition);
-                    let object =
-                        output::found_json(collection, partition, &listed.key, &listed.found, list.values);
-                    output::raw(if shown == 0 { b"[\n" } else { b",\n" })?;
-                    output::raw(object.to_string().as_bytes())?;
-                }
-            }
-            shown += 1;
-        }
-        left = left.saturating_sub(page.objects.len());
-    }
-    if format == Format::Json {
-        output::line(if shown == 0 { "[]" } else { "\n]" })?;
-    }
-    Ok(())
-}
-
-fn selected(pattern: &PatternArgument, chunks: String, cons: Option<Consistency>) -> Selected {
-    Selected {
-        collection: pattern.collection.clone(),
-        pattern: chunks,
-        partition: None,
-        values: false,
-        consistency: consistency(cons),
-        page: PAGE,
-        find: None,
-    }
-}
-
-pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArguments) -> Result<(), Failure> {
-    let collection = &watch.pattern.collection;
-    let chunks = match (&watch.pattern.pattern, watch.pattern.key()) {
-        (None, _) => "**".to_owned(),
-        (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
-        (Some(pattern), _) => pattern.clone(),
-    };
-    let mut left = watch.count.unwrap_or(u64::MAX);
-    if let Some(from) = watch.from {
-        let partition = match watch.pattern.key() {
-            Some(key) => Some(client.partition(collection, &key.key.object).await?),
-            None => None,
-        };
-        let mut events = client.resume(collection, &chunks, partition, from).await?;
-        output::say(&format!("watching {collection}/{chunks}"));
-        while left > 0 {
-            let event = tokio::select! {
-                event = events.next() => event?,
-                _ = tokio::signal::ctrl_c() => return Ok(()),
-            };
-            let (seen, event) = event.ok_or_else(closed)?;
-            left -= 1;
-            show_event(format, collection, &event, Some(seen))?;
-        }
-        return Ok(());
-    }
-    let mut events = client.watch(collection, &chunks)?;
-    // This request follows the subscription on the same link, so its reply proves that the node knows the
-    // subscription.
-    client.meta(collection).await?;
-    output::say(&format!("watching {collection}/{chunks}"));
-    while left > 0 {
-        let event = tokio::select! {
-            event = events.next() => event?,
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-        };
-        left -= 1;
-        show_event(format, collection, &event.ok_or_else(closed)?, None)?;
-    }
-    Ok(())
-}
-
-fn closed() -> Failure {
-    Failure::Unreachable(odgm_transport::Error::Session("closed".into()))
-}
-
-fn show_event(
-    format: Format,
-    collection: &CollectionName,
-    event: &Event,
-    seen: Option<Seen>,
-) -> Result<(), Failure> {
-    match format {
-        Format::Text => output::line(output::event_line(collection, event))?,
-        Format::Json => {
-            let partition = Some(event.partition);
-            let mut shown =
-                output::found_json(collection, partition, &event.key, &event.found, !event.deleted);
-            shown["kind"] = json!(if event.deleted { "delete" } else { "put" });
-            if let Some(seen) = seen {
-                shown["seen"] = json!(match seen {
-                    Seen::Live => "live",
-                    Seen::Replayed => "replayed",
-                    Seen::Listed => "listed",
-                });
-            }
-            output::line(shown.to_string())?;
-        }
-    }
-    Ok(())
-}
-
 pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result<(), Failure> {
     let file = txn.file.display();
     let bytes = read(&txn.file)?;
@@ -338,14 +201,6 @@ async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Resul
     found
         .map(|(partition, _)| partition)
         .ok_or_else(|| Failure::Usage("the transaction names no object".into()))
-}
-
-fn consistency(given: Option<Consistency>) -> client::Consistency {
-    match given {
-        None => client::Consistency::Strongest,
-        Some(Consistency::Linearizable) => client::Consistency::Linearizable,
-        Some(Consistency::Local) => client::Consistency::Local,
-    }
 }
 
 /// Reads a file, or stdin for `-`.

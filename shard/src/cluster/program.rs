@@ -11,13 +11,17 @@ use serde::{Deserialize, Serialize};
 /// | 2 | [quotas](super::limits::LimitsSpec) in the records of collections |
 /// | 3 | combined rows in the data of partitions |
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
-pub const FORMATS: u32 = BOUNDED_COMMANDS;
+/// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
+pub const FORMATS: u32 = APPLICATION_COMMANDS;
 
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
 
 /// The first [`FORMATS`] with [`Upkeep::Limit`](crate::state::Upkeep::Limit).
 pub const BOUNDED_COMMANDS: u32 = 4;
+
+/// The first [`FORMATS`] with locks, claims, merges, `if_created`, conditions on any command, and captures.
+pub const APPLICATION_COMMANDS: u32 = 5;
 
 /// The program that a node runs, as reported by the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,12 +1,11 @@
-//! Client-side encoding of requests: the inverse of [`request`](super::request).
+//! Client-side encoding of commands: the inverse of [`command`](super::command).
 
-use std::ops::Bound;
 use std::time::Duration;
 
+use super::command::Body;
 use super::refusal::JSON;
-use super::request::{Body, Consistency, ReadParameters};
-use super::{cursor, parameters, txn};
-use crate::state::{Command, Condition, IndexQuery, Operation};
+use super::{parameters, txn};
+use crate::state::{Command, Condition, Operation};
 
 /// A command as a client sends it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -61,44 +60,4 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
     }
     pairs.extend(timeout.map(|timeout| ("timeout", parameters::duration_text(timeout))));
     Encoded { parameters: parameters::join(pairs), body }
-}
-
-impl ReadParameters {
-    /// Encodes the read options as a parameter string.
-    pub fn encode(&self) -> String {
-        let flag = |name, given: bool| given.then(|| (name, "1".to_owned()));
-        let consistency = self.consistency.map(|consistency| match consistency {
-            Consistency::Linearizable => "linearizable",
-            Consistency::Local => "local",
-        });
-        let incarnation = self.incarnation.map(u128::from_be_bytes);
-        let find = self.find.iter().flat_map(|find| {
-            let IndexQuery { name, from, to } = &find.query;
-            let bounds = match (from, to) {
-                (Bound::Included(eq), Bound::Included(to)) if eq == to => vec![("eq", eq)],
-                (from, to) => {
-                    let bound = |name, bound| match bound {
-                        Bound::Included(value) | Bound::Excluded(value) => Some((name, value)),
-                        Bound::Unbounded => None,
-                    };
-                    bound("ge", from.as_ref()).into_iter().chain(bound("lt", to.as_ref())).collect()
-                }
-            };
-            let bounds = bounds.into_iter().map(|(name, value)| (name, value.to_json().to_string()));
-            let after = find.after.as_ref().map(|(value, key)| ("cursor", cursor::encode_hit(value, key)));
-            std::iter::once(("index", name.clone())).chain(bounds).chain(after)
-        });
-        let pairs = [
-            consistency.map(|consistency| ("cons", consistency.to_owned())),
-            self.limit.map(|limit| ("limit", limit.to_string())),
-            self.after.as_ref().map(|after| ("cursor", cursor::encode(after))),
-            flag("keys", self.keys_only),
-            flag("count", self.count_only),
-            flag("end", self.end),
-            self.missing_empty.then(|| ("missing", "empty".to_owned())),
-            self.timeout.map(|timeout| ("timeout", parameters::duration_text(timeout))),
-            incarnation.map(|incarnation| ("incarnation", format!("{incarnation:032x}"))),
-        ];
-        parameters::join(pairs.into_iter().flatten().chain(find))
-    }
 }

@@ -188,3 +188,10 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
 pub(crate) fn duration_text(duration: Duration) -> String {
     format!("{}ms", duration.as_millis().max(1))
 }
+
+/// Parses an incarnation.
+pub(crate) fn hex_16(text: &str) -> Option<[u8; 16]> {
+    let fits = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let number = fits.then(|| u128::from_str_radix(text, 16).ok())??;
+    Some(number.to_be_bytes())
+}

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use odgm_transport::session::{ErrorReply, Reply, Sample, Timestamp};
-use serde::{Deserialize, Serialize};
 
 use super::attachment::Attachment;
+pub use super::end::End;
 use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
 use super::refusal::{JSON, Refusal};
 use super::{pack, txn};
@@ -190,42 +190,8 @@ impl ReplyEncoder {
     /// Encodes the END record that terminates a list of this partition. `next` is the cursor of the next page
     /// or, for a replay, the next `from`.
     pub fn end(&self, revision: u64, count: u64, next: Option<String>) -> ErrorReply {
-        let end = End {
-            code: END.to_owned(),
-            collection: self.shard.collection.as_str().to_owned(),
-            partition: self.shard.partition.0,
-            partitions: self.shard.partitions,
-            incarnation: format!("{:032x}", u128::from_be_bytes(self.incarnation)),
-            revision,
-            count,
-            next,
-        };
-        let payload = serde_json::to_vec(&end).expect("strings and numbers always serialize");
-        ErrorReply { payload: payload.into(), encoding: JSON.to_owned() }
+        End::new(&self.shard, self.incarnation, revision, count, next).encode()
     }
-}
-
-const END: &str = "END";
-
-/// The END record of a partition.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct End {
-    code: String,
-    /// The collection.
-    pub collection: String,
-    /// The partition that is complete.
-    pub partition: u32,
-    /// The number of partitions in the collection.
-    pub partitions: u32,
-    /// The incarnation, as 32 hex digits.
-    pub incarnation: String,
-    /// The revision of the view.
-    pub revision: u64,
-    /// The number of keys in the list.
-    pub count: u64,
-    /// The cursor of the next page or, for a replay, the next `from`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<String>,
 }
 
 /// A reply as decoded by a client.
@@ -247,7 +213,7 @@ pub fn decode(reply: Reply) -> Answer {
         Ok(sample) => return Answer::Sample(sample),
         Err(error) => error,
     };
-    if let Some(end) = serde_json::from_slice::<End>(&error.payload).ok().filter(|end| end.code == END) {
+    if let Some(end) = End::decode(&error) {
         return Answer::End(end);
     }
     match Refusal::decode(&error) {

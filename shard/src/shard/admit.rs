@@ -13,14 +13,13 @@ use super::handler::{RequestHandler, Task};
 use super::intake::{Incoming, QueuedRequest};
 use super::quota::is_large_put;
 use super::refusal;
-use super::request::{AdmittedRead, AdmittedWrite, ListRead, PointRead, ReadKind};
+use super::request::{AdmittedRead, ReadKind, read_kind};
+use super::write::AdmittedWrite;
 use crate::protocol::request::{self, Body};
-use crate::protocol::{
-    Code, CommandRequest, Consistency, DataQuery, Plane, ReadParameters, ReadRequest, Refusal,
-};
+use crate::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal};
 use crate::replication::{Role, queue};
 use crate::runtime::Runtime;
-use crate::state::{Command, Selection};
+use crate::state::Command;
 
 /// The result of admitting a request.
 #[expect(clippy::large_enum_variant, reason = "moved once, from admission to the worker's queue")]
@@ -245,18 +244,4 @@ impl<R: Runtime> RequestHandler<R> {
         let now = R::Instant::now();
         (now, now + asked.unwrap_or(self.limits.borrow().timeout))
     }
-}
-
-fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
-    let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
-    let (selection, concrete) = match asked {
-        DataQuery::Concrete(key) if !end && !count_only => {
-            return ReadKind::Point(PointRead { key, missing_empty, keys_only });
-        }
-        DataQuery::Concrete(key) => (Selection::key(&key), Some(key)),
-        DataQuery::Wildcard(selection) => (selection, None),
-    };
-    let concrete = concrete.filter(|_| !missing_empty && !count_only);
-    let end = end || count_only;
-    ReadKind::List(ListRead { selection, concrete, after, find, limit, keys_only, count_only, end })
 }

@@ -1,13 +1,13 @@
-//! Admitted reads, lists and writes, each with its deadlines and its budget reservation. These types are
+//! Admitted reads and lists, each with its deadlines and its budget reservation. These types are
 //! shared by the modules that serve the requests.
 
 use odgm_transport::session::Query;
 
 use super::budget::Reservation;
 use crate::object::ObjectKey;
-use crate::protocol::{CacheRequest, CommandTarget, Find, Plane, ReplayRequest};
+use crate::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
 use crate::runtime::Runtime;
-use crate::state::{Command, Selection};
+use crate::state::Selection;
 
 /// An admitted read.
 #[derive(Debug)]
@@ -68,13 +68,17 @@ pub(super) struct ListRead {
     pub(super) concrete: Option<ObjectKey>,
 }
 
-/// An admitted command.
-#[derive(Debug)]
-pub(super) struct AdmittedWrite<R: Runtime> {
-    pub(super) target: CommandTarget,
-    pub(super) command: Command,
-    pub(super) query: Query,
-    pub(super) arrived: R::Instant,
-    pub(super) deadline: R::Instant,
-    pub(super) reservation: Reservation,
+/// Classifies a parsed read.
+pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
+    let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
+    let (selection, concrete) = match asked {
+        DataQuery::Concrete(key) if !end && !count_only => {
+            return ReadKind::Point(PointRead { key, missing_empty, keys_only });
+        }
+        DataQuery::Concrete(key) => (Selection::key(&key), Some(key)),
+        DataQuery::Wildcard(selection) => (selection, None),
+    };
+    let concrete = concrete.filter(|_| !missing_empty && !count_only);
+    let end = end || count_only;
+    ReadKind::List(ListRead { selection, concrete, after, find, limit, keys_only, count_only, end })
 }

@@ -7,21 +7,32 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use odgm_transport::session::Query;
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant as _;
 
 use super::budget::Reservation;
 use super::handler::{Finished, RequestHandler};
-use super::request::AdmittedWrite;
 use super::{quota, refusal};
 use crate::object::{ObjectId, ObjectKey};
-use crate::protocol::{Plane, Refusal};
+use crate::protocol::{CommandTarget, Plane, Refusal};
 use crate::runtime::Runtime;
 use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Step, Upkeep};
 use crate::{Error, Result};
 
 /// Maximum number of entries deleted ahead of a command that tests whether their objects exist.
 const EXPIRED_ENTRIES: usize = 10_000;
+
+/// An admitted command.
+#[derive(Debug)]
+pub(super) struct AdmittedWrite<R: Runtime> {
+    pub(super) target: CommandTarget,
+    pub(super) command: Command,
+    pub(super) query: Query,
+    pub(super) arrived: R::Instant,
+    pub(super) deadline: R::Instant,
+    pub(super) reservation: Reservation,
+}
 
 impl<R: Runtime> RequestHandler<R> {
     /// Runs a command and sends its reply.
