@@ -12,6 +12,7 @@ mod doctor;
 mod health;
 mod kubernetes;
 mod list;
+mod lock;
 mod objects;
 mod session;
 mod snapshot;
@@ -45,6 +46,7 @@ pub fn main() -> ExitCode {
 fn run(cli: Cli) -> u8 {
     let (program, log_format) = match &cli.command {
         Command::Start(start) => (Program::Node, start.log_format),
+        Command::LockedCommand(locked) => return lock::execute(locked),
         _ => (Program::Command, LogFormat::Text),
     };
     telemetry::log_to_stderr(program, log_format);
@@ -88,6 +90,7 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
         Command::Bench(bench) => bench::run(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
+        Command::Lock(lock) => return lock::run(&common, lock).await,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
         command => {
@@ -129,6 +132,7 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         Command::Delete(delete) => objects::delete(client, format, delete).await,
         Command::Increment(increment) => objects::increment(client, format, increment).await,
         Command::Touch(touch) => objects::touch(client, format, touch).await,
+        Command::Merge(merge) => objects::merge(client, format, merge).await,
         Command::List(list) => list::list(client, format, list).await,
         Command::Watch(watch) => watch::watch(client, format, watch).await,
         Command::Txn(txn) => objects::txn(client, format, txn).await,
@@ -150,6 +154,8 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         | Command::Access(Access::Test(_))
         | Command::Kubernetes(_)
         | Command::Bench(_)
+        | Command::Lock(_)
+        | Command::LockedCommand(_)
         | Command::Snapshot(Snapshot::Verify { .. })
         | Command::Doctor(_) => Ok(()),
     }

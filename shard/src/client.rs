@@ -9,10 +9,12 @@
 
 mod admin;
 mod ask;
+mod claim;
 mod collection;
 mod error;
 mod grid;
 mod list;
+mod lock;
 mod lookup;
 mod meta;
 mod options;
@@ -25,14 +27,17 @@ mod watch;
 mod wire;
 mod write;
 
-pub use collection::{Change, Collection, Delete, Increment, Touch};
+pub use crate::state::Condition;
+pub use claim::{Claim, PendingClaim};
+pub use collection::{Change, Collection, Delete, Increment, Merge, Touch};
 pub use error::{ClientError, Result};
 pub use grid::GridClient;
 pub use list::{Find, Listed, Lister, Page, Selected};
+pub use lock::{Lock, PendingLock};
 pub use meta::{CollectionMeta, ShardMeta};
 pub use options::ClientOptions;
 pub use permissions::{Role, Roles};
 pub use read::{Consistency, Found};
 pub use resume::{Place, Resumed, Seen};
 pub use watch::{Event, Watch};
-pub use write::{Acknowledged, Put, PutCondition};
+pub use write::{Acknowledged, Edit, Put, PutCondition};

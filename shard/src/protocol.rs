@@ -7,7 +7,7 @@
 pub mod attachment;
 mod command;
 pub mod cursor;
-mod encode;
+pub(crate) mod encode;
 mod encode_read;
 mod end;
 pub mod keys;

@@ -27,6 +27,8 @@ mod replay;
 mod request;
 mod share;
 mod upkeep;
+mod wait;
+mod waiters;
 mod worker;
 mod write;
 
@@ -153,6 +155,8 @@ impl<R: Runtime> ObjectShard<R> {
             write_rate: WriteRate::default(),
             share: share.clone(),
             deadlines: events.earliest_deadline(),
+            waiters: events.waiters(),
+            formats: formats.clone(),
             horizon: ReadHorizon::default(),
             stop: abort.clone(),
             runtime: std::marker::PhantomData,

@@ -5,6 +5,7 @@
 
 pub mod change;
 pub mod command;
+mod coordination;
 pub(crate) mod counters;
 pub(crate) mod deletion;
 pub mod digest;
@@ -14,6 +15,8 @@ pub(crate) mod history;
 pub mod index;
 pub(crate) mod layout;
 mod listing;
+pub(crate) mod merge_patch;
+mod outcome;
 pub(crate) mod overlay;
 pub(crate) mod recent;
 mod record;
@@ -28,9 +31,11 @@ mod visibility;
 
 pub use change::{Change, ChangeKind};
 pub use command::{
-    Batch, Check, CheckKind, Command, Condition, Done, Operation, Outcome, Refusal, Step, StepDone, TxnDone,
-    Upkeep,
+    Batch, Check, CheckKind, Command, Condition, Done, LockRequest, Operation, Outcome, Refusal, Step,
+    StepDone, TxnDone, Upkeep,
 };
+pub(crate) use coordination::claim_key;
+pub use coordination::{CLAIM_ENTRY, MAX_WAITERS};
 pub(crate) use expiry::EarlierClock;
 pub use expiry::{Due, Horizon};
 pub use history::HistoryBounds;

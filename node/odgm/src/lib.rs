@@ -37,8 +37,8 @@
 //! ```
 
 pub use odgm_shard::client::{
-    Acknowledged, Change, ClientError, ClientOptions, Collection, Event, Found, GridClient, Listed, Lister,
-    Page, Result, Watch,
+    Acknowledged, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient, Listed,
+    Lister, Lock, Page, Result, Watch,
 };
 pub use odgm_shard::object;
 pub use odgm_shard::protocol::Code;

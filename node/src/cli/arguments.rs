@@ -7,6 +7,7 @@ mod help;
 mod keys;
 mod kubernetes;
 mod lists;
+mod lock;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -31,7 +32,8 @@ use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
 pub(super) use lists::{List, WatchArguments};
-pub(super) use objects::{Consistency, Delete, Get, Increment, Put, Touch, Txn};
+pub(super) use lock::{Lock, LockedCommand};
+pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
 
 /// A Zenoh-native object data grid: run a node, or connect to one.
 #[derive(Debug, Parser)]
@@ -58,7 +60,11 @@ impl Cli {
         let cli = Cli::from_arg_matches(&definition.try_get_matches_from(&line)?)?;
         if matches!(
             cli.command,
-            Command::Start(_) | Command::Config(_) | Command::Access(Access::Test(_)) | Command::Doctor(_)
+            Command::Start(_)
+                | Command::Config(_)
+                | Command::Access(Access::Test(_))
+                | Command::Doctor(_)
+                | Command::LockedCommand(_)
         ) {
             return Ok(cli);
         }
@@ -136,6 +142,13 @@ pub enum Command {
     Increment(Increment),
     /// Set a new time to live.
     Touch(Touch),
+    /// Change fields of a JSON value atomically, by a merge patch (RFC 7396).
+    Merge(Merge),
+    /// Run a command while holding a lock.
+    Lock(Lock),
+    /// Run a command that is killed when its parent exits.
+    #[command(hide = true)]
+    LockedCommand(LockedCommand),
     /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
     List(List),
     /// Print changes as they are committed.

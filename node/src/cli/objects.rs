@@ -3,13 +3,13 @@
 use std::io::Read;
 use std::path::Path;
 
-use odgm_shard::client::{self, ClientError, GridClient, PutCondition, Selected};
+use odgm_shard::client::{self, ClientError, Condition, Edit, GridClient, Selected};
 use odgm_shard::object::{ObjectId, Partition};
 use odgm_shard::protocol::{Code, Refusal, check_transaction};
 use odgm_shard::text;
 use serde_json::{Value, json};
 
-use super::arguments::{Delete, Get, Increment, KeyArgument, PatternArgument, Put, Touch, Txn};
+use super::arguments::{Delete, Get, Increment, KeyArgument, Merge, PatternArgument, Put, Touch, Txn};
 use super::list::{consistency, selected};
 use crate::output::{self, Failure, Format};
 
@@ -38,26 +38,19 @@ pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result
 }
 
 pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result<(), Failure> {
-    let value = match (&put.value, &put.file) {
-        (_, Some(path)) => read(path)?,
-        (Some(value), None) if value == "-" => read(Path::new("-"))?,
-        (Some(value), None) => value.clone().into_bytes(),
-        (None, None) => return Err(Failure::Usage("no value given".into())),
-    };
-    let condition = match put.if_revision {
-        Some(revision) => PutCondition::Revision(revision),
-        None if put.if_absent => PutCondition::Absent,
-        None if put.if_present => PutCondition::Present,
-        None => PutCondition::None,
-    };
-    let change = client::Put {
-        value: value.into(),
-        encoding: put.encoding,
-        attachment: None,
-        ttl: put.ttl,
-        condition,
-    };
-    let done = client.put(&put.key.collection, &put.key.key, change, put.rid.as_deref()).await?;
+    let value = argument_or_file(put.value, put.file.as_deref())?;
+    let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
+    let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
+    let KeyArgument { collection, key } = &put.key;
+    let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await?;
+    acknowledged(format, &done)
+}
+
+pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {
+    let patch = argument_or_file(merge.patch, merge.file.as_deref())?;
+    let (KeyArgument { collection, key }, edit) =
+        (&merge.key, Edit::Merge { patch: patch.into(), ttl: merge.ttl });
+    let done = client.edit(collection, key, edit, merge.only.condition(), merge.rid.as_deref()).await?;
     acknowledged(format, &done)
 }
 
@@ -72,10 +65,9 @@ pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
                 "expected collection/object, or 'collection/*' for all objects".into(),
             ));
         }
-        if !delete.yes || delete.if_revision.is_some() || delete.rid.is_some() {
+        if !delete.yes || delete.only.condition() != Condition::None || delete.rid.is_some() {
             return Err(Failure::Usage(
-                "deleting by pattern requires --yes, and cannot be combined with --if-revision or --rid"
-                    .into(),
+                "deleting by pattern requires --yes, and cannot be combined with a condition or --rid".into(),
             ));
         }
     }
@@ -88,7 +80,9 @@ pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) 
             delete_all(client, format, pattern).await?;
             continue;
         };
-        let done = client.delete(&collection, &key, delete.if_revision, delete.rid.as_deref()).await?;
+        let done = client
+            .edit(&collection, &key, Edit::Delete, delete.only.condition(), delete.rid.as_deref())
+            .await?;
         output::read_or_not(acknowledged(format, &done))?;
     }
     Ok(())
@@ -119,7 +113,8 @@ pub(super) async fn increment(
     increment: Increment,
 ) -> Result<(), Failure> {
     let KeyArgument { collection, key } = &increment.key;
-    let done = client.increment(collection, key, increment.by, increment.rid.as_deref()).await?;
+    let (edit, condition) = (Edit::Increment(increment.by), increment.only.condition());
+    let done = client.edit(collection, key, edit, condition, increment.rid.as_deref()).await?;
     match format {
         Format::Text => Ok(output::line(&done.value)?),
         Format::Json => acknowledged(format, &done),
@@ -128,7 +123,9 @@ pub(super) async fn increment(
 
 pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> Result<(), Failure> {
     let KeyArgument { collection, key } = &touch.key;
-    let done = client.touch(collection, key, &touch.ttl, touch.rid.as_deref()).await?;
+    let done = client
+        .edit(collection, key, Edit::Touch(touch.ttl), touch.only.condition(), touch.rid.as_deref())
+        .await?;
     acknowledged(format, &done)
 }
 
@@ -166,7 +163,7 @@ pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result
         ClientError::Refused(Refusal::new(Code::InvalidParameter, message))
     })?;
     let partition = partition_of_txn(client, &txn, &body).await?;
-    let done = client.txn(&txn.collection, partition, &body, txn.rid.as_deref()).await?;
+    let done = client.txn_text(&txn.collection, partition, text.into_owned(), txn.rid.as_deref()).await?;
     if format == Format::Json {
         return Ok(output::line(done.to_string())?);
     }
@@ -201,6 +198,15 @@ async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Resul
     found
         .map(|(partition, _)| partition)
         .ok_or_else(|| Failure::Usage("the transaction names no object".into()))
+}
+
+fn argument_or_file(argument: Option<String>, file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    match (argument, file) {
+        (_, Some(path)) => read(path),
+        (Some(value), None) if value == "-" => read(Path::new("-")),
+        (Some(value), None) => Ok(value.into_bytes()),
+        (None, None) => Err(Failure::Usage("no value given".into())),
+    }
 }
 
 /// Reads a file, or stdin for `-`.

@@ -15,12 +15,13 @@ use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;
 
 use super::{
-    Acknowledged, ClientError, ClientOptions, Consistency, Found, GridClient, Lister, Put, PutCondition,
-    Result, Selected, Watch,
+    Acknowledged, ClientError, ClientOptions, Consistency, Edit, Found, GridClient, Lister, Put, Result,
+    Selected, Watch,
 };
 use crate::object::id::NameError;
 use crate::object::{CollectionName, ObjectKey};
 use crate::protocol::parameters::duration_text;
+use crate::state::Condition;
 
 /// Number of keys per page of a list.
 const PAGE: usize = 1000;
@@ -78,8 +79,8 @@ impl GridClient {
 /// ```
 #[derive(Debug, Clone)]
 pub struct Collection<'a> {
-    client: Arc<GridClient>,
-    name: CollectionName,
+    pub(super) client: Arc<GridClient>,
+    pub(super) name: CollectionName,
     /// Nothing is borrowed; the parameter remains for programs that name it.
     lifetime: PhantomData<&'a ()>,
 }
@@ -105,7 +106,7 @@ impl<'a> Collection<'a> {
 
     /// Deletes an object with its entries, or a single entry, when awaited. Deleting an absent key succeeds.
     pub fn delete(&self, key: &str) -> Change<'a, Delete> {
-        self.change(key, Delete { if_revision: None })
+        self.change(key, Delete {})
     }
 
     /// Adds to a decimal integer when awaited; the reply contains the new value. An absent value counts as 0.
@@ -117,6 +118,11 @@ impl<'a> Collection<'a> {
     pub fn touch(&self, key: &str, ttl: Option<Duration>) -> Change<'a, Touch> {
         let ttl = ttl.map_or_else(|| "none".to_owned(), duration_text);
         self.change(key, Touch { ttl })
+    }
+
+    /// Applies a JSON merge patch (RFC 7396) when awaited, atomically. An absent value is created.
+    pub fn merge(&self, key: &str, patch: impl Into<Bytes>) -> Change<'a, Merge> {
+        self.change(key, Merge { patch: patch.into(), ttl: None })
     }
 
     /// Lists the objects and entries that match a zenoh pattern such as `**` or `alice/*`, with their values,
@@ -142,7 +148,7 @@ impl<'a> Collection<'a> {
     }
 
     fn change<W>(&self, key: &str, what: W) -> Change<'a, W> {
-        Change { collection: self.clone(), key: parse(key), what, rid: None }
+        Change { collection: self.clone(), key: parse(key), what, condition: Condition::None, rid: None }
     }
 }
 
@@ -152,6 +158,7 @@ pub struct Change<'a, W> {
     collection: Collection<'a>,
     key: Result<ObjectKey>,
     what: W,
+    condition: Condition,
     rid: Option<String>,
 }
 
@@ -163,9 +170,8 @@ impl<W: fmt::Debug> fmt::Debug for Change<'_, W> {
 
 /// The operation of [`Collection::delete`].
 #[derive(Debug, Clone, Copy)]
-pub struct Delete {
-    if_revision: Option<u64>,
-}
+#[non_exhaustive]
+pub struct Delete {}
 
 /// The operation of [`Collection::increment`].
 #[derive(Debug, Clone, Copy)]
@@ -179,7 +185,43 @@ pub struct Touch {
     ttl: String,
 }
 
+/// The operation of [`Collection::merge`].
+#[derive(Debug, Clone)]
+pub struct Merge {
+    patch: Bytes,
+    ttl: Option<String>,
+}
+
 impl<W> Change<'_, W> {
+    /// Applies the change only if the object has this revision; otherwise it fails with `CONFLICT`.
+    pub fn if_revision(self, revision: u64) -> Self {
+        self.only_if(Condition::Revision(revision))
+    }
+
+    /// Applies the change only if the object has this first revision, that is, if it was not deleted and
+    /// created again; otherwise it fails with `CONFLICT`.
+    pub fn if_created(self, created_revision: u64) -> Self {
+        self.only_if(Condition::Created(created_revision))
+    }
+
+    /// Applies the change only if the key has no value; otherwise it fails with `EXISTS`. Not for a delete or
+    /// a touch.
+    pub fn if_absent(self) -> Self {
+        self.only_if(Condition::Absent)
+    }
+
+    /// Applies the change only if the key has a value; otherwise it fails with `NOT_FOUND`.
+    pub fn if_present(self) -> Self {
+        self.only_if(Condition::Present)
+    }
+
+    fn only_if(mut self, condition: Condition) -> Self {
+        if std::mem::replace(&mut self.condition, condition) != Condition::None {
+            self.key = Err(ClientError::Invalid("a change accepts only one condition".to_owned()));
+        }
+        self
+    }
+
     /// Sets the request id, 1 to 64 bytes. Another change with the same id within a minute has no effect and
     /// receives this change's reply, so a program that is unsure whether it sent a request can safely send it
     /// again. By default an id is generated.
@@ -207,86 +249,54 @@ impl Change<'_, Put> {
         self.what.attachment = Some(attachment.into());
         self
     }
-
-    /// Applies the put only if the object has this revision; otherwise it fails with `CONFLICT`.
-    pub fn if_revision(self, revision: u64) -> Self {
-        self.only_if(PutCondition::Revision(revision))
-    }
-
-    /// Applies the put only if the key has no value; otherwise it fails with `EXISTS`.
-    pub fn if_absent(self) -> Self {
-        self.only_if(PutCondition::Absent)
-    }
-
-    /// Applies the put only if the key has a value; otherwise it fails with `NOT_FOUND`.
-    pub fn if_present(self) -> Self {
-        self.only_if(PutCondition::Present)
-    }
 }
 
-impl Change<'_, Put> {
-    fn only_if(mut self, condition: PutCondition) -> Self {
-        if self.what.condition != PutCondition::None {
-            self.key = Err(ClientError::Invalid("a put accepts only one condition".to_owned()));
-        }
-        self.what.condition = condition;
+impl Change<'_, Merge> {
+    /// Makes the key expire after `ttl`. By default its deadline is unchanged.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.what.ttl = Some(duration_text(ttl));
         self
     }
 }
 
-impl Change<'_, Delete> {
-    /// Applies the delete only if the object has this revision; otherwise it fails with `CONFLICT`.
-    pub fn if_revision(mut self, revision: u64) -> Self {
-        self.what.if_revision = Some(revision);
-        self
+impl From<Put> for Edit {
+    fn from(put: Put) -> Self {
+        Edit::Put(put)
     }
 }
 
-/// The key of a change, and the client that sends it.
-struct Target<'a> {
-    client: &'a GridClient,
-    collection: &'a CollectionName,
-    key: &'a ObjectKey,
-    rid: Option<&'a str>,
-}
-
-/// The client call that performs a change.
-trait Command: Send {
-    fn ask(self, of: Target<'_>) -> impl Future<Output = Result<Acknowledged>> + Send;
-}
-
-impl Command for Put {
-    async fn ask(self, of: Target<'_>) -> Result<Acknowledged> {
-        of.client.put(of.collection, of.key, self, of.rid).await
+impl From<Delete> for Edit {
+    fn from(_: Delete) -> Self {
+        Edit::Delete
     }
 }
 
-impl Command for Delete {
-    async fn ask(self, of: Target<'_>) -> Result<Acknowledged> {
-        of.client.delete(of.collection, of.key, self.if_revision, of.rid).await
+impl From<Increment> for Edit {
+    fn from(increment: Increment) -> Self {
+        Edit::Increment(increment.by)
     }
 }
 
-impl Command for Increment {
-    async fn ask(self, of: Target<'_>) -> Result<Acknowledged> {
-        of.client.increment(of.collection, of.key, self.by, of.rid).await
+impl From<Touch> for Edit {
+    fn from(touch: Touch) -> Self {
+        Edit::Touch(touch.ttl)
     }
 }
 
-impl Command for Touch {
-    async fn ask(self, of: Target<'_>) -> Result<Acknowledged> {
-        of.client.touch(of.collection, of.key, &self.ttl, of.rid).await
+impl From<Merge> for Edit {
+    fn from(Merge { patch, ttl }: Merge) -> Self {
+        Edit::Merge { patch, ttl }
     }
 }
 
-impl<'a, W: Command + 'a> IntoFuture for Change<'a, W> {
+impl<'a, W: Into<Edit> + Send + 'a> IntoFuture for Change<'a, W> {
     type Output = Result<Acknowledged>;
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
         async move {
-            let Collection { client, name: collection, .. } = &self.collection;
-            self.what.ask(Target { client, collection, key: &self.key?, rid: self.rid.as_deref() }).await
+            let Collection { client, name, .. } = &self.collection;
+            client.edit(name, &self.key?, self.what.into(), self.condition, self.rid.as_deref()).await
         }
         .boxed()
     }
@@ -296,6 +306,6 @@ fn parse(key: &str) -> Result<ObjectKey> {
     key.parse().map_err(invalid)
 }
 
-fn invalid(refused: NameError) -> ClientError {
+pub(super) fn invalid(refused: NameError) -> ClientError {
     ClientError::Invalid(refused.to_string())
 }

@@ -32,12 +32,17 @@ impl GridClient {
     /// # Errors
     /// As [`GridClient::meta`].
     pub async fn partition(&self, collection: &CollectionName, object: &ObjectId) -> Result<Partition> {
+        Ok(partition_of(object, self.partitions(collection).await?))
+    }
+
+    /// Returns the number of partitions, at least 1. Queries `@meta` once per collection.
+    pub(super) async fn partitions(&self, collection: &CollectionName) -> Result<u32> {
         let known = self.lock().get(collection).cloned();
         let meta = match known {
             Some(meta) => meta,
             None => self.meta(collection).await?,
         };
-        Ok(partition_of(object, meta.partitions))
+        Ok(meta.partitions.max(1))
     }
 
     async fn ask_meta(&self, collection: &CollectionName) -> Result<CollectionMeta> {

@@ -1,14 +1,22 @@
 //! Acknowledged commands.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use bytes::Bytes;
+use odgm_transport::KeyExpr;
+use odgm_transport::session::Sample;
 use serde_json::Value;
 
 use super::ask::{Question, Repeats};
-use super::{ClientError, GridClient, Result, wire};
+use super::{ClientError, ClientOptions, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
-use crate::protocol::Plane;
+use crate::protocol::encode::condition_parameter;
 use crate::protocol::limits::check_encoding;
+use crate::protocol::parameters::duration_text;
 use crate::protocol::refusal::JSON;
+use crate::protocol::{Body, MAX_RID_BYTES, Plane};
+use crate::state::Condition;
 
 /// A value to write, with its options.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -46,6 +54,77 @@ pub enum PutCondition {
     Present,
 }
 
+/// A change of one key, for [`GridClient::edit`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Edit {
+    /// Sets a value.
+    Put(Put),
+    /// Deletes an object with its entries, or a single entry.
+    Delete,
+    /// Adds to a decimal integer stored as text.
+    Increment(i64),
+    /// Sets a new time to live (`30s`), or removes it (`none`).
+    Touch(String),
+    /// Applies a JSON merge patch (RFC 7396).
+    Merge {
+        /// The patch.
+        patch: Bytes,
+        /// A new time to live, such as `30s`; `None` keeps the current one.
+        ttl: Option<String>,
+    },
+}
+
+/// The parameters and body of a command, without its request id and timeout.
+#[derive(Debug, Default)]
+pub(super) struct Request {
+    pub(super) parameters: Vec<(&'static str, String)>,
+    pub(super) body: Body,
+    /// How long the node may hold the request after it is applied.
+    pub(super) wait: Duration,
+}
+
+impl Request {
+    pub(super) fn of(edit: Edit, condition: &Condition) -> Result<Self> {
+        let (mut own_condition, mut body) = (Condition::None, Body::default());
+        let (op, argument) = match edit {
+            Edit::Put(Put { value, encoding, attachment, ttl, condition }) => {
+                check_encoding(&encoding).map_err(ClientError::Refused)?;
+                (own_condition, body) =
+                    (condition.into(), Body { payload: Some(value), encoding, attachment });
+                ("put", ttl.map(|ttl| ("ttl", ttl)))
+            }
+            Edit::Delete => ("delete", None),
+            Edit::Increment(by) => ("increment", Some(("by", by.to_string()))),
+            Edit::Touch(ttl) => ("touch", Some(("ttl", ttl))),
+            Edit::Merge { patch, ttl } => {
+                body = Body { payload: Some(patch), encoding: JSON.to_owned(), attachment: None };
+                ("merge", ttl.map(|ttl| ("ttl", ttl)))
+            }
+        };
+        let conditions = [&own_condition, condition].into_iter().filter_map(condition_parameter);
+        let parameters = [("op", op.to_owned())].into_iter().chain(conditions).chain(argument).collect();
+        Ok(Request { parameters, body, wait: Duration::ZERO })
+    }
+
+    /// Requires an incarnation, because the revisions in a condition restart with each.
+    pub(super) fn in_incarnation(mut self, incarnation: [u8; 16]) -> Self {
+        self.parameters.push(("incarnation", format!("{:032x}", u128::from_be_bytes(incarnation))));
+        self
+    }
+}
+
+impl From<PutCondition> for Condition {
+    fn from(condition: PutCondition) -> Self {
+        match condition {
+            PutCondition::None => Condition::None,
+            PutCondition::Revision(revision) => Condition::Revision(revision),
+            PutCondition::Absent => Condition::Absent,
+            PutCondition::Present => Condition::Present,
+        }
+    }
+}
+
 /// An acknowledged change: durable on a quorum and applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledged {
@@ -75,20 +154,7 @@ impl GridClient {
         put: Put,
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
-        let revision;
-        check_encoding(&put.encoding).map_err(ClientError::Refused)?;
-        let mut parameters = vec![("op", "put")];
-        match put.condition {
-            PutCondition::None => {}
-            PutCondition::Revision(expected) => {
-                revision = expected.to_string();
-                parameters.push(("if_revision", &revision));
-            }
-            PutCondition::Absent => parameters.push(("if_absent", "1")),
-            PutCondition::Present => parameters.push(("if_present", "1")),
-        }
-        parameters.extend(put.ttl.as_deref().map(|ttl| ("ttl", ttl)));
-        self.command(collection, key, parameters, Some((put.value, put.encoding, put.attachment)), rid).await
+        self.edit(collection, key, Edit::Put(put), Condition::None, rid).await
     }
 
     /// Deletes an object with its entries, or a single entry. Deleting an absent key succeeds.
@@ -102,10 +168,8 @@ impl GridClient {
         if_revision: Option<u64>,
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
-        let revision = if_revision.map(|revision| revision.to_string());
-        let mut parameters = vec![("op", "delete")];
-        parameters.extend(revision.as_deref().map(|revision| ("if_revision", revision)));
-        self.command(collection, key, parameters, None, rid).await
+        let condition = if_revision.map_or(Condition::None, Condition::Revision);
+        self.edit(collection, key, Edit::Delete, condition, rid).await
     }
 
     /// Adds to a decimal integer stored as text. The reply contains the new value.
@@ -119,8 +183,7 @@ impl GridClient {
         by: i64,
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
-        let by = by.to_string();
-        self.command(collection, key, vec![("op", "increment"), ("by", &by)], None, rid).await
+        self.edit(collection, key, Edit::Increment(by), Condition::None, rid).await
     }
 
     /// Sets a new time to live (`30s`), or removes it (`none`).
@@ -134,7 +197,32 @@ impl GridClient {
         ttl: &str,
         rid: Option<&str>,
     ) -> Result<Acknowledged> {
-        self.command(collection, key, vec![("op", "touch"), ("ttl", ttl)], None, rid).await
+        self.edit(collection, key, Edit::Touch(ttl.to_owned()), Condition::None, rid).await
+    }
+
+    /// Changes a key if a condition holds.
+    ///
+    /// # Errors
+    /// As [`GridClient::put`].
+    pub async fn edit(
+        &self,
+        collection: &CollectionName,
+        key: &ObjectKey,
+        edit: Edit,
+        condition: Condition,
+        rid: Option<&str>,
+    ) -> Result<Acknowledged> {
+        let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
+        let sample = self.command(collection, key, Request::of(edit, &condition)?, &rid).await?;
+        let numbers = wire::attachment(&sample)?;
+        Ok(Acknowledged {
+            rid,
+            revision: numbers.revision,
+            created_revision: numbers.created_revision,
+            version: numbers.version,
+            expires_unix_ms: numbers.expires_unix_ms,
+            value: sample.payload.unwrap_or_default(),
+        })
     }
 
     /// Runs a transaction on objects of one partition. The body and the result are JSON as described in
@@ -149,53 +237,77 @@ impl GridClient {
         body: &Value,
         rid: Option<&str>,
     ) -> Result<Value> {
+        self.txn_text(collection, partition, body.to_string(), rid).await
+    }
+
+    /// Like [`GridClient::txn`], with the body as JSON text. Use it if the numbers in a merge patch must keep
+    /// their digits.
+    ///
+    /// # Errors
+    /// As [`GridClient::put`].
+    pub async fn txn_text(
+        &self,
+        collection: &CollectionName,
+        partition: Partition,
+        body: String,
+        rid: Option<&str>,
+    ) -> Result<Value> {
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
         let key = self.options.keys.partition(Plane::Command, collection, partition);
-        let mut call = self.call(key, &[("op", "txn"), ("rid", &rid), ("timeout", &self.attempt_timeout())]);
-        call.payload = Some(body.to_string().into());
-        call.encoding = JSON.into();
-        let (collection, repeats) = (Some(collection.clone()), Repeats::Once);
-        let question = Question { call, collection, rid: Some(rid), changes: true, repeats };
-        wire::json(&self.ask(&question).await?)
+        let body = Body { payload: Some(body.into()), encoding: JSON.into(), attachment: None };
+        let request = Request { parameters: vec![("op", "txn".to_owned())], body, wait: Duration::ZERO };
+        wire::json(&self.send(collection, key, request, &rid).await?)
     }
 
-    /// Returns the timeout of an attempt as a request parameter. It lets a busy node skip a request that the
-    /// client no longer waits for, instead of processing both the request and its retry.
-    fn attempt_timeout(&self) -> String {
-        format!("{}ms", self.options.attempt.as_millis().max(1))
-    }
-
-    async fn command(
+    /// Sends a command on one key.
+    pub(super) async fn command(
         &self,
         collection: &CollectionName,
         key: &ObjectKey,
-        mut parameters: Vec<(&str, &str)>,
-        payload: Option<(Bytes, String, Option<Bytes>)>,
-        rid: Option<&str>,
-    ) -> Result<Acknowledged> {
-        if rid.is_some_and(|rid| rid.is_empty() || rid.len() > 64) {
+        request: Request,
+        rid: &str,
+    ) -> Result<Sample> {
+        if !(1..=MAX_RID_BYTES).contains(&rid.len()) {
             return Err(ClientError::Invalid("invalid rid: must be 1 to 64 bytes".into()));
         }
-        let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
-        let attempt_timeout = self.attempt_timeout();
-        parameters.extend([("rid", rid.as_str()), ("timeout", &attempt_timeout)]);
         let partition = self.partition(collection, &key.object).await?;
-        let mut call =
-            self.call(self.options.keys.object(Plane::Command, collection, partition, key), &parameters);
-        if let Some((value, encoding, attachment)) = payload {
-            (call.payload, call.encoding, call.attachment) = (Some(value), encoding, attachment);
-        }
-        let (collection, repeats) = (Some(collection.clone()), Repeats::Once);
-        let question = Question { call, collection, rid: Some(rid.clone()), changes: true, repeats };
-        let sample = self.ask(&question).await?;
-        let numbers = wire::attachment(&sample)?;
-        Ok(Acknowledged {
+        self.send(
+            collection,
+            self.options.keys.object(Plane::Command, collection, partition, key),
+            request,
             rid,
-            revision: numbers.revision,
-            created_revision: numbers.created_revision,
-            version: numbers.version,
-            expires_unix_ms: numbers.expires_unix_ms,
-            value: sample.payload.unwrap_or_default(),
-        })
+        )
+        .await
+    }
+
+    /// Sends a command until its outcome is known.
+    pub(super) async fn send(
+        &self,
+        collection: &CollectionName,
+        key: KeyExpr<'static>,
+        request: Request,
+        rid: &str,
+    ) -> Result<Sample> {
+        let Request { parameters, body, wait } = request;
+        // The timeout lets a busy node skip a request that the client no longer waits for, instead of
+        // processing both the request and its retry.
+        let timeout = duration_text(self.options.attempt);
+        let given = parameters.iter().map(|(name, value)| (*name, value.as_str()));
+        let mut call = self.call(key, &Vec::from_iter(given.chain([("rid", rid), ("timeout", &timeout)])));
+        (call.payload, call.encoding, call.attachment) = (body.payload, body.encoding, body.attachment);
+        call.timeout += wait;
+        let (collection, repeats) = (Some(collection.clone()), Repeats::Once);
+        let question = Question { call, collection, rid: Some(rid.to_owned()), changes: true, repeats };
+        if wait.is_zero() {
+            return self.ask(&question).await;
+        }
+        self.with_timeouts(self.options.deadline + wait, self.options.attempt).ask(&question).await
+    }
+
+    /// Returns a clone with another deadline and another timeout per attempt.
+    pub(super) fn with_timeouts(&self, deadline: Duration, attempt: Duration) -> Self {
+        let mut client = self.clone();
+        client.options = Arc::new(ClientOptions { deadline, attempt, keys: self.options.keys.clone() });
+        client
     }
 }

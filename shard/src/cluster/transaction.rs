@@ -284,7 +284,9 @@ pub(super) mod tests {
                         map.nodes.remove(&NodeId(id));
                     }
                 }
-                Step::Increment { .. } => panic!("records are never incremented"),
+                Step::Increment { .. } | Step::Touch { .. } | Step::Merge { .. } => {
+                    panic!("records are never incremented")
+                }
             }
         }
     }

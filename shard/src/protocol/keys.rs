@@ -351,7 +351,9 @@ impl Keys {
         }
         match path.as_slice() {
             [] if plane == Plane::Command && names_partition => Ok(Some(CommandTarget::Partition)),
-            [] if plane == Plane::Command => Err(Refusal::key("a transaction needs a concrete partition")),
+            [] if plane == Plane::Command => {
+                Err(Refusal::key("a transaction or claim needs a concrete partition"))
+            }
             path => Ok(owned_key(path, shard, names_partition)?.map(CommandTarget::Key)),
         }
     }

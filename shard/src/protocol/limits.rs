@@ -2,7 +2,7 @@
 
 use odgm_transport::wire;
 
-use super::refusal::{Code, Refusal};
+use super::refusal::{Code, Refusal, too_large};
 use crate::object::Value;
 
 /// Rejects a size above the limit.
@@ -10,8 +10,7 @@ pub(crate) fn within(what: &str, bytes: usize, limit: u64) -> Result<(), Refusal
     if bytes as u64 <= limit {
         return Ok(());
     }
-    let message = format!("{what} has {bytes} bytes, the limit is {limit}");
-    Err(Refusal::new(Code::TooLarge, message).with("limit", limit))
+    Err(too_large(what, bytes as u64, limit))
 }
 
 /// Checks that an encoding can be sent to readers.

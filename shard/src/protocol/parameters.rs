@@ -184,6 +184,16 @@ pub(crate) fn duration(text: &str) -> Option<Duration> {
     Some(Duration::from_millis(ms))
 }
 
+/// Parses the time to live of a touch, in milliseconds: a duration, or `none`.
+pub(crate) fn ttl_or_none(text: &str) -> Option<Option<u64>> {
+    if text == "none" { Some(None) } else { duration(text).map(|ttl| Some(millis(ttl))) }
+}
+
+/// Formats the time to live of a touch.
+pub(crate) fn ttl_or_none_text(ttl_ms: Option<u64>) -> String {
+    ttl_ms.map_or_else(|| "none".to_owned(), |ttl| format!("{ttl}ms"))
+}
+
 /// Formats a duration as a parameter value.
 pub(crate) fn duration_text(duration: Duration) -> String {
     format!("{}ms", duration.as_millis().max(1))

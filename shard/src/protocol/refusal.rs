@@ -93,6 +93,8 @@ codes! {
     Timeout "TIMEOUT" Unknown true
     /// An internal error, logged with `id`.
     Internal "INTERNAL" Unknown false
+    /// Another caller holds the lock.
+    Locked "LOCKED" No true
 }
 
 /// An error reply before it is encoded.
@@ -245,7 +247,44 @@ impl From<state::Refusal> for Refusal {
                 };
                 Refusal::new(Code::Conflict, message).with("revision", revision)
             }
-            state::Refusal::BadIncrement { reason } => Refusal::parameter(reason),
+            state::Refusal::Recreated { revision, created_revision } => {
+                let message = match created_revision {
+                    0 => "the object does not exist".to_owned(),
+                    created => format!("the object was created at revision {created}"),
+                };
+                let refused = Refusal::new(Code::Conflict, message);
+                refused.with("revision", revision).with("created_revision", created_revision)
+            }
+            state::Refusal::BadIncrement { reason } | state::Refusal::BadMerge { reason } => {
+                Refusal::parameter(reason)
+            }
+            state::Refusal::TooLarge { what, bytes, limit } => too_large(&what, bytes, limit),
+            state::Refusal::TooManyRewrites => {
+                Refusal::new(Code::Busy, "too many large values are being merged or touched")
+            }
+            state::Refusal::Locked { position, revision } => {
+                let refused =
+                    Refusal::new(Code::Locked, "another caller holds the lock").with("revision", revision);
+                match position {
+                    Some(position) => refused.with("position", position),
+                    None => refused,
+                }
+            }
+            state::Refusal::TooManyWaiters => {
+                let message =
+                    format!("too many callers wait for the lock, the limit is {}", state::MAX_WAITERS);
+                Refusal::new(Code::Busy, message)
+            }
+            state::Refusal::LockEnded => Refusal::new(
+                Code::Conflict,
+                "the lock that was granted to this rid has expired or was released; use a new rid",
+            ),
+            state::Refusal::NothingToClaim => {
+                Refusal::new(Code::NotFound, "the partition has no unclaimed object")
+            }
+            state::Refusal::QueueNotReady => {
+                Refusal::new(Code::Busy, "the objects of the partition are being ordered for the first claim")
+            }
             state::Refusal::RidReused => Refusal::parameter("this rid was used for another command"),
             state::Refusal::Quota(state::Exceeded { share, used, .. }) => {
                 let message =
@@ -259,4 +298,9 @@ impl From<state::Refusal> for Refusal {
 /// Returns the refusal for a read or an `if_present` write of a key without a value.
 pub fn not_found(entries: u64) -> Refusal {
     Refusal::new(Code::NotFound, "the key has no value").with("entries", entries)
+}
+
+pub(super) fn too_large(what: &str, bytes: u64, limit: u64) -> Refusal {
+    Refusal::new(Code::TooLarge, format!("{what} has {bytes} bytes, the limit is {limit}"))
+        .with("limit", limit)
 }

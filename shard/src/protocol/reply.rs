@@ -11,8 +11,8 @@ pub use super::end::End;
 use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
 use super::refusal::{JSON, Refusal};
 use super::{pack, txn};
-use crate::object::{ObjectKey, Value};
-use crate::state::{Change, ChangeKind, Done, Outcome, Record, TxnDone};
+use crate::object::{ObjectId, ObjectKey, Value};
+use crate::state::{Change, ChangeKind, Done, Outcome, Record, StepDone, TxnDone};
 
 /// Encodes the replies and events of one incarnation of a shard.
 #[derive(Debug, Clone)]
@@ -158,7 +158,9 @@ impl ReplyEncoder {
             (Outcome::Refused(refusal), _) => Err(refusal.into()),
             (Outcome::Done(done), CommandTarget::Key(key)) => Ok(self.done(key, done)),
             (Outcome::Txn(done), CommandTarget::Partition) => Ok(self.txn_done(&done)),
-            (Outcome::Done(_), CommandTarget::Partition) | (Outcome::Txn(_), CommandTarget::Key(_)) => {
+            (Outcome::Claimed(claimed), CommandTarget::Partition) => Ok(self.claimed(&claimed)),
+            (Outcome::Done(_), CommandTarget::Partition)
+            | (Outcome::Txn(_) | Outcome::Claimed(_), CommandTarget::Key(_)) => {
                 Err(crate::Error::Internal("the outcome does not match the kind of command".to_owned())
                     .into())
             }
@@ -177,13 +179,24 @@ impl ReplyEncoder {
     }
 
     fn txn_done(&self, done: &TxnDone) -> Sample {
+        self.partition_reply(txn::encode_done(done), [done.revision, 0, 0, 0], done.time)
+    }
+
+    /// The reply names the object but omits its value, because the caller may have no permission to read.
+    fn claimed(&self, StepDone { object, done }: &StepDone) -> Sample {
+        let payload = serde_json::json!({"object": object.as_str(), "revision": done.revision});
+        let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
+        self.partition_reply(payload.to_string().into(), numbers, done.time)
+    }
+
+    fn partition_reply(&self, json: Bytes, numbers: [u64; 4], time: u64) -> Sample {
         let ShardAddress { collection, partition, .. } = &self.shard;
         Sample {
             key: self.keys.partition(Plane::Command, collection, *partition),
-            payload: Some(txn::encode_done(done)),
+            payload: Some(json),
             encoding: JSON.to_owned(),
-            attachment: self.attachment([done.revision, 0, 0, 0], None),
-            timestamp: Some(Timestamp { time: done.time, clock: self.clock }),
+            attachment: self.attachment(numbers, None),
+            timestamp: Some(Timestamp { time, clock: self.clock }),
         }
     }
 
@@ -252,4 +265,11 @@ pub fn decode_done(sample: &Sample) -> Option<Done> {
 pub fn decode_txn(sample: &Sample) -> Option<TxnDone> {
     let time = sample.timestamp.map_or(0, |timestamp| timestamp.time);
     txn::decode_done(sample.payload.as_deref()?, time)
+}
+
+/// Decodes the result of a claim.
+pub fn decode_claimed(sample: &Sample) -> Option<StepDone> {
+    let reply: serde_json::Value = serde_json::from_slice(sample.payload.as_deref()?).ok()?;
+    let object = ObjectId::parse(reply["object"].as_str()?).ok()?;
+    Some(StepDone { object, done: Done { value: None, ..decode_done(sample)? } })
 }

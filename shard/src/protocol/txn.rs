@@ -1,23 +1,26 @@
 //! Transactions as JSON: the payload of `op=txn`, and of its reply.
 
+mod json;
+mod reply;
+
 use std::collections::{HashMap, HashSet};
-use std::marker::PhantomData;
 
 use base64::Engine;
 use base64::alphabet::STANDARD;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
-use serde::de::value::MapAccessDeserializer;
-use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer, Serialize};
 
+use self::json::{
+    Base64Json, CheckJson, DeleteJson, IncrementJson, MergeJson, Object, PutJson, StepJson, TouchJson,
+    TxnJson, ValueJson,
+};
+pub(crate) use self::reply::{decode_done, encode_done};
 use super::keys::{ShardAddress, wrong_partition};
 use super::limits::{check_encoding, within};
-use super::parameters::{DURATION, duration, millis, shown};
+use super::parameters::{DURATION, duration, millis, shown, ttl_or_none_text};
 use super::refusal::Refusal;
 use crate::object::{EntryName, ObjectId, ObjectKey, Value, partition_of};
-use crate::quantity::{unquoted, unquoted_option};
-use crate::state::{Check, CheckKind, Done, Operation, Step, StepDone, TxnDone};
+use crate::state::{Check, CheckKind, Operation, Step, merge_patch};
 use crate::text;
 
 /// Standard alphabet; padding is written, but optional when reading.
@@ -32,111 +35,6 @@ pub(crate) const TXN_BYTES: u64 = 32 << 20;
 
 /// Approximate overhead of a check or step: its kind, lengths and numbers.
 const PART_BYTES: usize = 32;
-
-/// Requires a JSON object; serde's derived structs would also accept an array of their fields.
-#[derive(Serialize)]
-#[serde(transparent)]
-struct Object<T>(T);
-
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Fields<T>(PhantomData<T>);
-        impl<'de, T: Deserialize<'de>> Visitor<'de> for Fields<T> {
-            type Value = Object<T>;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a JSON object")
-            }
-            fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Self::Value, A::Error> {
-                T::deserialize(MapAccessDeserializer::new(fields)).map(Object)
-            }
-        }
-        deserializer.deserialize_map(Fields(PhantomData))
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TxnJson {
-    #[serde(rename = "if", default, skip_serializing_if = "Vec::is_empty")]
-    checks: Vec<Object<CheckJson>>,
-    #[serde(default)]
-    then: Vec<StepJson>,
-    #[serde(rename = "else", default, skip_serializing_if = "Vec::is_empty")]
-    otherwise: Vec<StepJson>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct CheckJson {
-    object: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    entry: Option<String>,
-    #[serde(default, deserialize_with = "unquoted_option", skip_serializing_if = "Option::is_none")]
-    revision: Option<u64>,
-    #[serde(default, deserialize_with = "unquoted_option", skip_serializing_if = "Option::is_none")]
-    absent: Option<bool>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    value: Option<ValueJson>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum StepJson {
-    #[serde(alias = "PUT", alias = "Put")]
-    Put(Object<PutJson>),
-    #[serde(alias = "DELETE", alias = "Delete")]
-    Delete(Object<DeleteJson>),
-    #[serde(alias = "INCREMENT", alias = "Increment")]
-    Increment(Object<IncrementJson>),
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PutJson {
-    object: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    entry: Option<String>,
-    value: ValueJson,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    encoding: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    ttl: Option<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct DeleteJson {
-    object: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    entry: Option<String>,
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct IncrementJson {
-    object: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    entry: Option<String>,
-    #[serde(default = "one", deserialize_with = "unquoted")]
-    by: i64,
-}
-
-fn one() -> i64 {
-    1
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged, expecting = "a value must be a string or {\"base64\": \"…\"}")]
-enum ValueJson {
-    Text(String),
-    Bytes(Object<Base64Json>),
-}
-
-#[derive(Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Base64Json {
-    base64: String,
-}
 
 /// Parses a transaction over objects of one partition.
 ///
@@ -202,14 +100,17 @@ impl Parser<'_> {
 
     fn check(&self, check: CheckJson) -> Result<Check, Refusal> {
         let key = self.key(&check.object, check.entry.as_deref())?;
-        let kind = match (check.revision, check.absent, check.value) {
-            (Some(revision), None, None) => CheckKind::Revision(revision),
-            (None, Some(true), None) => CheckKind::Absent,
-            (None, Some(false), None) => CheckKind::Present,
-            (None, None, Some(value)) => CheckKind::Value(self.bytes(value)?),
+        let kind = match (check.revision, check.created_revision, check.absent, check.value) {
+            (Some(revision), None, None, None) => CheckKind::Revision(revision),
+            (None, Some(revision), None, None) => CheckKind::Created(revision),
+            (None, None, Some(true), None) => CheckKind::Absent,
+            (None, None, Some(false), None) => CheckKind::Present,
+            (None, None, None, Some(value)) => CheckKind::Value(self.bytes(value)?),
             _ => {
                 let object = shown(&check.object);
-                let message = format!("the check of {object} must have one of revision, absent, value");
+                let message = format!(
+                    "the check of {object} must have one of revision, created_revision, absent, value"
+                );
                 return Err(Refusal::parameter(message));
             }
         };
@@ -228,12 +129,8 @@ impl Parser<'_> {
                 let key = self.key(&put.object, put.entry.as_deref())?;
                 check_encoding(&put.encoding)?;
                 let payload = self.bytes(put.value)?;
-                let ttl = put.ttl.map(|ttl| {
-                    let bad = || format!("invalid ttl {}, expected {DURATION}", shown(&ttl));
-                    duration(&ttl).ok_or_else(|| Refusal::parameter(bad()))
-                });
                 let value = Value { payload, encoding: put.encoding, attachment: None };
-                Ok(Step::Put { key, value, ttl_ms: ttl.transpose()?.map(millis) })
+                Ok(Step::Put { key, value, ttl_ms: ttl_ms(put.ttl)? })
             }
             StepJson::Delete(Object(delete)) => {
                 Ok(Step::Delete { key: self.key(&delete.object, delete.entry.as_deref())? })
@@ -242,8 +139,25 @@ impl Parser<'_> {
                 let key = self.key(&increment.object, increment.entry.as_deref())?;
                 Ok(Step::Increment { key, by: increment.by })
             }
+            StepJson::Touch(Object(touch)) => {
+                let key = self.key(&touch.object, touch.entry.as_deref())?;
+                Ok(Step::Touch { key, ttl_ms: ttl_ms(Some(touch.ttl).filter(|ttl| ttl != "none"))? })
+            }
+            StepJson::Merge(Object(merge)) => {
+                let key = self.key(&merge.object, merge.entry.as_deref())?;
+                let patch = Bytes::copy_from_slice(merge.patch.get().as_bytes());
+                within("a patch of the transaction", patch.len(), self.limit)?;
+                merge_patch::check(&patch).map_err(Refusal::parameter)?;
+                Ok(Step::Merge { key, patch, ttl_ms: ttl_ms(merge.ttl)?, max_bytes: self.limit })
+            }
         }
     }
+}
+
+fn ttl_ms(ttl: Option<String>) -> Result<Option<u64>, Refusal> {
+    let Some(ttl) = ttl else { return Ok(None) };
+    let invalid = || Refusal::parameter(format!("invalid ttl {}, expected {DURATION}", shown(&ttl)));
+    Ok(Some(millis(duration(&ttl).ok_or_else(invalid)?)))
 }
 
 fn key_bytes(key: &ObjectKey) -> usize {
@@ -258,7 +172,8 @@ fn check_bytes(check: &Check) -> usize {
 fn step_bytes(step: &Step) -> usize {
     match step {
         Step::Put { key, value, .. } => key_bytes(key) + value.payload.len() + value.encoding.len(),
-        Step::Delete { key } | Step::Increment { key, .. } => key_bytes(key),
+        Step::Merge { key, patch, .. } => key_bytes(key) + patch.len(),
+        Step::Delete { key } | Step::Increment { key, .. } | Step::Touch { key, .. } => key_bytes(key),
     }
 }
 
@@ -268,10 +183,8 @@ fn refuse_touched_twice(branch: &str, steps: &[Step]) -> Result<(), Refusal> {
     // Per object: the number of steps that touch it, and whether one of them deletes it.
     let mut objects: HashMap<&ObjectId, (usize, bool)> = HashMap::new();
     for step in steps {
-        let (key, deletes) = match step {
-            Step::Put { key, .. } | Step::Increment { key, .. } => (key, false),
-            Step::Delete { key } => (key, key.entry.is_none()),
-        };
+        let key = step.key();
+        let deletes = matches!(step, Step::Delete { .. }) && key.entry.is_none();
         let (touched, deleted) = objects.entry(&key.object).or_default();
         *touched += 1;
         *deleted |= deletes;
@@ -303,9 +216,11 @@ fn names(key: &ObjectKey) -> (String, Option<String>) {
 pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Bytes {
     let check = |check: &Check| {
         let (object, entry) = names(&check.key);
-        let mut json = CheckJson { object, entry, revision: None, absent: None, value: None };
+        let mut json =
+            CheckJson { object, entry, revision: None, created_revision: None, absent: None, value: None };
         match &check.kind {
             CheckKind::Revision(revision) => json.revision = Some(*revision),
+            CheckKind::Created(revision) => json.created_revision = Some(*revision),
             CheckKind::Absent => json.absent = Some(true),
             CheckKind::Present => json.absent = Some(false),
             CheckKind::Value(value) => json.value = Some(value_json(value)),
@@ -326,6 +241,19 @@ pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Byt
             let (object, entry) = names(key);
             StepJson::Increment(Object(IncrementJson { object, entry, by: *by }))
         }
+        Step::Touch { key, ttl_ms } => {
+            let (object, entry) = names(key);
+            StepJson::Touch(Object(TouchJson { object, entry, ttl: ttl_or_none_text(*ttl_ms) }))
+        }
+        Step::Merge { key, patch, ttl_ms, .. } => {
+            let ((object, entry), ttl) = (names(key), ttl_ms.map(|ttl| format!("{ttl}ms")));
+            // A patch that is not JSON cannot be represented. Its step gets an id that every node refuses.
+            let (object, patch) = match serde_json::from_slice(patch) {
+                Ok(patch) => (object, patch),
+                Err(_) => (String::new(), Box::default()),
+            };
+            StepJson::Merge(Object(MergeJson { object, entry, patch, ttl }))
+        }
     };
     let json = TxnJson {
         checks: checks.iter().map(check).collect(),
@@ -333,61 +261,4 @@ pub(crate) fn encode(checks: &[Check], then: &[Step], otherwise: &[Step]) -> Byt
         otherwise: otherwise.iter().map(step).collect(),
     };
     serde_json::to_vec(&json).expect("strings and numbers always serialize").into()
-}
-
-#[derive(Serialize, Deserialize)]
-struct DoneJson {
-    branch: String,
-    revision: u64,
-    results: Vec<ResultJson>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct ResultJson {
-    object: String,
-    revision: u64,
-    created_revision: u64,
-    version: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    value: Option<String>,
-}
-
-/// Encodes the payload of a transaction's reply.
-pub(crate) fn encode_done(done: &TxnDone) -> Bytes {
-    let result = |step: &StepDone| ResultJson {
-        object: step.object.as_str().to_owned(),
-        revision: step.done.revision,
-        created_revision: step.done.created_revision,
-        version: step.done.version,
-        value: step.done.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned()),
-    };
-    let json = DoneJson {
-        branch: if done.then { "then" } else { "else" }.to_owned(),
-        revision: done.revision,
-        results: done.results.iter().map(result).collect(),
-    };
-    serde_json::to_vec(&json).expect("strings and numbers always serialize").into()
-}
-
-/// Decodes the payload of a transaction's reply; `time` is the reply's timestamp.
-pub(crate) fn decode_done(payload: &[u8], time: u64) -> Option<TxnDone> {
-    let json: DoneJson = serde_json::from_slice(payload).ok()?;
-    let then = match json.branch.as_str() {
-        "then" => true,
-        "else" => false,
-        _ => return None,
-    };
-    let step = |result: ResultJson| {
-        let done = Done {
-            revision: result.revision,
-            created_revision: result.created_revision,
-            version: result.version,
-            expires_unix_ms: 0,
-            time,
-            value: result.value.map(Bytes::from),
-        };
-        Some(StepDone { object: ObjectId::parse(&result.object).ok()?, done })
-    };
-    let results = json.results.into_iter().map(step).collect::<Option<_>>()?;
-    Some(TxnDone { then, revision: json.revision, time, results })
 }

@@ -146,10 +146,13 @@ pub(crate) fn size(command: &Command) -> usize {
     let bytes = |value: &Value| value.payload.len() + value.attachment.as_ref().map_or(0, Bytes::len);
     let step = |step: &Step| match step {
         Step::Put { value, .. } => bytes(value) + PART_BYTES,
-        Step::Delete { .. } | Step::Increment { .. } => PART_BYTES,
+        Step::Merge { patch, .. } => patch.len() + PART_BYTES,
+        Step::Delete { .. } | Step::Increment { .. } | Step::Touch { .. } => PART_BYTES,
     };
     let body = match &command.operation {
-        Operation::Put { value, .. } => bytes(value),
+        Operation::Put { value, .. } | Operation::Claim { worker: value, .. } => bytes(value),
+        Operation::Conditional { step: only, .. } => step(only),
+        Operation::Lock(request) => request.payload.len() + PART_BYTES,
         Operation::Txn { then, otherwise, checks } => {
             then.iter().chain(otherwise).map(step).sum::<usize>() + checks.len() * PART_BYTES
         }

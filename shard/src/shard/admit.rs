@@ -2,6 +2,7 @@
 //! partition get no reply from this shard.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -15,6 +16,7 @@ use super::quota::is_large_put;
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
 use super::write::AdmittedWrite;
+use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::protocol::request::{self, Body};
 use crate::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal};
 use crate::replication::{Role, queue};
@@ -73,9 +75,9 @@ impl<R: Runtime> RequestHandler<R> {
                 };
                 Admitted::Read(read)
             }
-            Ok(Some(Parsed::Command(CommandRequest { target, command, timeout }))) => {
-                let (arrived, deadline) = self.times(timeout);
-                let write = AdmittedWrite { target, command, query, arrived, deadline, reservation };
+            Ok(Some(Parsed::Command(request))) => {
+                let (arrived, deadline) = self.times(request.timeout);
+                let write = AdmittedWrite { request, query, arrived, deadline, reservation };
                 Admitted::Task(Box::pin(self.clone().run_command(write)))
             }
         }
@@ -113,6 +115,8 @@ impl<R: Runtime> RequestHandler<R> {
         let request = request::command(keys, shard, limit, query.key.as_str(), &query.parameters, body)?;
         let Some(request) = request else { return Ok(None) };
         self.check_serving()?;
+        self.check_incarnation(request.incarnation)?;
+        self.check_formats(&request.command)?;
         self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;
         Ok(Some(Parsed::Command(request)))
@@ -198,6 +202,17 @@ impl<R: Runtime> RequestHandler<R> {
             }
             Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
         }
+    }
+
+    /// Rejects a command that some node could not apply.
+    fn check_formats(&self, command: &Command) -> Result<(), Refusal> {
+        let formats = self.formats.load(Ordering::Relaxed);
+        if formats >= APPLICATION_COMMANDS || !command.operation.is_application_command() {
+            return Ok(());
+        }
+        Err(refusal::busy(
+            "a node runs a version without this command or condition: upgrade the nodes that `odgm cluster status` names",
+        ))
     }
 
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free

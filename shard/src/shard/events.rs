@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::deadline::EarliestDeadline;
 use super::metrics::ShardMetrics;
+use super::waiters::Waiters;
 use crate::planted::{Bug, planted};
 use crate::protocol::{Plane, ReplyEncoder};
 use crate::replication::{ChangeSink, ShardState};
@@ -56,6 +57,7 @@ pub struct EventManager {
     sender: mpsc::UnboundedSender<Vec<Change>>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Vec<Change>>>>,
     earliest_deadline: Arc<EarliestDeadline>,
+    waiters: Arc<Waiters>,
 }
 
 impl Debug for EventManager {
@@ -90,6 +92,7 @@ impl EventManager {
             sender,
             receiver: Mutex::new(Some(receiver)),
             earliest_deadline: Arc::default(),
+            waiters: Arc::default(),
         })
     }
 
@@ -103,6 +106,7 @@ impl EventManager {
     /// acknowledged change has an event.
     pub(crate) fn set_serving(&self, serving: bool) {
         self.watched.send_replace(serving);
+        self.waiters.set_serving(serving);
         let before = self.serving.swap(serving, Ordering::SeqCst);
         if serving && !before {
             self.epoch.fetch_add(1, Ordering::SeqCst);
@@ -139,9 +143,15 @@ impl EventManager {
         self.earliest_deadline.clone()
     }
 
+    /// Returns the requests that wait for applied changes.
+    pub(super) fn waiters(&self) -> Arc<Waiters> {
+        self.waiters.clone()
+    }
+
     fn enqueue(&self, mut changes: Vec<Change>) {
         self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.earliest_deadline.note(&changes);
+        self.waiters.notify(&changes);
         if !self.publishes() || changes.is_empty() {
             return;
         }

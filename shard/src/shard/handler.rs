@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex};
 
 use odgm_transport::session::Query;
@@ -16,6 +17,7 @@ use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
 use super::quota::WriteRate;
 use super::share::ShareProposer;
+use super::waiters::Waiters;
 use crate::protocol::{Code, Plane, Refusal, ReplyEncoder};
 use crate::replication::{ShardState, ShardStatus};
 use crate::runtime::Runtime;
@@ -48,6 +50,9 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) write_rate: WriteRate<R::Instant>,
     pub(super) share: Arc<ShareProposer>,
     pub(super) deadlines: Arc<EarliestDeadline>,
+    pub(super) waiters: Arc<Waiters>,
+    /// The formats that all nodes can read.
+    pub(super) formats: Arc<AtomicU32>,
     pub(super) horizon: ReadHorizon,
     /// Cancelled when the shard closes, which ends all streams.
     pub(super) stop: CancellationToken,

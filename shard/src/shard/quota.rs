@@ -133,7 +133,10 @@ pub(super) fn is_large_put(operation: &Operation) -> bool {
 
 /// Returns the maximum number of values that an operation writes.
 pub(super) fn writes(operation: &Operation) -> u64 {
-    puts(operation).map(|puts| puts.len()).max().unwrap_or(0) as u64
+    match operation {
+        Operation::Lock(_) | Operation::Claim { .. } => 1,
+        _ => puts(operation).map(|puts| puts.len()).max().unwrap_or(0) as u64,
+    }
 }
 
 fn share_of(limit: u64, partitions: u32) -> u64 {
@@ -150,7 +153,9 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
     fn of_step(step: &Step) -> Option<(&ObjectKey, Option<&Value>)> {
         match step {
             Step::Put { key, value, .. } => Some((key, Some(value))),
-            Step::Increment { key, .. } => Some((key, None)),
+            Step::Increment { key, .. } | Step::Touch { key, .. } | Step::Merge { key, .. } => {
+                Some((key, None))
+            }
             Step::Delete { .. } => None,
         }
     }
@@ -160,7 +165,10 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
         Operation::Txn { then, otherwise, .. } => {
             [then, otherwise].map(|steps| steps.iter().filter_map(of_step).collect()).into()
         }
-        Operation::Delete { .. } | Operation::Upkeep(_) => Vec::new(),
+        Operation::Conditional { step, .. } => vec![of_step(step).into_iter().collect()],
+        Operation::Delete { .. } | Operation::Upkeep(_) | Operation::Lock(_) | Operation::Claim { .. } => {
+            Vec::new()
+        }
     };
     branches.into_iter()
 }

@@ -5,6 +5,7 @@
 //! steps of log time.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use odgm_transport::session::Query;
@@ -13,9 +14,10 @@ use openraft_rt::Instant as _;
 
 use super::budget::Reservation;
 use super::handler::{Finished, RequestHandler};
+use super::wait::TimeLimits;
 use super::{quota, refusal};
 use crate::object::{ObjectId, ObjectKey};
-use crate::protocol::{CommandTarget, Plane, Refusal};
+use crate::protocol::{CommandRequest, Plane, Refusal};
 use crate::runtime::Runtime;
 use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Step, Upkeep};
 use crate::{Error, Result};
@@ -26,8 +28,7 @@ const EXPIRED_ENTRIES: usize = 10_000;
 /// An admitted command.
 #[derive(Debug)]
 pub(super) struct AdmittedWrite<R: Runtime> {
-    pub(super) target: CommandTarget,
-    pub(super) command: Command,
+    pub(super) request: CommandRequest,
     pub(super) query: Query,
     pub(super) arrived: R::Instant,
     pub(super) deadline: R::Instant,
@@ -37,15 +38,22 @@ pub(super) struct AdmittedWrite<R: Runtime> {
 impl<R: Runtime> RequestHandler<R> {
     /// Runs a command and sends its reply.
     pub(super) async fn run_command(self: Arc<Self>, write: AdmittedWrite<R>) -> Finished {
-        let AdmittedWrite { target, command, query, arrived, deadline, reservation } = write;
-        let outcome = match R::timeout_at(deadline, self.write(command)).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(refusal::of(Error::Timeout(deadline - arrived))),
+        let AdmittedWrite { request, query, arrived, deadline, reservation } = write;
+        let CommandRequest { target, command, wait, .. } = request;
+        let limits = TimeLimits { timeout: deadline - arrived, until: arrived + wait };
+        // Boxed, to keep the futures of other commands small.
+        let outcome = match command.operation {
+            Operation::Lock(request) => Box::pin(self.lock(request, limits)).await,
+            Operation::Claim { .. } => Box::pin(self.claim(command, limits)).await,
+            _ => self.write_within(command, limits.timeout).await,
         };
         match outcome.and_then(|outcome| self.encoder.outcome(&target, outcome)) {
             Ok(sample) => {
                 self.metrics.commands_ok.increment(1);
-                self.metrics.command_seconds.record(arrived.elapsed());
+                // The time that a caller chose to wait is no latency.
+                if wait.is_zero() {
+                    self.metrics.command_seconds.record(arrived.elapsed());
+                }
                 query.respond(Ok(sample));
             }
             Err(refused) => self.refuse(Plane::Command, query, refused),
@@ -73,6 +81,12 @@ impl<R: Runtime> RequestHandler<R> {
         }
         drop(reservation);
         Finished::default()
+    }
+
+    /// Like [`RequestHandler::write`], with a timeout.
+    pub(super) async fn write_within(&self, command: Command, timeout: Duration) -> Result<Outcome, Refusal> {
+        let outcome = R::timeout(timeout, self.write(command)).await;
+        outcome.unwrap_or_else(|_| Err(refusal::of(Error::Timeout(timeout))))
     }
 
     /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
@@ -131,26 +145,33 @@ fn pending<T>(
 
 fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
     // The keys that the operation names, and the objects whose existence it tests.
+    let lock;
     let (keys, tested): (Vec<&ObjectKey>, Vec<&ObjectId>) = match operation {
-        Operation::Put { key, condition: Condition::Revision(_), .. }
+        Operation::Put { key, condition: Condition::Revision(_) | Condition::Created(_), .. }
         | Operation::Delete { key, if_revision: Some(_) } => (vec![key], vec![&key.object]),
+        Operation::Conditional { step, condition: Condition::Revision(_) | Condition::Created(_) } => {
+            (vec![step.key()], vec![&step.key().object])
+        }
         Operation::Put { key, .. }
         | Operation::Delete { key, .. }
         | Operation::Increment { key, .. }
         | Operation::Touch { key, .. } => (vec![key], Vec::new()),
-        Operation::Txn { checks, then, otherwise } => {
-            let steps = then.iter().chain(otherwise).map(|step| match step {
-                Step::Put { key, .. } | Step::Delete { key } | Step::Increment { key, .. } => key,
-            });
+        Operation::Conditional { step, .. } => (vec![step.key()], Vec::new()),
+        Operation::Lock(request) => {
+            lock = ObjectKey { object: request.object.clone(), entry: None };
+            (vec![&lock], vec![&lock.object])
+        }
+        Operation::Txn { checks, .. } => {
             let of_objects = checks.iter().filter(|check| match check.kind {
-                CheckKind::Revision(_) => true,
+                CheckKind::Revision(_) | CheckKind::Created(_) => true,
                 CheckKind::Absent | CheckKind::Present => check.key.entry.is_none(),
                 CheckKind::Value(_) => false,
             });
-            let keys = checks.iter().map(|check| &check.key).chain(steps);
+            let keys = checks.iter().map(|check| &check.key).chain(operation.steps().map(Step::key));
             (keys.collect(), of_objects.map(|check| &check.key.object).collect())
         }
-        Operation::Upkeep(_) => (Vec::new(), Vec::new()),
+        // A claim skips expired objects by itself.
+        Operation::Claim { .. } | Operation::Upkeep(_) => (Vec::new(), Vec::new()),
     };
     let mut due = Vec::new();
     for object in tested {

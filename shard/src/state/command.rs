@@ -1,12 +1,15 @@
-//! Commands, which are the only way to change state, and their outcomes.
+//! Commands, which are the only way to change state.
+//!
+//! Commands are stored in the log, so variants are only ever appended.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{Due, Exceeded, Settings, Share};
+use crate::state::{Due, Settings, Share};
 
-/// The precondition of a put.
+/// The precondition of a command on one key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Condition {
     /// No precondition.
@@ -18,6 +21,8 @@ pub enum Condition {
     Absent,
     /// The key has a value.
     Present,
+    /// The object has this first revision; 0 means that it does not exist.
+    Created(u64),
 }
 
 /// One check of a transaction.
@@ -40,9 +45,11 @@ pub enum CheckKind {
     Present,
     /// The key's payload.
     Value(Bytes),
+    /// The object's first revision.
+    Created(u64),
 }
 
-/// One step of a transaction's branch.
+/// A change of one key: a step of a transaction, or a command of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// Sets a value.
@@ -66,6 +73,43 @@ pub enum Step {
         /// The amount to add.
         by: i64,
     },
+    /// Sets or clears the time to live of a value.
+    Touch {
+        /// The key.
+        key: ObjectKey,
+        /// The time to live from now, in milliseconds; `None` means no expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// Applies a JSON merge patch (RFC 7396) to a value. An absent value is created.
+    Merge {
+        /// The key.
+        key: ObjectKey,
+        /// The patch, as UTF-8.
+        patch: Bytes,
+        /// A new time to live, in milliseconds; `None` keeps the deadline.
+        ttl_ms: Option<u64>,
+        /// The maximum size of the resulting payload. Part of the command, because nodes may be configured
+        /// differently.
+        max_bytes: u64,
+    },
+}
+
+/// A request for a lock: an object that exists while the lock is held.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockRequest {
+    /// The lock.
+    pub object: ObjectId,
+    /// Identifies the caller across repeats: its request id. It becomes the attachment of the lock's value.
+    pub ticket: Bytes,
+    /// The payload of the lock's value, such as the holder's name.
+    pub payload: Bytes,
+    /// The encoding of the payload.
+    pub encoding: String,
+    /// The time to live from the grant, in milliseconds.
+    pub ttl_ms: u64,
+    /// How long the caller waits, in milliseconds. Its place in the queue lasts `ttl_ms` longer. With 0, the
+    /// caller is not queued, and gives up its place if it has one.
+    pub wait_ms: u64,
 }
 
 /// What a command does.
@@ -115,6 +159,22 @@ pub enum Operation {
     },
     /// Maintenance proposed by the serving replica. Clients cannot request it.
     Upkeep(Upkeep),
+    /// Runs a step if a condition holds. Build it with [`Operation::conditional`].
+    Conditional {
+        /// The change.
+        step: Step,
+        /// The precondition, on the key of the step.
+        condition: Condition,
+    },
+    /// Grants a lock, or queues the caller.
+    Lock(LockRequest),
+    /// Sets the entry [`CLAIM_ENTRY`](crate::state::CLAIM_ENTRY) of the oldest object that has a value but no such entry.
+    Claim {
+        /// The value of the entry, such as the worker's name.
+        worker: Value,
+        /// The time to live of the entry, in milliseconds.
+        ttl_ms: u64,
+    },
 }
 
 /// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
@@ -162,94 +222,79 @@ pub struct Batch {
     pub commands: Vec<Command>,
 }
 
-/// The outcome of a command.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
-    /// The command was applied. This includes the delete of an absent key.
-    Done(Done),
-    /// A transaction was applied.
-    Txn(TxnDone),
-    /// The command was rejected; nothing changed.
-    Refused(Refusal),
-}
+impl Step {
+    /// Returns the key that the step changes.
+    pub fn key(&self) -> &ObjectKey {
+        match self {
+            Step::Put { key, .. }
+            | Step::Delete { key }
+            | Step::Increment { key, .. }
+            | Step::Touch { key, .. }
+            | Step::Merge { key, .. } => key,
+        }
+    }
 
-/// The result of an applied command.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Done {
-    /// The object's revision after the command, or the partition's current revision if nothing changed.
-    pub revision: u64,
-    /// The object's first revision; 0 if the object existed neither before nor after the command.
-    pub created_revision: u64,
-    /// The number of changes to the object.
-    pub version: u64,
-    /// Expiry time of the key in Unix milliseconds; 0 means never.
-    pub expires_unix_ms: u64,
-    /// The commit time, NTP64.
-    pub time: u64,
-    /// The new value of an increment.
-    pub value: Option<Bytes>,
-}
-
-/// The result of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TxnDone {
-    /// Whether all checks held.
-    pub then: bool,
-    /// The last revision assigned, or the partition's current revision.
-    pub revision: u64,
-    /// The commit time, NTP64.
-    pub time: u64,
-    /// One result per step of the branch.
-    pub results: Vec<StepDone>,
-}
-
-/// The result of one step.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StepDone {
-    /// The object of the step.
-    pub object: ObjectId,
-    /// The object's metadata after the step, and the new value of an increment.
-    pub done: Done,
-}
-
-/// The reason why the state machine rejected a command. Remembered by request id, like a success.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refusal {
-    /// The key has no value.
-    NotFound {
-        /// The number of entries of the object.
-        entries: u64,
-    },
-    /// The key already has a value.
-    Exists {
-        /// The object's revision.
-        revision: u64,
-    },
-    /// The object has a different revision.
-    Conflict {
-        /// The current revision; 0 if the object does not exist.
-        revision: u64,
-    },
-    /// The value to increment is not a decimal i64, or the sum would overflow.
-    BadIncrement {
-        /// A description of the problem.
-        reason: String,
-    },
-    /// The request id was already used for a different command.
-    RidReused,
-    /// The partition would exceed its share of a quota. Not remembered, because a retry may succeed.
-    Quota(Exceeded),
+    /// Returns whether the step writes an existing value again, so that its cost is not bounded by its size.
+    pub(crate) fn rewrites(&self) -> bool {
+        matches!(self, Step::Touch { .. } | Step::Merge { .. })
+    }
 }
 
 impl Operation {
+    /// Returns the operation that runs `step` if `condition` holds, in the oldest format that can express it.
+    pub fn conditional(step: Step, condition: Condition) -> Self {
+        match (step, condition) {
+            (Step::Put { key, value, ttl_ms }, condition) => Operation::Put { key, value, ttl_ms, condition },
+            (Step::Delete { key }, Condition::None) => Operation::Delete { key, if_revision: None },
+            (Step::Delete { key }, Condition::Revision(revision)) => {
+                Operation::Delete { key, if_revision: Some(revision) }
+            }
+            (Step::Increment { key, by }, Condition::None) => Operation::Increment { key, by },
+            (Step::Touch { key, ttl_ms }, Condition::None) => Operation::Touch { key, ttl_ms },
+            (step, condition) => Operation::Conditional { step, condition },
+        }
+    }
+
     /// Returns whether the operation may set a value.
     pub fn may_add(&self) -> bool {
         match self {
-            Operation::Put { .. } | Operation::Increment { .. } | Operation::Touch { .. } => true,
+            Operation::Put { .. }
+            | Operation::Increment { .. }
+            | Operation::Touch { .. }
+            | Operation::Lock(_)
+            | Operation::Claim { .. } => true,
             Operation::Delete { .. } | Operation::Upkeep(_) => false,
-            Operation::Txn { then, otherwise, .. } => {
-                then.iter().chain(otherwise).any(|step| !matches!(step, Step::Delete { .. }))
+            Operation::Txn { .. } | Operation::Conditional { .. } => {
+                self.steps().any(|step| !matches!(step, Step::Delete { .. }))
             }
         }
+    }
+
+    /// Returns whether only nodes that read
+    /// [`APPLICATION_COMMANDS`](crate::cluster::program::APPLICATION_COMMANDS) can apply the operation.
+    pub fn is_application_command(&self) -> bool {
+        match self {
+            Operation::Conditional { .. } | Operation::Lock(_) | Operation::Claim { .. } => true,
+            Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
+            Operation::Txn { checks, .. } => {
+                checks.iter().any(|check| matches!(check.kind, CheckKind::Created(_)))
+                    || self.steps().any(Step::rewrites)
+            }
+            Operation::Delete { .. }
+            | Operation::Increment { .. }
+            | Operation::Touch { .. }
+            | Operation::Upkeep(_) => false,
+        }
+    }
+
+    /// Returns the [`Step`] values in the operation: those of both branches of a transaction, or that of a
+    /// conditional command.
+    pub(crate) fn steps(&self) -> impl Iterator<Item = &Step> {
+        let (first, second): (&[Step], &[Step]) = match self {
+            Operation::Txn { then, otherwise, .. } => (then, otherwise),
+            Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
+            _ => (&[], &[]),
+        };
+        first.iter().chain(second)
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use odgm_storage::data::{DataView, Keyspace};
 use serde::{Deserialize, Serialize};
 
+use super::coordination::Coordination;
 use super::layout::{self, COMBINED, RowFormat, VERSION, decode_record};
 use super::usage::{Share, Usage};
 use crate::{Result, codec};
@@ -37,6 +38,9 @@ pub(crate) struct Counters {
     /// Stored in a separate row. Only the writer of a partition loads it into this field.
     #[serde(skip)]
     pub(crate) usage: Usage,
+    /// Stored and loaded like `usage`.
+    #[serde(skip)]
+    pub(crate) coordination: Coordination,
 }
 
 impl Counters {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, RESERVED_PREFIX_END};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::coordination::ALL_ROWS;
 use super::counters::{Bounds, Counters, encode_counters, read_counters};
 use super::history;
 use super::index::read_settings;
@@ -30,11 +31,12 @@ const STEP_BYTES: usize = 2 << 20;
 const RECORD_BYTES: usize = 256;
 
 /// Key ranges whose rows have one format only, and are hashed as they are: expiry times and secondary indexes, deletes
-/// in progress, and the usage counters.
-const PLAIN_ROWS: [(Keyspace, &[u8], &[u8]); 3] = [
+/// in progress, the usage counters, and the rows of locks and work queues.
+const PLAIN_ROWS: [(Keyspace, &[u8], &[u8]); 4] = [
     (Keyspace::Index, &[0], &[RESERVED_PREFIX_END]),
     (Keyspace::Meta, b"deletion/", b"deletion0"),
     (Keyspace::Meta, b"usage", b"usage\0"),
+    (Keyspace::Index, ALL_ROWS.0, ALL_ROWS.1),
 ];
 
 /// Where the next step begins.

@@ -1,12 +1,13 @@
 //! The executor runs one operation on an overlay: it checks the conditions, assigns revisions and collects
 //! the changes.
 
+mod claim;
 mod keys;
+mod lock;
 mod removal;
+mod rewrite;
 mod transaction;
 mod upkeep;
-
-use bytes::Bytes;
 
 use super::counters::Counters;
 use super::deletion::RemovalBudget;
@@ -15,7 +16,11 @@ use super::layout::Head;
 use super::overlay::Overlay;
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{Change, Condition, Done, Operation, Outcome, Refusal, Share};
+use crate::state::{Change, Condition, Done, LockRequest, Operation, Outcome, Refusal, Share, Step};
+
+/// Bytes of existing values that merges and touches may rewrite in one log entry, and in one transaction. Such a
+/// command is small, but its change holds the entire value. Changing the limit requires a new format.
+pub(super) const REWRITTEN_BYTES: u64 = 32 << 20;
 
 /// Runs commands over an overlay, taking revisions and commit times from the counters.
 pub(crate) struct Executor<'run, 'view> {
@@ -31,80 +36,111 @@ pub(crate) struct Executor<'run, 'view> {
 type Tried<T> = Result<std::result::Result<T, Refusal>>;
 
 impl Executor<'_, '_> {
-    /// Runs one command. A rejected command changes nothing.
+    /// Runs one command. A rejected command changes no object.
     pub(crate) fn command(&mut self, operation: Operation) -> Result<Outcome> {
-        let share = self.counters.limits.map(|limits| limits.share).unwrap_or_default();
-        let is_limited = share != Share::default() && operation.may_add();
+        if self.overlay.rewritten_bytes >= REWRITTEN_BYTES && operation.steps().any(Step::rewrites) {
+            return Ok(Outcome::Refused(Refusal::TooManyRewrites));
+        }
+        let share = self.share();
+        // A claim is exempt, or a full queue could never be drained.
+        let is_limited =
+            share != Share::default() && operation.may_add() && !matches!(operation, Operation::Claim { .. });
         // Other commands are rejected before their first change, so they need no rollback.
-        if !is_limited && !matches!(operation, Operation::Txn { .. }) {
+        let is_transaction = matches!(operation, Operation::Txn { .. });
+        if !is_limited && !is_transaction {
             return self.operation(operation);
         }
         let (before, changes) = (*self.counters, self.changes.len());
         self.overlay.begin();
-        let mut outcome = self.operation(operation)?;
-        if !matches!(outcome, Outcome::Refused(_))
-            && let Some(exceeded) = share.exceeded(before.usage, self.counters.usage)
-        {
-            outcome = Outcome::Refused(Refusal::Quota(exceeded));
-        }
-        if matches!(outcome, Outcome::Refused(_)) {
-            self.overlay.roll_back();
-            self.changes.truncate(changes);
-            *self.counters = before;
-        } else {
+        let outcome = self.operation(operation)?;
+        let rejection = match &outcome {
+            Outcome::Refused(refusal) => is_transaction.then(|| refusal.clone()),
+            _ => share.exceeded(before.usage, self.counters.usage).map(Refusal::Quota),
+        };
+        let Some(refusal) = rejection else {
             self.overlay.keep();
-        }
-        Ok(outcome)
+            return Ok(outcome);
+        };
+        self.overlay.roll_back();
+        self.changes.truncate(changes);
+        *self.counters = before;
+        Ok(Outcome::Refused(refusal))
+    }
+
+    /// Completes a command whose changes start at `first`: hands over the locks that it freed, and updates the
+    /// work queue. Returns the grants.
+    pub(crate) fn coordinate(&mut self, first: usize) -> Result<Vec<(LockRequest, Done)>> {
+        let grants = self.hand_over_locks(first)?;
+        self.update_queue(first)?;
+        Ok(grants)
+    }
+
+    fn share(&self) -> Share {
+        self.counters.limits.map(|limits| limits.share).unwrap_or_default()
     }
 
     fn operation(&mut self, operation: Operation) -> Result<Outcome> {
-        let tried = match operation {
-            Operation::Put { key, value, ttl_ms, condition } => match self.refuse_put(&key, &condition)? {
-                Some(refusal) => Err(refusal),
-                None => Ok(self.put(key, value, ttl_ms)?),
-            },
+        let (step, condition) = match operation {
+            Operation::Put { key, value, ttl_ms, condition } => (Step::Put { key, value, ttl_ms }, condition),
             Operation::Delete { key, if_revision } => {
-                match self.refuse_revision(&key.object, if_revision)? {
-                    Some(refusal) => Err(refusal),
-                    None => Ok(self.delete(key)?),
-                }
+                (Step::Delete { key }, if_revision.map_or(Condition::None, Condition::Revision))
             }
-            Operation::Increment { key, by } => self.increment(key, by)?,
-            Operation::Touch { key, ttl_ms } => self.touch(key, ttl_ms)?,
-            Operation::Upkeep(upkeep) => Ok(self.upkeep(upkeep)?),
+            Operation::Increment { key, by } => (Step::Increment { key, by }, Condition::None),
+            Operation::Touch { key, ttl_ms } => (Step::Touch { key, ttl_ms }, Condition::None),
+            Operation::Conditional { step, condition } => (step, condition),
+            Operation::Upkeep(upkeep) => return self.upkeep(upkeep).map(Outcome::Done),
             Operation::Txn { checks, then, otherwise } => {
-                return Ok(match self.transaction(&checks, then, otherwise)? {
-                    Ok(done) => Outcome::Txn(done),
-                    Err(refusal) => Outcome::Refused(refusal),
-                });
+                let tried = self.transaction(&checks, then, otherwise)?;
+                return Ok(tried.map_or_else(Outcome::Refused, Outcome::Txn));
+            }
+            Operation::Lock(request) => {
+                return Ok(self.lock(request)?.map_or_else(Outcome::Refused, Outcome::Done));
+            }
+            Operation::Claim { worker, ttl_ms } => {
+                return Ok(self.claim(worker, ttl_ms)?.map_or_else(Outcome::Refused, Outcome::Claimed));
             }
         };
-        Ok(match tried {
-            Ok(done) => Outcome::Done(done),
-            Err(refusal) => Outcome::Refused(refusal),
+        if let Some(refusal) = self.refuse(step.key(), &condition)? {
+            return Ok(Outcome::Refused(refusal));
+        }
+        Ok(self.step(step)?.map_or_else(Outcome::Refused, Outcome::Done))
+    }
+
+    fn step(&mut self, step: Step) -> Tried<Done> {
+        match step {
+            Step::Put { key, value, ttl_ms } => self.put(key, value, ttl_ms).map(Ok),
+            Step::Delete { key } => self.delete(key).map(Ok),
+            Step::Increment { key, by } => self.increment(key, by),
+            Step::Touch { key, ttl_ms } => self.touch(key, ttl_ms),
+            Step::Merge { key, patch, ttl_ms, max_bytes } => self.merge(key, &patch, ttl_ms, max_bytes),
+        }
+    }
+
+    /// Returns the refusal for a condition that does not hold.
+    fn refuse(&mut self, key: &ObjectKey, condition: &Condition) -> Result<Option<Refusal>> {
+        if *condition == Condition::None {
+            return Ok(None);
+        }
+        let head = self.overlay.head(&key.object)?;
+        let (revision, created_revision, entries) =
+            head.map_or((0, 0, 0), |head| (head.revision, head.created_revision, head.entries));
+        Ok(match *condition {
+            Condition::None => None,
+            Condition::Revision(wanted) => (revision != wanted).then_some(Refusal::Conflict { revision }),
+            Condition::Created(wanted) => {
+                (created_revision != wanted).then_some(Refusal::Recreated { revision, created_revision })
+            }
+            Condition::Absent => self.has_value(key)?.then_some(Refusal::Exists { revision }),
+            Condition::Present => (!self.has_value(key)?).then_some(Refusal::NotFound { entries }),
         })
     }
 
-    fn refuse_revision(&mut self, object: &ObjectId, wanted: Option<u64>) -> Result<Option<Refusal>> {
-        let Some(wanted) = wanted else { return Ok(None) };
-        let revision = self.overlay.head(object)?.map_or(0, |head| head.revision);
-        Ok((revision != wanted).then_some(Refusal::Conflict { revision }))
-    }
-
-    fn refuse_put(&mut self, key: &ObjectKey, condition: &Condition) -> Result<Option<Refusal>> {
-        match condition {
-            Condition::None => Ok(None),
-            Condition::Revision(wanted) => self.refuse_revision(&key.object, Some(*wanted)),
-            Condition::Absent if self.has_value(key)? => {
-                let revision = self.overlay.head(&key.object)?.map_or(0, |head| head.revision);
-                Ok(Some(Refusal::Exists { revision }))
-            }
-            Condition::Present if !self.has_value(key)? => {
-                let entries = self.overlay.head(&key.object)?.map_or(0, |head| head.entries);
-                Ok(Some(Refusal::NotFound { entries }))
-            }
-            Condition::Absent | Condition::Present => Ok(None),
-        }
+    /// Returns the objects of the selected changes from `first` on.
+    fn changed_objects(&self, first: usize, selected: impl Fn(&Change) -> bool) -> Vec<ObjectId> {
+        let changes = self.changes[first..].iter().filter(|change| selected(change));
+        let mut objects: Vec<_> = changes.map(|change| change.key.object.clone()).collect();
+        objects.dedup();
+        objects
     }
 
     /// Returns whether a key has a value. For an object's own value the head suffices, so the value is not
@@ -135,15 +171,6 @@ impl Executor<'_, '_> {
 
     fn put(&mut self, key: ObjectKey, value: Value, ttl_ms: Option<u64>) -> Result<Done> {
         self.set(key, value, self.expires(ttl_ms))
-    }
-
-    fn touch(&mut self, key: ObjectKey, ttl_ms: Option<u64>) -> Tried<Done> {
-        let Some(stored) = self.overlay.value(&key)? else {
-            let entries = self.overlay.head(&key.object)?.map_or(0, |head| head.entries);
-            return Ok(Err(Refusal::NotFound { entries }));
-        };
-        let value = stored.value.clone();
-        Ok(Ok(self.set(key, value, self.expires(ttl_ms))?))
     }
 
     fn delete(&mut self, key: ObjectKey) -> Result<Done> {
@@ -187,29 +214,5 @@ impl Executor<'_, '_> {
             time: self.counters.commit_time.max(self.counters.log_time),
             value: None,
         }
-    }
-
-    fn increment(&mut self, key: ObjectKey, by: i64) -> Tried<Done> {
-        let present = self.overlay.value(&key)?;
-        let (number, encoding, attachment, expires_unix_ms) = match present {
-            None => (Some(0), "text/plain".to_owned(), None, 0),
-            Some(stored) => {
-                let text = std::str::from_utf8(&stored.value.payload).ok();
-                let number = text.and_then(|text| text.parse::<i64>().ok());
-                let value = &stored.value;
-                (number, value.encoding.clone(), value.attachment.clone(), stored.expires_unix_ms)
-            }
-        };
-        let bad = |reason: String| Ok(Err(Refusal::BadIncrement { reason }));
-        let Some(number) = number else {
-            return bad("the value is not a decimal integer from -2^63 to 2^63-1".to_owned());
-        };
-        let Some(sum) = number.checked_add(by) else {
-            return bad(format!("{number} + {by} is not within -2^63 to 2^63-1"));
-        };
-        let payload = Bytes::from(sum.to_string());
-        let value = Value { payload: payload.clone(), encoding, attachment };
-        let done = self.set(key, value, expires_unix_ms)?;
-        Ok(Ok(Done { value: Some(payload), ..done }))
     }
 }

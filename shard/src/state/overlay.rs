@@ -6,6 +6,7 @@ mod ranges;
 
 use std::collections::{BTreeMap, HashMap};
 
+use bytes::Bytes;
 use odgm_storage::data::{DataView, Keyspace, WriteBatch};
 
 use super::counters::Counters;
@@ -50,6 +51,10 @@ pub(crate) struct Overlay<'a> {
     /// Whether a delete leaves the entries that exceed the budget to the caller; see
     /// [`Deletion::is_in_head`].
     pub(crate) leaves_entries: bool,
+    /// Bytes of existing values that the current log entry has rewritten.
+    pub(crate) rewritten_bytes: u64,
+    /// The changed rows of locks and work queues. They are not part of transactions.
+    index_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Rows derived from the other rows, in the order in which they were changed.
     derived: WriteBatch,
     undo: Option<Undos>,
@@ -76,6 +81,8 @@ impl<'a> Overlay<'a> {
             view_has_deletions: false,
             removal_budget: None,
             leaves_entries: false,
+            rewritten_bytes: 0,
+            index_rows: BTreeMap::new(),
             derived: WriteBatch::default(),
             undo: None,
         }
@@ -183,6 +190,18 @@ impl<'a> Overlay<'a> {
         }
     }
 
+    /// Returns a row of a lock or work queue.
+    pub(crate) fn index_row(&self, key: &Bytes) -> Result<Option<Bytes>> {
+        match self.index_rows.get(key) {
+            Some(changed) => Ok(changed.clone()),
+            None => Ok(self.view.get(Keyspace::Index, key)?),
+        }
+    }
+
+    pub(crate) fn set_index_row(&mut self, key: Bytes, row: Option<Bytes>) {
+        self.index_rows.insert(key, row);
+    }
+
     /// Returns the batch of rows derived from the object rows.
     pub(crate) fn derived(&mut self) -> &mut WriteBatch {
         &mut self.derived
@@ -238,6 +257,8 @@ impl<'a> Overlay<'a> {
             let row = record.as_ref().map(layout::encode_record);
             self.derived.operations.push((Keyspace::Meta, deletion::key(object), row));
         }
+        let index_rows = self.index_rows.into_iter().map(|(key, row)| (Keyspace::Index, key, row));
+        self.derived.operations.extend(index_rows);
         Ok((self.derived, self.recent))
     }
 

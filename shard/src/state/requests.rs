@@ -8,6 +8,7 @@
 //! The queue position of each id is kept in memory (about 60 bytes each) and loaded from the rows at startup,
 //! so a new id, the common case, costs no read.
 
+use std::borrow::Cow;
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
@@ -20,7 +21,7 @@ use super::executor::Executor;
 use super::layout;
 use super::sequence::{Sequence, SequenceWriter};
 use crate::ntp::ntp64_ms;
-use crate::state::{Command, Operation, Outcome, Refusal};
+use crate::state::{Command, Operation, Outcome, Refusal, Step};
 use crate::{Error, Result, codec};
 
 /// Outcomes removed per command. Greater than one, so that removal outpaces insertion.
@@ -78,28 +79,55 @@ impl Requests {
     ) -> Result<Outcome> {
         let cutoff = executor.counters.log_time.saturating_sub(ntp64_ms(window_ms));
         self.forget(executor, cutoff);
-        let Some(rid) = command.rid else { return executor.command(command.operation) };
-        let (hashed, operation) = (xxh3_128(&rid), fingerprint(&command.operation));
-        if let Some(place) = self.places.get(&hashed)
+        let first_change = executor.changes.len();
+        let outcome = match command.rid {
+            Some(rid) => self.run_once(executor, rid, command.operation, cutoff)?,
+            None => executor.command(command.operation)?,
+        };
+        // A grant is the outcome of the waiter's request, though another command caused it.
+        for (request, done) in executor.coordinate(first_change)? {
+            let rid = request.ticket.clone();
+            self.remember(executor, rid, fingerprint(&Operation::Lock(request)), Outcome::Done(done));
+        }
+        Ok(outcome)
+    }
+
+    fn run_once(
+        &mut self,
+        executor: &mut Executor<'_, '_>,
+        rid: Bytes,
+        operation: Operation,
+        cutoff: u64,
+    ) -> Result<Outcome> {
+        let fingerprint = fingerprint(&operation);
+        if let Some(place) = self.places.get(&xxh3_128(&rid))
             && let Some(first) = self.remembered(executor, *place)?
             && first.time >= cutoff
             && first.rid == rid
         {
-            let same = first.operation == operation;
-            return Ok(if same { first.outcome } else { Outcome::Refused(Refusal::RidReused) });
+            return Ok(match operation {
+                _ if first.operation != fingerprint => Outcome::Refused(Refusal::RidReused),
+                Operation::Lock(request) => {
+                    executor.repeat_lock(&request)?.map_or_else(Outcome::Refused, Outcome::Done)
+                }
+                _ => first.outcome,
+            });
         }
-        let outcome = executor.command(command.operation)?;
-        if matches!(outcome, Outcome::Refused(Refusal::Quota(_))) {
-            return Ok(outcome);
+        let outcome = executor.command(operation)?;
+        if !matches!(&outcome, Outcome::Refused(refusal) if !refusal.is_final()) {
+            self.remember(executor, rid, fingerprint, outcome.clone());
         }
+        Ok(outcome)
+    }
+
+    fn remember(&mut self, executor: &mut Executor<'_, '_>, rid: Bytes, operation: u128, outcome: Outcome) {
         let (time, place) = (executor.counters.log_time, executor.counters.requests_end);
         executor.counters.requests_end += 1;
-        self.push(place, time, hashed);
-        let remembered = Remembered { rid, operation, time, outcome: outcome.clone() };
+        self.push(place, time, xxh3_128(&rid));
+        let remembered = Remembered { rid, operation, time, outcome };
         let record = layout::encode_record(&remembered);
         self.rows.push(executor.overlay.derived(), executor.counters.format, place, record);
         self.unwritten.push(remembered);
-        Ok(outcome)
     }
 
     /// Flushes all pending outcomes to the batch.
@@ -159,6 +187,27 @@ fn fingerprint(operation: &Operation) -> u128 {
         }
     }
     let mut hasher = Hasher(Xxh3::new());
-    codec::encode_into(operation, &mut hasher);
+    codec::encode_into(&without_variable_parts(operation), &mut hasher);
     hasher.0.digest128()
+}
+
+/// Clears what may differ between the attempts of one request: the time to wait for a lock, and the size limit
+/// of the node that accepted a merge.
+fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
+    if !operation.is_application_command() {
+        return Cow::Borrowed(operation);
+    }
+    let clear = |step: &mut Step| {
+        if let Step::Merge { max_bytes, .. } = step {
+            *max_bytes = 0;
+        }
+    };
+    let mut operation = operation.clone();
+    match &mut operation {
+        Operation::Lock(request) => request.wait_ms = 0,
+        Operation::Conditional { step, .. } => clear(step),
+        Operation::Txn { then, otherwise, .. } => then.iter_mut().chain(otherwise).for_each(clear),
+        _ => {}
+    }
+    Cow::Owned(operation)
 }

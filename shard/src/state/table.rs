@@ -10,8 +10,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_storage::data::{ApplicationDataStorage, DataView, Durability, Keyspace, WriteBatch};
 
+use super::coordination::Coordination;
 use super::counters::{self, Counters, read_counters};
-use super::executor::Executor;
+use super::executor::{Executor, REWRITTEN_BYTES};
 use super::history::{self, History};
 use super::index::{StoredSettings, read_settings};
 use super::layout;
@@ -28,6 +29,14 @@ pub use super::counters::Position;
 
 /// The number of changes after which [`ObjectTable::apply_some`] stops consuming inputs.
 const BATCH_CHANGES: usize = 10_000;
+
+/// When a call stops consuming inputs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stop {
+    AtTheEnd,
+    /// Once the changes are many or large.
+    WhenLarge,
+}
 
 /// An input from the log to the state machine.
 #[derive(Debug, Clone)]
@@ -82,7 +91,8 @@ impl Derived {
 /// objects to compute the usage and stores the result.
 pub(crate) fn load_counters(storage: &dyn ApplicationDataStorage) -> Result<Counters> {
     let view = storage.view();
-    let counters = read_counters(view.as_ref())?;
+    let coordination = Coordination::read(view.as_ref())?;
+    let counters = Counters { coordination, ..read_counters(view.as_ref())? };
     if let Some(usage) = usage::read(view.as_ref(), counters.revision)? {
         return Ok(Counters { usage, ..counters });
     }
@@ -103,6 +113,9 @@ pub(crate) fn store_counters(batch: &mut WriteBatch, before: &Counters, after: &
     batch.put(Keyspace::Meta, layout::COUNTERS, counters::encode_counters(after));
     if after.revision != before.revision {
         usage::write(batch, after.revision, after.usage);
+    }
+    if after.coordination != before.coordination {
+        after.coordination.write(batch);
     }
 }
 
@@ -168,23 +181,23 @@ impl ObjectTable {
     /// # Errors
     /// See [`ObjectTable::apply`].
     pub fn apply_as(&mut self, inputs: Vec<(Position, Input)>, durability: Durability) -> Result<Applied> {
-        self.apply_until(&mut inputs.into(), usize::MAX, durability)
+        self.apply_until(&mut inputs.into(), Stop::AtTheEnd, durability)
     }
 
     /// Like [`ObjectTable::apply`], but takes only the first inputs from the queue, at least one. Stops once
-    /// they have produced many changes, because a small input may remove thousands of entries, and a replica
+    /// they have produced many changes, because a small input may remove thousands of entries or rewrite megabytes, and a replica
     /// that is catching up has many such inputs.
     ///
     /// # Errors
     /// See [`ObjectTable::apply`].
     pub fn apply_some(&mut self, inputs: &mut VecDeque<(Position, Input)>) -> Result<Applied> {
-        self.apply_until(inputs, BATCH_CHANGES, Durability::Later)
+        self.apply_until(inputs, Stop::WhenLarge, Durability::Later)
     }
 
     fn apply_until(
         &mut self,
         inputs: &mut VecDeque<(Position, Input)>,
-        max_changes: usize,
+        stop: Stop,
         durability: Durability,
     ) -> Result<Applied> {
         let view = self.storage.view();
@@ -196,15 +209,8 @@ impl ObjectTable {
         };
         let Derived { mut requests, mut history, recent } = derived;
         let mut overlay = Overlay::new(view.as_ref(), recent).with_counters(&counters);
-        let (membership, applied) = run(
-            &mut overlay,
-            &mut counters,
-            &mut settings,
-            &mut requests,
-            &mut history,
-            inputs,
-            max_changes,
-        )?;
+        let (membership, applied) =
+            run(&mut overlay, &mut counters, &mut settings, &mut requests, &mut history, inputs, stop)?;
         let (mut batch, recent) = overlay.into_batch()?;
         requests.end_call();
         store_counters(&mut batch, &self.counters, &counters);
@@ -229,11 +235,13 @@ fn run(
     requests: &mut Requests,
     history: &mut History,
     inputs: &mut VecDeque<(Position, Input)>,
-    max_changes: usize,
+    stop: Stop,
 ) -> Result<(Option<Bytes>, Applied)> {
     let mut membership = None;
     let mut applied = Applied::default();
-    while applied.changes.len() < max_changes
+    let mut rewritten_bytes = 0;
+    while !(stop == Stop::WhenLarge
+        && (applied.changes.len() >= BATCH_CHANGES || rewritten_bytes >= REWRITTEN_BYTES))
         && let Some((position, input)) = inputs.pop_front()
     {
         if counters.applied.is_some_and(|last| position.index <= last.index) {
@@ -250,7 +258,7 @@ fn run(
             Input::Batch(batch) => {
                 counters.log_time = counters.log_time.max(batch.time);
                 let mut outcomes = Vec::with_capacity(batch.commands.len());
-                overlay.removal_budget = None;
+                (overlay.removal_budget, overlay.rewritten_bytes) = (None, 0);
                 for command in batch.commands {
                     overlay.limit_removals(counters);
                     let sweep = match command.operation {
@@ -265,6 +273,7 @@ fn run(
                     let (batch, retain) = (overlay.derived(), settings.history.as_ref());
                     history.update(batch, counters, &applied.changes[before..], retain, sweep);
                 }
+                rewritten_bytes += overlay.rewritten_bytes;
                 // End the rows after each log entry, so that all replicas have the same rows.
                 requests.end_row(overlay.derived());
                 history.end_row(overlay.derived());

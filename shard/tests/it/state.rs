@@ -1,12 +1,15 @@
 //! Tests of the object table and its views against the contract and against a simple model.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod claims;
 mod commands;
 mod deletion;
 mod expiry;
 mod history;
 mod index;
 mod listing;
+mod locks;
+mod merge;
 mod model;
 mod requests;
 mod rows;
@@ -18,7 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_shard::object::{EntryName, ObjectId, ObjectKey, Value};
 use odgm_shard::state::{
-    Applied, Batch, Change, Command, Condition, Input, ObjectTable, Operation, Outcome, Position,
+    Applied, Batch, Change, Command, Condition, Input, LockRequest, ObjectTable, Operation, Outcome,
+    Position, Upkeep,
 };
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::data::memory::MemoryData;
@@ -71,6 +75,19 @@ fn increment(path: &str, by: i64) -> Operation {
     Operation::Increment { key: key(path), by }
 }
 
+/// A request for a lock with a time to live of 3 s, whose caller waits 2 s.
+fn lock_request(object: &str, ticket: &str) -> LockRequest {
+    let (object, ticket) = (ObjectId::parse(object).unwrap(), Bytes::copy_from_slice(ticket.as_bytes()));
+    LockRequest {
+        object,
+        payload: ticket.clone(),
+        ticket,
+        encoding: String::new(),
+        ttl_ms: 3_000,
+        wait_ms: 2_000,
+    }
+}
+
 fn batch(time: u64, commands: Vec<Command>) -> Input {
     Input::Batch(Batch { time, rid_window_ms: 60_000, commands })
 }
@@ -102,6 +119,13 @@ impl Fixture {
         let rid = Some(Bytes::copy_from_slice(rid.as_bytes()));
         let mut applied = self.apply(vec![Command { rid, operation }]);
         (applied.outcomes.remove(0).remove(0), applied.changes)
+    }
+
+    /// Advances the clock, and deletes the keys that have expired.
+    fn pass(&mut self, seconds: u64) {
+        self.time += seconds * SECOND;
+        let due = self.table.view().due(0, self.time / SECOND * 1000, usize::MAX).unwrap();
+        self.run(Operation::Upkeep(Upkeep::Expire(due)));
     }
 
     fn text(&self, path: &str) -> Option<String> {

@@ -18,6 +18,10 @@ pub(super) fn protect(root: &Command, line: Vec<OsString>) -> Result<Vec<OsStrin
     let mut command = root;
     while let Some(part) = parts.next() {
         let text = part.to_string_lossy().into_owned();
+        // Here `--` separates the command's own arguments from another program's.
+        if text == "--" && command.get_positionals().any(Arg::is_last_set) {
+            return Ok(protected.into_iter().chain(values).chain([part]).chain(parts).collect());
+        }
         if text == "--" {
             values.extend(parts);
             break;

@@ -1,8 +1,9 @@
-//! `odgm get|put|delete|increment|touch|txn`.
+//! `odgm get|put|delete|increment|touch|merge|txn`.
 
 use std::path::PathBuf;
 
 use clap::Args;
+use odgm_shard::client::Condition;
 use odgm_shard::object::CollectionName;
 
 use super::keys::{KeyArgument, PatternArgument, collection};
@@ -30,6 +31,29 @@ pub struct Get {
     pub raw: bool,
 }
 
+/// The conditions that every change accepts; at most one may be given.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Conditions {
+    /// Only if the object has this revision.
+    #[arg(long, group = "condition")]
+    pub if_revision: Option<u64>,
+    /// Only if the object was created at this revision, such as the token of a lock.
+    #[arg(long, group = "condition", value_name = "REVISION")]
+    pub if_created: Option<u64>,
+    /// Only if the key has a value.
+    #[arg(long, group = "condition")]
+    pub if_present: bool,
+}
+
+impl Conditions {
+    /// Returns the condition that was given.
+    pub fn condition(self) -> Condition {
+        let given =
+            self.if_revision.map(Condition::Revision).or_else(|| self.if_created.map(Condition::Created));
+        given.unwrap_or(if self.if_present { Condition::Present } else { Condition::None })
+    }
+}
+
 /// `odgm put`.
 #[derive(Debug, Args)]
 pub struct Put {
@@ -47,15 +71,12 @@ pub struct Put {
     /// Time to live, such as 30s.
     #[arg(long)]
     pub ttl: Option<String>,
-    /// Only if the object has this revision.
-    #[arg(long, group = "condition")]
-    pub if_revision: Option<u64>,
     /// Only if the key has no value.
     #[arg(long, group = "condition")]
     pub if_absent: bool,
-    /// Only if the key has a value.
-    #[arg(long, group = "condition")]
-    pub if_present: bool,
+    /// The other conditions.
+    #[command(flatten)]
+    pub only: Conditions,
     /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
@@ -70,9 +91,9 @@ pub struct Delete {
     /// Delete everything that a pattern matches.
     #[arg(long)]
     pub yes: bool,
-    /// Only if the object has this revision.
-    #[arg(long)]
-    pub if_revision: Option<u64>,
+    /// The conditions.
+    #[command(flatten)]
+    pub only: Conditions,
     /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
@@ -86,6 +107,9 @@ pub struct Increment {
     /// The amount to add.
     #[arg(long, default_value_t = 1, allow_negative_numbers = true)]
     pub by: i64,
+    /// The conditions.
+    #[command(flatten)]
+    pub only: Conditions,
     /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,
@@ -99,6 +123,31 @@ pub struct Touch {
     /// The new time to live, or none.
     #[arg(long)]
     pub ttl: String,
+    /// The conditions.
+    #[command(flatten)]
+    pub only: Conditions,
+    /// Request id. A retry with the same id returns the original reply.
+    #[arg(long)]
+    pub rid: Option<String>,
+}
+
+/// `odgm merge`.
+#[derive(Debug, Args)]
+pub struct Merge {
+    /// collection/object[/entry]
+    pub key: KeyArgument,
+    /// The JSON merge patch; - reads stdin. A member that is null is removed.
+    #[arg(required_unless_present = "file", conflicts_with = "file", allow_hyphen_values = true)]
+    pub patch: Option<String>,
+    /// Read the patch from this file.
+    #[arg(long)]
+    pub file: Option<PathBuf>,
+    /// A new time to live, such as 30s. By default it is unchanged.
+    #[arg(long)]
+    pub ttl: Option<String>,
+    /// The conditions.
+    #[command(flatten)]
+    pub only: Conditions,
     /// Request id. A retry with the same id returns the original reply.
     #[arg(long)]
     pub rid: Option<String>,

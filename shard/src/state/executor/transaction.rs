@@ -1,8 +1,8 @@
 //! Runs a transaction: its checks, then the steps of one branch.
 
-use super::{Executor, Tried};
+use super::{Executor, REWRITTEN_BYTES, Tried};
 use crate::Result;
-use crate::state::{Check, CheckKind, Step, StepDone, TxnDone};
+use crate::state::{Check, CheckKind, Refusal, Step, StepDone, TxnDone};
 
 impl Executor<'_, '_> {
     pub(super) fn transaction(
@@ -15,12 +15,18 @@ impl Executor<'_, '_> {
         for check in checks {
             holds = holds && self.check(check)?;
         }
-        let before = self.counters.revision;
+        let (before, rewritten_before) = (self.counters.revision, self.overlay.rewritten_bytes);
         let mut results = Vec::new();
         for step in if holds { then } else { otherwise } {
+            let object = step.key().object.clone();
             match self.step(step)? {
-                Ok(done) => results.push(done),
+                Ok(done) => results.push(StepDone { object, done }),
                 Err(refusal) => return Ok(Err(refusal)),
+            }
+            let bytes = self.overlay.rewritten_bytes - rewritten_before;
+            if bytes > REWRITTEN_BYTES {
+                let what = "the data that the transaction merges and touches".to_owned();
+                return Ok(Err(Refusal::TooLarge { what, bytes, limit: REWRITTEN_BYTES }));
             }
         }
         let changed = self.counters.revision > before;
@@ -37,6 +43,7 @@ impl Executor<'_, '_> {
         };
         Ok(match &check.kind {
             CheckKind::Revision(wanted) => head.map_or(0, |head| head.revision) == *wanted,
+            CheckKind::Created(wanted) => head.map_or(0, |head| head.created_revision) == *wanted,
             CheckKind::Absent => !is_there,
             CheckKind::Present => is_there,
             CheckKind::Value(payload) => {
@@ -44,14 +51,5 @@ impl Executor<'_, '_> {
                 stored.is_some_and(|stored| stored.value.payload == payload)
             }
         })
-    }
-
-    fn step(&mut self, step: Step) -> Tried<StepDone> {
-        let (object, tried) = match step {
-            Step::Put { key, value, ttl_ms } => (key.object.clone(), Ok(self.put(key, value, ttl_ms)?)),
-            Step::Delete { key } => (key.object.clone(), Ok(self.delete(key)?)),
-            Step::Increment { key, by } => (key.object.clone(), self.increment(key, by)?),
-        };
-        Ok(tried.map(|done| StepDone { object, done }))
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
+use bytes::Bytes;
 use odgm_storage::data::{Direction, Keyspace};
 
 use super::Overlay;
@@ -73,6 +74,16 @@ impl Overlay<'_> {
         let first = stored.into_iter().chain(changed.map(|(object, _)| object.clone())).min();
         let Some(object) = first else { return Ok(None) };
         Ok(self.deletion(&object)?.map(|deletion| (object, deletion)))
+    }
+
+    /// Returns the first row of a lock or work queue with a key in `from..to`.
+    pub(crate) fn first_index_row(&self, from: Bytes, to: Bytes) -> Result<Option<(Bytes, Bytes)>> {
+        let (from, to) = (Bound::Included(from), Bound::Excluded(to));
+        let mut changed = self.index_rows.range((from.clone(), to.clone()));
+        let changed = changed.find_map(|(key, row)| Some((key.clone(), row.clone()?)));
+        let mut stored = self.view.scan(Keyspace::Index, from, to, Direction::Forward);
+        let stored = stored.find(|row| !row.as_ref().is_ok_and(|(key, _)| self.index_rows.contains_key(key)));
+        Ok(stored.transpose()?.into_iter().chain(changed).min())
     }
 
     /// Returns up to `limit` objects that follow `after` in the current state, in order.

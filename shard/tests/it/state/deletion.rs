@@ -137,7 +137,7 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 fn kind(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Done(done) => format!("{:?}", done.value),
-        Outcome::Txn(_) => "txn".to_owned(),
+        Outcome::Txn(_) | Outcome::Claimed(_) => "txn".to_owned(),
         Outcome::Refused(odgm_shard::state::Refusal::Exists { .. }) => "exists".to_owned(),
         Outcome::Refused(refusal) => format!("{refusal:?}"),
     }

@@ -1,253 +1,25 @@
 //! Compares the table with a simple model, and with itself when the same commands are batched differently.
 
-use std::collections::{BTreeMap, HashMap};
+mod reference;
+
+use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use odgm_shard::object::{ObjectId, ObjectKey};
+use odgm_shard::object::ObjectKey;
 use odgm_shard::state::{
-    Batch, Change, ChangeKind, Check, CheckKind, Command, Condition, Due, Input, ObjectTable, Operation,
-    Outcome, Position, Refusal, Retain, Selection, Settings, Step, Upkeep,
+    Batch, Change, ChangeKind, Check, CheckKind, Command, Condition, Due, Input, LockRequest, ObjectTable,
+    Operation, Position, Retain, Selection, Settings, Step, Upkeep,
 };
 use odgm_storage::data::{ApplicationDataStorage, Direction, Keyspace};
 use proptest::prelude::*;
 
-use super::{NOW, SECOND, increment, key, put, storage, value};
-
-#[derive(Default, Clone)]
-struct ModelObject {
-    /// Payloads by key.
-    values: BTreeMap<ObjectKey, Bytes>,
-    /// Deadlines of the keys that have one, in Unix milliseconds.
-    deadlines: BTreeMap<ObjectKey, u64>,
-    revision: u64,
-    created: u64,
-    version: u64,
-}
-
-/// The simplest possible implementation of the contract.
-#[derive(Default, Clone)]
-struct Model {
-    objects: BTreeMap<ObjectId, ModelObject>,
-    revision: u64,
-    log_time: u64,
-    rids: HashMap<Bytes, (Operation, Outcome, u64)>,
-    changes: Vec<(ObjectKey, Option<Bytes>, u64, u64, u64)>,
-}
-
-/// The part of an outcome that the model predicts: its numbers and the value of an increment, or the reason
-/// for rejection.
-#[derive(Debug, PartialEq)]
-enum Told {
-    Done(u64, u64, u64, Option<Bytes>),
-    Txn(bool, u64, Vec<(u64, u64, u64, Option<Bytes>)>),
-    Refused(std::mem::Discriminant<Refusal>, u64),
-}
-
-fn told(outcome: &Outcome) -> Told {
-    let numbers = |done: &odgm_shard::state::Done| {
-        (done.revision, done.created_revision, done.version, done.value.clone())
-    };
-    match outcome {
-        Outcome::Done(done) => {
-            let (revision, created, version, value) = numbers(done);
-            Told::Done(revision, created, version, value)
-        }
-        Outcome::Txn(done) => {
-            let results = done.results.iter().map(|step| numbers(&step.done)).collect();
-            Told::Txn(done.then, done.revision, results)
-        }
-        Outcome::Refused(refusal) => {
-            let fact = match refusal {
-                Refusal::NotFound { entries } => *entries,
-                Refusal::Exists { revision } | Refusal::Conflict { revision } => *revision,
-                Refusal::BadIncrement { .. } | Refusal::RidReused | Refusal::Quota(_) => 0,
-            };
-            Told::Refused(std::mem::discriminant(refusal), fact)
-        }
-    }
-}
-
-type Numbers = (u64, u64, u64, Option<Bytes>);
-
-impl Model {
-    fn value(&self, key: &ObjectKey) -> Option<&Bytes> {
-        self.objects.get(&key.object)?.values.get(key)
-    }
-
-    fn object_revision(&self, key: &ObjectKey) -> u64 {
-        self.objects.get(&key.object).map_or(0, |object| object.revision)
-    }
-
-    fn deadline(&self, key: &ObjectKey) -> u64 {
-        self.objects.get(&key.object).and_then(|object| object.deadlines.get(key)).copied().unwrap_or(0)
-    }
-
-    fn expires(&self, ttl_ms: Option<u64>) -> u64 {
-        ttl_ms.map_or(0, |ttl_ms| (self.log_time >> 32) * 1000 + ttl_ms)
-    }
-
-    fn set(&mut self, key: &ObjectKey, payload: Option<Bytes>) -> Numbers {
-        let deadline = if payload.is_some() { self.deadline(key) } else { 0 };
-        self.set_until(key, payload, deadline)
-    }
-
-    fn set_until(&mut self, key: &ObjectKey, payload: Option<Bytes>, deadline: u64) -> Numbers {
-        self.revision += 1;
-        let object = self.objects.entry(key.object.clone()).or_default();
-        object.revision = self.revision;
-        object.version += 1;
-        if object.version == 1 {
-            object.created = self.revision;
-        }
-        let numbers = (object.revision, object.created, object.version, None);
-        match payload.clone() {
-            Some(payload) => object.values.insert(key.clone(), payload),
-            None => object.values.remove(key),
-        };
-        match deadline {
-            0 => object.deadlines.remove(key),
-            deadline => object.deadlines.insert(key.clone(), deadline),
-        };
-        if object.values.is_empty() {
-            self.objects.remove(&key.object);
-        }
-        self.changes.push((key.clone(), payload, numbers.0, numbers.1, numbers.2));
-        numbers
-    }
-
-    fn delete(&mut self, key: &ObjectKey) -> Numbers {
-        let before = self.objects.get(&key.object).cloned().unwrap_or_default();
-        let mut gone: Vec<ObjectKey> = match key.entry {
-            None => before.values.keys().cloned().collect(),
-            Some(_) => before.values.keys().filter(|known| *known == key).cloned().collect(),
-        };
-        gone.sort_by_key(|key| (key.entry.is_none(), key.entry.clone()));
-        let revision = if before.version > 0 { self.object_revision(key) } else { self.revision };
-        let mut numbers = (revision, before.created, before.version, None);
-        for key in gone {
-            numbers = self.set(&key, None);
-        }
-        numbers
-    }
-
-    fn increment(&mut self, key: &ObjectKey, by: i64) -> Result<Numbers, Refusal> {
-        let bad = || Refusal::BadIncrement { reason: String::new() };
-        let present = self.value(key).map_or(Ok(0), |value| {
-            std::str::from_utf8(value).ok().and_then(|text| text.parse().ok()).ok_or_else(bad)
-        })?;
-        let sum = Bytes::from(i64::checked_add(present, by).ok_or_else(bad)?.to_string());
-        let numbers = self.set(key, Some(sum.clone()));
-        Ok((numbers.0, numbers.1, numbers.2, Some(sum)))
-    }
-
-    fn step(&mut self, step: &Step) -> Result<Numbers, Refusal> {
-        match step {
-            Step::Put { key, value, ttl_ms } => {
-                Ok(self.set_until(key, Some(value.payload.clone()), self.expires(*ttl_ms)))
-            }
-            Step::Delete { key } => Ok(self.delete(key)),
-            Step::Increment { key, by } => self.increment(key, *by),
-        }
-    }
-
-    fn entries(&self, key: &ObjectKey) -> u64 {
-        let object = self.objects.get(&key.object);
-        object.map_or(0, |object| object.values.keys().filter(|key| key.entry.is_some()).count() as u64)
-    }
-
-    fn conflict(&self, key: &ObjectKey, wanted: u64) -> Result<(), Refusal> {
-        let revision = self.object_revision(key);
-        if revision == wanted { Ok(()) } else { Err(Refusal::Conflict { revision }) }
-    }
-
-    fn holds(&self, check: &Check) -> bool {
-        let is_there = match check.key.entry {
-            None => self.objects.contains_key(&check.key.object),
-            Some(_) => self.value(&check.key).is_some(),
-        };
-        match &check.kind {
-            CheckKind::Revision(revision) => self.object_revision(&check.key) == *revision,
-            CheckKind::Absent => !is_there,
-            CheckKind::Present => is_there,
-            CheckKind::Value(payload) => self.value(&check.key) == Some(payload),
-        }
-    }
-
-    fn operation(&mut self, operation: &Operation) -> Result<Told, Refusal> {
-        let (revision, created, version, value) = match operation {
-            Operation::Touch { key, ttl_ms } => {
-                let payload = self
-                    .value(key)
-                    .cloned()
-                    .ok_or_else(|| Refusal::NotFound { entries: self.entries(key) })?;
-                self.set_until(key, Some(payload), self.expires(*ttl_ms))
-            }
-            Operation::Upkeep(Upkeep::Expire(due)) => {
-                for Due { key, expires_unix_ms } in due {
-                    let over = *expires_unix_ms <= (self.log_time >> 32) * 1000;
-                    if *expires_unix_ms > 0 && over && self.deadline(key) == *expires_unix_ms {
-                        self.delete(key);
-                    }
-                }
-                (self.revision, 0, 0, None)
-            }
-            Operation::Upkeep(_) => (self.revision, 0, 0, None),
-            Operation::Put { key, value, condition, ttl_ms } => {
-                let revision = self.object_revision(key);
-                let entries = self.entries(key);
-                match (condition, self.value(key)) {
-                    (Condition::Revision(wanted), _) => self.conflict(key, *wanted)?,
-                    (Condition::Absent, Some(_)) => return Err(Refusal::Exists { revision }),
-                    (Condition::Present, None) => return Err(Refusal::NotFound { entries }),
-                    _ => {}
-                }
-                self.set_until(key, Some(value.payload.clone()), self.expires(*ttl_ms))
-            }
-            Operation::Delete { key, if_revision } => {
-                if_revision.map_or(Ok(()), |wanted| self.conflict(key, wanted))?;
-                self.delete(key)
-            }
-            Operation::Increment { key, by } => self.increment(key, *by)?,
-            Operation::Txn { checks, then, otherwise } => {
-                let holds = checks.iter().all(|check| self.holds(check));
-                let before = self.clone();
-                let mut results = Vec::new();
-                for step in if holds { then } else { otherwise } {
-                    match self.step(step) {
-                        Ok(numbers) => results.push(numbers),
-                        Err(refusal) => {
-                            *self = before;
-                            return Err(refusal);
-                        }
-                    }
-                }
-                return Ok(Told::Txn(holds, self.revision, results));
-            }
-        };
-        Ok(Told::Done(revision, created, version, value))
-    }
-
-    fn run(&mut self, command: &Command, real: &Outcome, window_ms: u64) -> Told {
-        let cutoff = self.log_time.saturating_sub(window_ms / 1000 * SECOND);
-        if let Some(rid) = &command.rid
-            && let Some((operation, outcome, time)) = self.rids.get(rid)
-            && *time >= cutoff
-        {
-            let reused = Outcome::Refused(Refusal::RidReused);
-            return told(if *operation == command.operation { outcome } else { &reused });
-        }
-        let result = self.operation(&command.operation);
-        if let Some(rid) = &command.rid {
-            self.rids.insert(rid.clone(), (command.operation.clone(), real.clone(), self.log_time));
-        }
-        result.unwrap_or_else(|refusal| told(&Outcome::Refused(refusal)))
-    }
-}
+use self::reference::{Model, told};
+use super::{NOW, SECOND, increment, key, lock_request, put, storage, value};
 
 fn any_key() -> impl Strategy<Value = ObjectKey> {
-    prop::sample::select(vec!["a", "a/e", "a/f", "ab", "ab/e", "c", "c/z"]).prop_map(key)
+    prop::sample::select(vec!["a", "a", "a/e", "a/claim", "ab", "ab/e", "c", "c/z"]).prop_map(key)
 }
 
 /// A value too large for a head row; three such values are too large for one history row.
@@ -278,12 +50,17 @@ fn any_step() -> impl Strategy<Value = Step> {
         }),
         any_key().prop_map(|key| Step::Delete { key }),
         (any_key(), -2..3_i64).prop_map(|(key, by)| Step::Increment { key, by }),
+        (any_key(), any_ttl()).prop_map(|(key, ttl_ms)| Step::Touch { key, ttl_ms }),
+        (any_key(), prop::sample::select(vec!["7", r#"{"k":1}"#, r#"{"k":[2]}"#]), any_ttl()).prop_map(
+            |(key, patch, ttl_ms)| Step::Merge { key, patch: patch.into(), ttl_ms, max_bytes: 100 }
+        ),
     ]
 }
 
 fn any_check() -> impl Strategy<Value = Check> {
     let kind = prop_oneof![
         (0..12_u64).prop_map(CheckKind::Revision),
+        (0..12_u64).prop_map(CheckKind::Created),
         Just(CheckKind::Absent),
         Just(CheckKind::Present),
         any_text().prop_map(|text| CheckKind::Value(text.into())),
@@ -295,10 +72,15 @@ fn any_operation() -> impl Strategy<Value = Operation> {
     let condition = prop_oneof![
         4 => Just(Condition::None),
         1 => (0..12_u64).prop_map(Condition::Revision),
+        1 => (0..12_u64).prop_map(Condition::Created),
         1 => Just(Condition::Absent),
         1 => Just(Condition::Present),
     ];
     prop_oneof![
+        2 => (any_step(), condition.clone()).prop_map(|(step, condition)| Operation::Conditional { step, condition }),
+        3 => ("[p-s]", prop::sample::select(vec![0, 4_000, 30_000, 30_000]))
+            .prop_map(|(ticket, wait_ms)| Operation::Lock(LockRequest { wait_ms, ..lock_request("a", &ticket) })),
+        2 => Just(Operation::Claim { worker: value("w"), ttl_ms: 3_000 }),
         4 => (any_key(), any_text(), condition, any_ttl()).prop_map(|(key, text, condition, ttl_ms)| {
             Operation::Put { key, value: value(text), ttl_ms, condition }
         }),
@@ -327,7 +109,10 @@ fn any_operation() -> impl Strategy<Value = Operation> {
 /// moved before it.
 pub(super) fn any_commands() -> impl Strategy<Value = Vec<(Command, i64)>> {
     let rid = prop::option::of("[a-d]").prop_map(|rid| rid.map(Bytes::from));
-    let command = (rid, any_operation()).prop_map(|(rid, operation)| Command { rid, operation });
+    let command = (rid, any_operation()).prop_map(|(rid, operation)| match &operation {
+        Operation::Lock(request) => Command { rid: Some(request.ticket.clone()), operation },
+        _ => Command { rid, operation },
+    });
     prop::collection::vec((command, -3..8_i64), 1..60)
 }
 
@@ -383,7 +168,7 @@ proptest! {
             model.log_time = model.log_time.max(batch.time);
             let applied = table.apply(vec![(position, input)]).unwrap();
             let real = &applied.outcomes[0][0];
-            prop_assert_eq!(told(real), model.run(command, real, WINDOW_MS), "{:?}", command);
+            prop_assert_eq!(told(real), model.run(command, WINDOW_MS), "{:?}", command);
             changes.extend(applied.changes);
             let view = table.view();
             let bounds = view.history().unwrap();

@@ -218,7 +218,7 @@ fn content_of(change: &Change) -> Option<u64> {
 fn deleted(operation: &Operation) -> Vec<ObjectKey> {
     let of_step = |step: &Step| match step {
         Step::Delete { key } => Some(key.clone()),
-        Step::Put { .. } | Step::Increment { .. } => None,
+        Step::Put { .. } | Step::Increment { .. } | Step::Touch { .. } | Step::Merge { .. } => None,
     };
     match operation {
         Operation::Delete { key, .. } => vec![key.clone()],
@@ -227,6 +227,8 @@ fn deleted(operation: &Operation) -> Vec<ObjectKey> {
         | Operation::Increment { .. }
         | Operation::Touch { .. }
         | Operation::Upkeep(_) => Vec::new(),
+        // Rejected as unsupported before they reach a replica.
+        Operation::Conditional { .. } | Operation::Lock(_) | Operation::Claim { .. } => Vec::new(),
     }
 }
 
@@ -240,6 +242,6 @@ fn without_numbers(outcome: Outcome) -> Outcome {
             }
             Outcome::Txn(txn)
         }
-        refused @ Outcome::Refused(_) => refused,
+        other @ (Outcome::Refused(_) | Outcome::Claimed(_)) => other,
     }
 }

@@ -1,0 +1,98 @@
+//! Work queues. An object can be claimed if it has a value but no entry `claim`. From its first claim
+//! on, a partition keeps a row for each such object, in order of creation.
+
+use bytes::Bytes;
+
+use super::{Executor, Tried};
+use crate::Result;
+use crate::object::{ObjectId, Value};
+use crate::state::coordination::{self, BUILD_POSITION, Queue, UNCLAIMED_END, claim_key};
+use crate::state::{Refusal, StepDone};
+
+/// Maximum number of objects that one claim examines. Changing it requires a new format.
+const STEP_OBJECTS: usize = 1000;
+
+impl Executor<'_, '_> {
+    pub(super) fn claim(&mut self, worker: Value, ttl_ms: u64) -> Tried<StepDone> {
+        if self.counters.coordination.queue != Queue::Ready && !self.build_queue()? {
+            return Ok(Err(Refusal::QueueNotReady));
+        }
+        let Some(object) = self.oldest_unclaimed()? else { return Ok(Err(Refusal::NothingToClaim)) };
+        let done = self.put(claim_key(&object), worker, Some(ttl_ms))?;
+        Ok(Ok(StepDone { object, done }))
+    }
+
+    /// Updates the rows of the objects that the changes from `first` on concern.
+    pub(super) fn update_queue(&mut self, first: usize) -> Result<()> {
+        if self.counters.coordination.queue == Queue::Unused {
+            return Ok(());
+        }
+        let changed = self.changes[first..].iter();
+        let mut changed: Vec<_> =
+            changed.map(|change| (change.key.object.clone(), change.created_revision)).collect();
+        changed.dedup();
+        for (object, created_revision) in changed {
+            if self.claimable(&object)? == Some(created_revision) {
+                self.enqueue(&object, created_revision);
+            } else {
+                self.overlay.set_index_row(coordination::unclaimed_key(created_revision), None);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the oldest unclaimed object. Objects that have expired but are not yet deleted are skipped.
+    fn oldest_unclaimed(&mut self) -> Result<Option<ObjectId>> {
+        let mut from = self.counters.coordination.oldest_unclaimed;
+        for examined in 0..STEP_OBJECTS {
+            let row = self.overlay.first_index_row(coordination::unclaimed_key(from), UNCLAIMED_END)?;
+            let Some((key, row)) = row else { break };
+            let created_revision = coordination::parse_unclaimed_key(&key)?;
+            if examined == 0 {
+                self.counters.coordination.oldest_unclaimed = created_revision;
+            }
+            let object = coordination::parse_object(&row)?;
+            let deadline = self.overlay.head(&object)?.map_or(0, |head| head.expires_unix_ms);
+            if !(1..=self.now_ms).contains(&deadline) {
+                return Ok(Some(object));
+            }
+            from = created_revision + 1;
+        }
+        if from == self.counters.coordination.oldest_unclaimed {
+            self.counters.coordination.oldest_unclaimed = self.counters.revision + 1;
+        }
+        Ok(None)
+    }
+
+    /// Records the next of the objects that existed before the first claim. Returns whether all are recorded.
+    fn build_queue(&mut self) -> Result<bool> {
+        let after = self.overlay.index_row(&BUILD_POSITION)?;
+        let after = after.map(|row| coordination::parse_object(&row)).transpose()?;
+        let objects = self.overlay.objects_after(after.as_ref(), STEP_OBJECTS)?;
+        for object in &objects {
+            if let Some(created_revision) = self.claimable(object)? {
+                self.enqueue(object, created_revision);
+            }
+        }
+        let last = objects.last().filter(|_| objects.len() == STEP_OBJECTS);
+        self.overlay.set_index_row(BUILD_POSITION, last.map(id_bytes));
+        self.counters.coordination.queue = if last.is_some() { Queue::Building } else { Queue::Ready };
+        Ok(last.is_none())
+    }
+
+    /// Returns the first revision of an object if it can be claimed.
+    fn claimable(&mut self, object: &ObjectId) -> Result<Option<u64>> {
+        let Some(head) = self.overlay.head(object)?.filter(|head| head.has_value) else { return Ok(None) };
+        Ok((!self.has_value(&claim_key(object))?).then_some(head.created_revision))
+    }
+
+    fn enqueue(&mut self, object: &ObjectId, created_revision: u64) {
+        self.overlay.set_index_row(coordination::unclaimed_key(created_revision), Some(id_bytes(object)));
+        let oldest = &mut self.counters.coordination.oldest_unclaimed;
+        *oldest = created_revision.min(*oldest);
+    }
+}
+
+fn id_bytes(object: &ObjectId) -> Bytes {
+    Bytes::copy_from_slice(object.as_str().as_bytes())
+}
