@@ -13,4 +13,5 @@ mod reads;
 mod replays;
 mod single;
 mod ttl;
+mod waiting;
 mod writes;
