@@ -65,8 +65,10 @@ impl Coordination {
         row.map_or_else(|| Ok(Self::default()), |row| layout::decode_record("coordination", &row))
     }
 
+    /// The default has no row, so the rows do not depend on how commands are split across batches.
     pub(super) fn write(&self, batch: &mut WriteBatch) {
-        batch.put(Keyspace::Index, SUMMARY, layout::encode_record(self));
+        let row = (*self != Self::default()).then(|| layout::encode_record(self));
+        batch.operations.push((Keyspace::Index, Bytes::from_static(SUMMARY), row));
     }
 }
 

@@ -44,6 +44,11 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
+    /// Returns the usage that counts against the share, in which the waiters for locks reserve their values.
+    pub(super) fn charged(&self) -> Usage {
+        Usage { bytes: self.usage.bytes + self.coordination.waiting_bytes, ..self.usage }
+    }
+
     /// Returns whether entries of deleted objects remain to be removed.
     pub(crate) fn has_deletions(&self) -> bool {
         self.limits.is_some_and(|limits| limits.deletions > 0)

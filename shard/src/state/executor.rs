@@ -55,7 +55,7 @@ impl Executor<'_, '_> {
         let outcome = self.operation(operation)?;
         let rejection = match &outcome {
             Outcome::Refused(refusal) => is_transaction.then(|| refusal.clone()),
-            _ => share.exceeded(before.usage, self.counters.usage).map(Refusal::Quota),
+            _ => share.exceeded(before.charged(), self.counters.charged()).map(Refusal::Quota),
         };
         let Some(refusal) = rejection else {
             self.overlay.keep();

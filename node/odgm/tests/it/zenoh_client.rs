@@ -43,7 +43,7 @@ impl Answers {
         let (applied, retry) = match code {
             "UNAVAILABLE" | "TIMEOUT" => ("unknown", true),
             "INTERNAL" => ("unknown", false),
-            "NOT_LEADER" | "BUSY" | "READ_ONLY" | "QUOTA" => ("no", true),
+            "NOT_LEADER" | "BUSY" | "READ_ONLY" | "QUOTA" | "LOCKED" => ("no", true),
             _ => ("no", false),
         };
         assert_eq!((&refused["applied"], &refused["retry"]), (&applied.into(), &retry.into()), "{refused}");

@@ -115,14 +115,12 @@ impl Executor<'_, '_> {
         Ok(self.waiter_refusal(request, queue.len()))
     }
 
-    /// Waiters and values together must fit the partition's share of bytes.
     fn waiter_refusal(&self, request: &LockRequest, waiters: usize) -> Option<Refusal> {
         if waiters >= MAX_WAITERS {
             return Some(Refusal::TooManyWaiters);
         }
-        let usage = self.counters.usage;
-        let before = Usage { bytes: usage.bytes + self.counters.coordination.waiting_bytes, ..usage };
-        let after = Usage { bytes: before.bytes + waiter_bytes(request), ..usage };
+        let before = self.counters.charged();
+        let after = Usage { bytes: before.bytes + waiter_bytes(request), ..before };
         self.share().exceeded(before, after).map(Refusal::Quota)
     }
 

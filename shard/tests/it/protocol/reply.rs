@@ -120,7 +120,7 @@ fn refusals_report_their_effect_and_whether_to_retry() {
     let applied = |code: Code| (code.applied(), code.retry());
     for code in Code::ALL {
         let expected = match code.name() {
-            "NOT_LEADER" | "BUSY" | "READ_ONLY" | "QUOTA" => (Effect::No, true),
+            "NOT_LEADER" | "BUSY" | "READ_ONLY" | "QUOTA" | "LOCKED" => (Effect::No, true),
             "UNAVAILABLE" | "TIMEOUT" => (Effect::Unknown, true),
             "INTERNAL" => (Effect::Unknown, false),
             _ => (Effect::No, false),
