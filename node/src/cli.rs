@@ -135,6 +135,7 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         Command::Merge(merge) => objects::merge(client, format, merge).await,
         Command::List(list) => list::list(client, format, list).await,
         Command::Watch(watch) => watch::watch(client, format, watch).await,
+        Command::History(history) => watch::history(client, format, history).await,
         Command::Txn(txn) => objects::txn(client, format, txn).await,
         Command::Meta { collection } => administration::meta(client, format, &collection).await,
         Command::Collection(command) => administration::collection(client, format, command).await,

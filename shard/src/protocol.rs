@@ -9,7 +9,7 @@ mod command;
 pub mod cursor;
 pub(crate) mod encode;
 mod encode_read;
-mod end;
+pub(crate) mod end;
 pub mod keys;
 pub(crate) mod limits;
 pub mod pack;

@@ -3,6 +3,7 @@
 //! It uses no clock, no randomness and no I/O other than the data layer. Time and ids are part of the
 //! command, so all replicas that apply the same log hold the same state.
 
+mod aggregate;
 pub mod change;
 pub mod command;
 mod coordination;
@@ -11,6 +12,8 @@ pub(crate) mod deletion;
 pub mod digest;
 pub(crate) mod executor;
 mod expiry;
+mod fields;
+mod filter;
 pub(crate) mod history;
 pub mod index;
 pub(crate) mod layout;
@@ -18,6 +21,7 @@ mod listing;
 pub(crate) mod merge_patch;
 mod outcome;
 pub(crate) mod overlay;
+mod plan;
 pub(crate) mod recent;
 mod record;
 pub(crate) mod requests;
@@ -29,6 +33,7 @@ pub mod usage;
 pub mod view;
 mod visibility;
 
+pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
 pub use change::{Change, ChangeKind};
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, LockRequest, Operation, Outcome, Refusal, Step,
@@ -38,6 +43,8 @@ pub(crate) use coordination::claim_key;
 pub use coordination::{CLAIM_ENTRY, MAX_WAITERS};
 pub(crate) use expiry::EarlierClock;
 pub use expiry::{Due, Horizon};
+pub use fields::Pointer;
+pub use filter::{Comparison, Filter, Operator};
 pub use history::HistoryBounds;
 pub use index::IndexQuery;
 pub use selection::Selection;

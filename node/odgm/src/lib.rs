@@ -37,8 +37,8 @@
 //! ```
 
 pub use odgm_shard::client::{
-    Acknowledged, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient, Listed,
-    Lister, Lock, Page, Result, Watch,
+    Acknowledged, Cache, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient,
+    Listed, Lister, Lock, Number, Operator, Page, Result, Resumed, Seen, Totals, Watch,
 };
 pub use odgm_shard::object;
 pub use odgm_shard::protocol::Code;

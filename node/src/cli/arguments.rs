@@ -31,7 +31,7 @@ pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
-pub(super) use lists::{List, WatchArguments};
+pub(super) use lists::{History, List, WatchArguments};
 pub(super) use lock::{Lock, LockedCommand};
 pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
 
@@ -153,6 +153,8 @@ pub enum Command {
     List(List),
     /// Print changes as they are committed.
     Watch(WatchArguments),
+    /// Print the retained versions of a key with their commit times, oldest first.
+    History(History),
     /// Run a transaction over objects of one partition.
     Txn(Txn),
     /// Print the partitions of a collection and the nodes that serve them.

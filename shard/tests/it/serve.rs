@@ -5,6 +5,7 @@
 mod advanced;
 mod carried;
 mod events;
+mod filters;
 mod grid;
 mod indexes;
 mod lifecycle;

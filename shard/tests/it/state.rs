@@ -5,6 +5,7 @@ mod claims;
 mod commands;
 mod deletion;
 mod expiry;
+mod filters;
 mod history;
 mod index;
 mod listing;
