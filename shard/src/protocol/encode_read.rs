@@ -35,6 +35,8 @@ impl ReadParameters {
             consistency.map(|consistency| ("cons", consistency.to_owned())),
             self.limit.map(|limit| ("limit", limit.to_string())),
             self.after.as_ref().map(|after| ("cursor", cursor::encode(after))),
+            flag("indexed", self.indexed),
+            (!self.filter.is_empty()).then(|| ("where", self.filter.to_string())),
             flag("keys", self.keys_only),
             flag("count", self.count_only),
             flag("end", self.end),
@@ -42,6 +44,8 @@ impl ReadParameters {
             self.timeout.map(|timeout| ("timeout", parameters::duration_text(timeout))),
             incarnation.map(|incarnation| ("incarnation", format!("{incarnation:032x}"))),
         ];
-        parameters::join(pairs.into_iter().flatten().chain(find))
+        let aggregates =
+            self.aggregates.parameters().map(|(name, pointer)| (name, pointer.as_str().to_owned()));
+        parameters::join(pairs.into_iter().flatten().chain(find).chain(aggregates))
     }
 }

@@ -1,10 +1,13 @@
 //! The END record, which terminates the list or replay of a partition.
 
+use odgm_storage::data::index::IndexValue;
 use odgm_transport::session::ErrorReply;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde_json::value::RawValue;
 
 use super::keys::ShardAddress;
 use super::refusal::JSON;
+use crate::state::Number;
 
 const END: &str = "END";
 
@@ -27,6 +30,47 @@ pub struct End {
     /// The cursor of the next page or, for a replay, the next `from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+    /// The sum, if it was requested. It is `null` if it overflowed a float.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub sum: Option<Option<Number>>,
+    /// The minimum, if it was requested. It is `null` without a number.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub min: Option<Option<Number>>,
+    /// The maximum, like `min`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    pub max: Option<Option<Number>>,
+    /// In a replay: whether delete events of a large object are still to come. Earlier versions omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deleting: Option<bool>,
+    /// The indexed value of each key, if it was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) indexed: Option<Vec<Indexed>>,
+}
+
+/// Distinguishes `null` from a missing field.
+fn present<'de, D: Deserializer<'de>>(field: D) -> Result<Option<Option<Number>>, D::Error> {
+    Option::deserialize(field).map(Some)
+}
+
+/// An indexed value, which is a JSON scalar in an END record.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Indexed(pub(crate) IndexValue);
+
+impl Serialize for Indexed {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.to_json().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Indexed {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let json = Box::<RawValue>::deserialize(deserializer)?;
+        let value = match Number::parse(json.get()) {
+            Some(number) => number.sortable(),
+            None => serde_json::from_str(json.get()).ok().and_then(|json| IndexValue::of(&json)),
+        };
+        value.map(Indexed).ok_or_else(|| serde::de::Error::custom("expected a JSON scalar"))
+    }
 }
 
 impl End {
@@ -46,6 +90,11 @@ impl End {
             revision,
             count,
             next,
+            sum: None,
+            min: None,
+            max: None,
+            deleting: None,
+            indexed: None,
         }
     }
 

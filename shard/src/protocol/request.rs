@@ -15,7 +15,10 @@ use super::keys::{DataQuery, Keys, Plane, ShardAddress};
 use super::parameters::{self, ParameterParser, hex_16};
 use super::refusal::{Code, Refusal};
 use crate::object::ObjectKey;
-use crate::state::{IndexQuery, Selection, index};
+use crate::state::{Aggregates, Filter, IndexQuery, Pointer, Selection, index};
+
+/// Maximum `limit` of a list with `indexed=1`, which bounds the size of its END record.
+pub const MAX_INDEXED_KEYS: u64 = 1000;
 
 /// How fresh a read must be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,12 @@ pub struct ReadParameters {
     pub after: Option<ObjectKey>,
     /// `index`, with `eq`, `ge` and `lt`: only keys of the objects that the index matches, in index order.
     pub find: Option<Find>,
+    /// `indexed=1`: the END record has the indexed value of each key.
+    pub indexed: bool,
+    /// `where`: only keys whose values meet these conditions.
+    pub filter: Filter,
+    /// `sum`, `min` and `max`.
+    pub aggregates: Aggregates,
     /// `keys=1`: no payloads.
     pub keys_only: bool,
     /// `count=1`: only the END record.
@@ -101,6 +110,12 @@ pub fn read(
     if matches!(query, DataQuery::Concrete(_)) && (has_cursor || parameters.find.is_some()) {
         return Err(Refusal::parameter("cursor and index need a key with wildcards"));
     }
+    let fits_end = parameters.limit.is_some_and(|limit| limit <= MAX_INDEXED_KEYS);
+    if parameters.indexed && !(fits_end && parameters.find.is_some()) {
+        return Err(Refusal::parameter(format!(
+            "indexed requires index, and a limit of at most {MAX_INDEXED_KEYS}"
+        )));
+    }
     Ok(Some(ReadRequest { query, parameters }))
 }
 
@@ -119,7 +134,15 @@ fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refus
             (None, Some(Find { query, after }))
         }
     };
+    let filter = parser.text("where").map_or_else(|| Ok(Filter::default()), |json| json.parse());
+    let filter =
+        filter.map_err(|problem| Refusal::parameter(format!("invalid parameter where: {problem}")))?;
+    let [sum, min, max] =
+        ["sum", "min", "max"].map(|name| parser.parsed(name, Pointer::SYNTAX, Pointer::parse));
     Ok(ReadParameters {
+        filter,
+        aggregates: Aggregates { sum: sum?, min: min?, max: max? },
+        indexed: parser.flag("indexed")?,
         after,
         find,
         consistency,
@@ -162,6 +185,8 @@ pub struct ReplayRequest {
     pub selection: Selection,
     /// `from`: the first revision; `None` selects the oldest retained revision.
     pub from: Option<u64>,
+    /// `from=now`: start after the last revision, so that only the END record is sent.
+    pub from_now: bool,
     /// `limit`: the maximum number of changes.
     pub limit: Option<u64>,
     /// `pack=1`: multiple changes per reply.
@@ -187,7 +212,12 @@ pub fn replay(
 ) -> Result<Option<ReplayRequest>, Refusal> {
     let Some(query) = keys.data_query(Plane::Event, key, shard)? else { return Ok(None) };
     let mut parser = ParameterParser::new(parameters)?;
-    let from = parser.number("from")?;
+    let allowed = "now, or a decimal number from 0 to 18446744073709551615";
+    let from = parser.parsed("from", allowed, |text| match text {
+        "now" => Some(None),
+        revision => revision.parse().ok().filter(|_| !revision.starts_with('+')).map(Some),
+    })?;
+    let (from_now, from) = (from == Some(None), from.flatten());
     let limit = parser.positive("limit")?;
     let packed = parser.flag("pack")?;
     let end = parser.flag("end")?;
@@ -202,7 +232,7 @@ pub fn replay(
         DataQuery::Concrete(key) => Selection::key(&key),
         DataQuery::Wildcard(selection) => selection,
     };
-    Ok(Some(ReplayRequest { selection, from, limit, packed, end, timeout, incarnation }))
+    Ok(Some(ReplayRequest { selection, from, from_now, limit, packed, end, timeout, incarnation }))
 }
 
 /// A query from a zenoh-ext advanced subscriber for events that it may have missed.

@@ -10,16 +10,30 @@ use super::read_ahead::{self, ReadAhead};
 use super::refusal;
 use super::request::ListRead;
 use crate::object::ObjectKey;
+use crate::protocol::end::Indexed;
 use crate::protocol::refusal::not_found;
-use crate::protocol::{Code, Plane, Refusal, cursor};
+use crate::protocol::{Code, End, Plane, Refusal, cursor};
 use crate::runtime::Runtime;
-use crate::state::{ObjectView, Record};
+use crate::state::{Accumulator, Evaluator, ObjectView, Record, Terms};
 
 /// Keys with their records and, for an index query, the matching index values.
 type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, ObjectKey, Record)>> + Send + 'a>;
 
 /// The position of a row in the list: its index value, if any, and its key.
 type RowPosition = (Option<IndexValue>, ObjectKey);
+
+/// An examined row: its position, its numbers if it matches the filter, and its reply if it has one.
+type Examined = ((RowPosition, Option<Terms>), Option<Sample>);
+
+/// What the END record says about a page.
+#[derive(Default)]
+struct Summary {
+    count: u64,
+    /// The position after which the next page starts, if there is one.
+    next: Option<RowPosition>,
+    totals: Accumulator,
+    indexed: Vec<Indexed>,
+}
 
 impl<R: Runtime> RequestHandler<R> {
     /// Streams a list. May block on disk I/O or on a slow caller. Stops when the caller is gone, the deadline
@@ -49,10 +63,56 @@ impl<R: Runtime> RequestHandler<R> {
         replies: &ReplyStream,
         deadline: R::Instant,
     ) -> Result<(), Refusal> {
+        let is_plain_count = list.count_only
+            && !list.evaluates()
+            && (list.find.is_none() && list.after.is_none() && list.limit.is_none());
+        let counted = if is_plain_count { view.counted(&list.selection).map_err(refusal::of)? } else { None };
+        let page = match counted {
+            Some(count) => Some(Summary { count, ..Summary::default() }),
+            None => self.send_page(view, plane, list, replies, deadline)?,
+        };
+        let Some(page) = page else { return Ok(()) };
+        self.metrics.listed.increment(page.count);
+        self.metrics.reads_ok(plane).increment(1);
+        if let Some(key) = list.concrete.as_ref().filter(|_| page.count == 0) {
+            let head = view.head(&key.object).map_err(refusal::of)?;
+            let refused = not_found(head.map_or(0, |head| head.entries));
+            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+        }
+        if list.end {
+            let _ = replies.send(Err(self.end_of(view, list, page).encode()));
+        }
+        Ok(())
+    }
+
+    fn end_of(&self, view: &ObjectView, list: &ListRead, page: Summary) -> End {
+        let next = page.next.map(|(value, key)| match value {
+            None => cursor::encode(&key),
+            Some(value) => cursor::encode_hit(&value, &key),
+        });
+        let (shard, incarnation) = (self.encoder.shard(), self.encoder.incarnation());
+        let mut end = End::new(shard, incarnation, view.revision(), page.count, next);
+        let [sum, min, max] = page.totals.result();
+        end.sum = list.aggregates.sum.is_some().then_some(sum);
+        end.min = list.aggregates.min.is_some().then_some(min);
+        end.max = list.aggregates.max.is_some().then_some(max);
+        end.indexed = list.indexed.then_some(page.indexed);
+        end
+    }
+
+    /// Reads and sends a page. Returns `None` if the caller is gone.
+    fn send_page(
+        &self,
+        view: &ObjectView,
+        plane: Plane,
+        list: &ListRead,
+        replies: &ReplyStream,
+        deadline: R::Instant,
+    ) -> Result<Option<Summary>, Refusal> {
         let rows: Rows<'_> = match &list.find {
             None => {
-                let rows = view.list(&list.selection, list.after.as_ref());
-                Box::new(rows.map(|row| row.map(|(key, record)| (None, key, record))))
+                let rows = view.candidates(&list.selection, &list.filter, list.after.as_ref(), list.limit);
+                Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))
             }
             Some(find) => {
                 let rows =
@@ -60,56 +120,49 @@ impl<R: Runtime> RequestHandler<R> {
                 Box::new(rows.map(|row| row.map(|(value, key, record)| (Some(value), key, record))))
             }
         };
+        let evaluator = Evaluator::new(&list.filter, &list.aggregates);
         let rows = rows.map(|row| {
             let (value, key, record) = row?;
-            let sample = (!list.count_only).then(|| self.record_reply(plane, &key, record, list.keys_only));
-            Ok(((value, key), sample))
+            let terms = evaluator.evaluate(&record.value);
+            let is_sent = terms.is_some() && !list.count_only;
+            let sample = is_sent.then(|| self.record_reply(plane, &key, record, list.keys_only));
+            Ok((((value, key), terms), sample))
         });
-        let sent = std::thread::scope(|scope| {
-            self.send_rows(
-                ReadAhead::new(scope, rows, read_ahead::reply_bytes),
-                list.limit,
-                replies,
-                deadline,
-            )
-        })?;
-        let Some((count, next)) = sent else { return Ok(()) };
-        self.metrics.listed.increment(count);
-        self.metrics.reads_ok(plane).increment(1);
-        if let Some(key) = list.concrete.as_ref().filter(|_| count == 0) {
-            let head = view.head(&key.object).map_err(refusal::of)?;
-            let refused = not_found(head.map_or(0, |head| head.entries));
-            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+        // Parsing stays on one thread, which checks the deadline after each value and leaves the other
+        // processors to writes.
+        if list.evaluates() {
+            return self.send_rows(rows, list, replies, deadline);
         }
-        if list.end {
-            let next = next.map(|(value, key)| match value {
-                None => cursor::encode(&key),
-                Some(value) => cursor::encode_hit(&value, &key),
-            });
-            let _ = replies.send(Err(self.encoder.end(view.revision(), count, next)));
-        }
-        Ok(())
+        std::thread::scope(|scope| {
+            self.send_rows(ReadAhead::new(scope, rows, read_ahead::reply_bytes), list, replies, deadline)
+        })
     }
 
-    /// Sends a page. Returns the row count and, if more rows follow, the position of the last row sent.
-    /// Returns `None` if the caller is gone.
     fn send_rows(
         &self,
-        rows: impl Iterator<Item = crate::Result<(RowPosition, Option<Sample>)>>,
-        limit: Option<u64>,
+        rows: impl Iterator<Item = crate::Result<Examined>>,
+        list: &ListRead,
         replies: &ReplyStream,
         deadline: R::Instant,
-    ) -> Result<Option<(u64, Option<RowPosition>)>, Refusal> {
-        let (mut count, mut last) = (0_u64, None);
+    ) -> Result<Option<Summary>, Refusal> {
+        // A caller that pages gets a cursor in time, however few keys match.
+        let (start, may_end_early) =
+            (R::Instant::now(), list.evaluates() && list.end && list.limit.is_some());
+        let halfway = may_end_early.then(|| start + (deadline.max(start) - start) / 2);
+        let (mut page, mut last) = (Summary::default(), None);
         for row in rows {
-            let (position, sample) = row.map_err(refusal::of)?;
-            if limit.is_some_and(|limit| count >= limit) {
-                return Ok(Some((count, last)));
+            let ((position, terms), sample) = row.map_err(refusal::of)?;
+            let now = R::Instant::now();
+            // After a full page, the search for another match decides whether the END record has a cursor.
+            let is_full =
+                list.limit.is_some_and(|limit| page.count >= limit) && (terms.is_some() || !list.end);
+            if is_full || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
+                return Ok(Some(Summary { next: last, ..page }));
             }
             if self.stop.is_cancelled() {
                 return Err(Refusal::new(Code::Unavailable, "shard is closing"));
             }
-            if R::Instant::now() > deadline {
+            if now > deadline {
                 return Err(Refusal::new(Code::Timeout, "list timed out"));
             }
             if let Some(sample) = sample
@@ -117,9 +170,13 @@ impl<R: Runtime> RequestHandler<R> {
             {
                 return Ok(None);
             }
-            count += 1;
+            if let Some(terms) = terms {
+                page.count += 1;
+                page.totals.add(terms);
+                page.indexed.extend(position.0.as_ref().filter(|_| list.indexed).cloned().map(Indexed));
+            }
             last = Some(position);
         }
-        Ok(Some((count, None)))
+        Ok(Some(page))
     }
 }

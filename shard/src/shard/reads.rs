@@ -10,7 +10,7 @@ use openraft_rt::Select2;
 
 use super::handler::{Finished, RequestHandler, Task};
 use super::refusal;
-use super::request::{AdmittedRead, ListRead, ReadKind};
+use super::request::{AdmittedRead, ReadKind};
 use crate::protocol::Refusal;
 use crate::protocol::parameters::shown;
 use crate::runtime::Runtime;
@@ -75,7 +75,8 @@ impl<R: Runtime> RequestHandler<R> {
             };
             let (this, horizon) = (self.clone(), horizon.clone());
             tasks.push(Box::pin(async move {
-                if let ReadKind::List(ListRead { find: Some(find), .. }) = &kind
+                if let ReadKind::List(list) = &kind
+                    && let Some(find) = &list.find
                     && let Err(refused) = this.await_index(&find.query.name, deadline).await
                 {
                     this.refuse(plane, query, refused);

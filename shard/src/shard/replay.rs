@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::handler::RequestHandler;
 use super::read_ahead::{self, ReadAhead};
 use super::refusal;
-use crate::protocol::{Code, Plane, Refusal, ReplayRequest, pack};
+use crate::protocol::{Code, End, Plane, Refusal, ReplayRequest, pack};
 use crate::runtime::Runtime;
 use crate::state::{Change, ObjectView};
 
@@ -52,7 +52,8 @@ impl<R: Runtime> RequestHandler<R> {
             return Err(Refusal::new(Code::Unsupported, "the collection keeps no events"));
         }
         // Revisions start at 1, so 0 means the first revision.
-        let from = replay.from.map_or(history.oldest, |from| from.max(1));
+        let default = if replay.from_now { history.last + 1 } else { history.oldest };
+        let from = replay.from.map_or(default, |from| from.max(1));
         if from < history.oldest {
             let message = format!("only changes from revision {} onward are retained", history.oldest);
             return Err(self.compacted(message, history.oldest));
@@ -65,10 +66,11 @@ impl<R: Runtime> RequestHandler<R> {
             return Err(self.compacted(message, history.oldest));
         }
         let changes = view.changes(from, history.last, Direction::Forward);
-        let bounds = (history.last, history.last + 1);
+        let mut end = End::new(self.encoder.shard(), self.encoder.incarnation(), history.last, 0, None);
+        end.deleting = Some(view.has_deletions());
         if replay.packed {
             // Packed replies need so little further work that a read-ahead thread is unnecessary.
-            return self.send_steps(self.packs(changes, replay), replay, bounds, replies, deadline);
+            return self.send_steps(self.packs(changes, replay), replay, end, replies, deadline);
         }
         let events = changes.map(|change| {
             let change = change?;
@@ -77,7 +79,7 @@ impl<R: Runtime> RequestHandler<R> {
         });
         std::thread::scope(|scope| {
             let events = ReadAhead::new(scope, events, read_ahead::reply_bytes);
-            self.send_steps(events, replay, bounds, replies, deadline)
+            self.send_steps(events, replay, end, replies, deadline)
         })
     }
 
@@ -114,17 +116,17 @@ impl<R: Runtime> RequestHandler<R> {
         })
     }
 
-    /// Sends the replies of `steps`, then the END record with the last revision and the start of the next
+    /// Sends the replies of `steps`, then the END record with their count and the start of the next
     /// replay.
     fn send_steps(
         &self,
         steps: impl Iterator<Item = crate::Result<Step>>,
         replay: &ReplayRequest,
-        (last, mut next): (u64, u64),
+        mut end: End,
         replies: &ReplyStream,
         deadline: R::Instant,
     ) -> Result<(), Refusal> {
-        let (mut count, mut next_check) = (0, 0);
+        let (mut count, mut next, mut next_check) = (0, end.revision + 1, 0);
         for step in steps {
             let ((revision, changes), reply) = step.map_err(refusal::of)?;
             if revision >= next_check {
@@ -149,7 +151,8 @@ impl<R: Runtime> RequestHandler<R> {
         self.metrics.replayed.increment(count);
         self.metrics.reads_ok(Plane::Event).increment(1);
         if replay.end {
-            let _ = replies.send(Err(self.encoder.end(last, count, Some(next.to_string()))));
+            (end.count, end.next) = (count, Some(next.to_string()));
+            let _ = replies.send(Err(end.encode()));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use super::budget::Reservation;
 use crate::object::ObjectKey;
 use crate::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
 use crate::runtime::Runtime;
-use crate::state::Selection;
+use crate::state::{Aggregates, Filter, Selection};
 
 /// An admitted read.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(super) enum ReadKind {
     /// One key.
     Point(PointRead),
     /// A selection of keys.
-    List(ListRead),
+    List(Box<ListRead>),
     /// Retained changes.
     Replay(ReplayRequest),
     /// Retained changes, newest first.
@@ -56,29 +56,55 @@ pub(super) struct ListRead {
     pub(super) after: Option<ObjectKey>,
     /// An index query that selects the objects and determines their order.
     pub(super) find: Option<Find>,
+    /// Whether the END record has the indexed value of each key.
+    pub(super) indexed: bool,
+    /// The conditions that the value of a listed key meets.
+    pub(super) filter: Filter,
+    /// The aggregates in the END record.
+    pub(super) aggregates: Aggregates,
     /// Maximum number of keys in a page.
     pub(super) limit: Option<u64>,
     /// Whether to omit payloads.
     pub(super) keys_only: bool,
     /// Whether to send only the END record, without keys.
     pub(super) count_only: bool,
-    /// Whether to finish with an END record. Always set with `count_only`.
+    /// Whether to finish with an END record. Always set if that record carries a result.
     pub(super) end: bool,
     /// The requested key, if it was concrete. Its absence is reported.
     pub(super) concrete: Option<ObjectKey>,
 }
 
+impl ListRead {
+    /// Returns whether the list parses values, for a filter or an aggregate.
+    pub(super) fn evaluates(&self) -> bool {
+        !self.filter.is_empty() || !self.aggregates.is_empty()
+    }
+}
+
 /// Classifies a parsed read.
 pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
     let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
+    let ReadParameters { indexed, filter, aggregates, .. } = parameters;
+    let end = end || count_only || indexed || !aggregates.is_empty();
     let (selection, concrete) = match asked {
-        DataQuery::Concrete(key) if !end && !count_only => {
+        DataQuery::Concrete(key) if !end && filter.is_empty() => {
             return ReadKind::Point(PointRead { key, missing_empty, keys_only });
         }
         DataQuery::Concrete(key) => (Selection::key(&key), Some(key)),
         DataQuery::Wildcard(selection) => (selection, None),
     };
-    let concrete = concrete.filter(|_| !missing_empty && !count_only);
-    let end = end || count_only;
-    ReadKind::List(ListRead { selection, concrete, after, find, limit, keys_only, count_only, end })
+    let concrete = concrete.filter(|_| !missing_empty && !count_only && filter.is_empty());
+    ReadKind::List(Box::new(ListRead {
+        selection,
+        concrete,
+        after,
+        find,
+        indexed,
+        filter,
+        aggregates,
+        limit,
+        keys_only,
+        count_only,
+        end,
+    }))
 }

@@ -228,15 +228,15 @@ pub struct Found {
 pub(crate) fn find<'a>(
     view: &'a dyn DataView,
     id: u32,
-    query: &'a IndexQuery,
+    query: IndexQuery,
     after: Option<Found>,
 ) -> impl Iterator<Item = Result<Found>> + Send + 'a {
-    let select = || IndexSelect::range(query.from.clone(), query.to.clone()).limit(PAGE);
+    let select = move || IndexSelect::range(query.from.clone(), query.to.clone()).limit(PAGE);
     let cursor = after.map(|found| {
         let key = Bytes::copy_from_slice(found.object.as_str().as_bytes());
         index::behind(id, &Hit { value: found.value, key })
     });
-    let mut next = Some(cursor.map_or_else(select, |cursor| select().after(cursor)));
+    let mut next = Some(cursor.map_or_else(&select, |cursor| select().after(cursor)));
     let pages = std::iter::from_fn(move || {
         let page = match index::scan(view, id, &next.take()?) {
             Ok(page) => page,

@@ -127,6 +127,26 @@ impl Selection {
         pattern.iter().all(|chunk| chunk.literal().is_some())
     }
 
+    /// Returns whether every selected key is this entry of its object or, with `None`, its own value.
+    pub(crate) fn is_only(&self, entry: Option<&EntryName>) -> bool {
+        self.patterns.iter().all(|pattern| match (pattern.as_slice(), entry) {
+            ([object], None) => *object != Chunk::Any,
+            ([object, name], Some(entry)) => *object != Chunk::Any && name.literal() == Some(entry.as_str()),
+            _ => false,
+        })
+    }
+
+    /// Returns whether all objects and no entries are selected.
+    pub(crate) fn is_all_objects(&self) -> bool {
+        self.is_only(None) && self.patterns.iter().any(|pattern| pattern == &[Chunk::One])
+    }
+
+    /// Returns whether every key is selected.
+    pub(crate) fn is_all_keys(&self) -> bool {
+        let is_all = |pattern: &[Chunk]| matches!(pattern, [Chunk::Any] | [Chunk::One, Chunk::Any]);
+        self.patterns.iter().any(|pattern| is_all(pattern))
+    }
+
     /// Returns the common name prefix of the selected entries of this object, or `None` if no entry is
     /// selected.
     pub(crate) fn entry_head(&self, object: &ObjectId) -> Option<&str> {

@@ -12,9 +12,9 @@ use super::index::{self, Found, IndexQuery, Progress, read_settings};
 use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
-use super::{expiry, usage};
+use super::{expiry, plan, usage};
 use crate::object::{ObjectId, ObjectKey};
-use crate::state::{Change, Due, Held, Horizon, IndexSource, Selection, Settings, Usage};
+use crate::state::{Change, Due, Filter, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
 pub use super::layout::Head;
@@ -22,6 +22,9 @@ pub use super::record::Record;
 
 /// Maximum number of entries read to determine whether all entries of an object have expired.
 const EXPIRED_ENTRIES: usize = 1000;
+
+/// Keys with their records, in key order.
+pub type Records<'a> = Box<dyn Iterator<Item = Result<(ObjectKey, Record)>> + Send + 'a>;
 
 /// Creates views without locking the table. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -244,7 +247,7 @@ impl ObjectView {
         // Resume with the object in which the previous page ended, in case it has more keys.
         let first = found.clone().map(Ok);
         let (source, visibility) = (index.spec.source.clone(), &self.visibility);
-        let hits = first.into_iter().chain(index::find(view, index.id, query, found));
+        let hits = first.into_iter().chain(index::find(view, index.id, query.clone(), found));
         // An expired entry stays in the index until it is deleted, but must not match its object.
         let hits = hits.filter_map(move |hit| match hit {
             Ok(hit) if visibility.horizon.is_some() && matches!(source, IndexSource::Entry(_)) => {
@@ -306,7 +309,47 @@ impl ObjectView {
         failed.into_iter().chain(listing.into_iter().flatten())
     }
 
-    /// Returns the number of selected keys after `after`.
+    /// Like [`ObjectView::list`], but may omit keys that an index proves not to match `filter`. The caller
+    /// evaluates the filter on the rest. `limit` is the number of matches that the caller wants.
+    ///
+    /// # Errors
+    /// See [`ObjectView::get`].
+    pub fn candidates<'a>(
+        &'a self,
+        selection: &'a Selection,
+        filter: &Filter,
+        after: Option<&ObjectKey>,
+        limit: Option<u64>,
+    ) -> Result<Records<'a>> {
+        let view = self.healthy()?;
+        let Some(keys) = plan::candidates(view, selection, filter, after, limit)? else {
+            return Ok(Box::new(Listing::new(view, &self.visibility, selection, after)));
+        };
+        let read = |key: ObjectKey| Ok(self.get(&key)?.map(|record| (key, record)));
+        Ok(Box::new(keys.filter_map(move |key| key.and_then(read).transpose())))
+    }
+
+    /// Returns the number of selected keys if the counters provide it: all objects or all keys are selected,
+    /// and none is hidden.
+    ///
+    /// # Errors
+    /// See [`ObjectView::get`].
+    pub fn counted(&self, selection: &Selection) -> Result<Option<u64>> {
+        let count: fn(Usage) -> u64 = match selection {
+            _ if self.has_deletions() => return Ok(None),
+            selection if selection.is_all_objects() => |usage| usage.objects,
+            selection if selection.is_all_keys() => |usage| usage.keys,
+            _ => return Ok(None),
+        };
+        if let Some(horizon) = &self.visibility.horizon
+            && !self.due(0, horizon.unix_ms(), 1)?.is_empty()
+        {
+            return Ok(None);
+        }
+        Ok(usage::read(self.healthy()?, self.revision())?.map(count))
+    }
+
+    /// Returns the number of selected keys after `after`, by a scan.
     ///
     /// # Errors
     /// See [`ObjectView::get`].

@@ -6,6 +6,7 @@ use std::time::Duration;
 use odgm_shard::protocol::{
     Code, Consistency, DataQuery, Plane, ReadParameters, ReadRequest, Refusal, cursor, request,
 };
+use odgm_shard::state::{Aggregates, Pointer};
 
 use odgm_shard::state::IndexQuery;
 use odgm_storage::data::index::IndexValue;
@@ -25,6 +26,13 @@ fn every_parameter_round_trips() {
         limit: Some(7),
         after,
         find: None,
+        indexed: false,
+        filter: r#"[["/a;b","lt",0.30000000000000004],["","ne","ü"]]"#.parse().unwrap(),
+        aggregates: Aggregates {
+            sum: Pointer::parse("/a"),
+            min: Pointer::parse(""),
+            max: Pointer::parse("/~0"),
+        },
         keys_only: true,
         count_only: true,
         end: true,

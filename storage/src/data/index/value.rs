@@ -68,6 +68,12 @@ impl IndexValue {
         }
     }
 
+    /// Returns whether both values have the same JSON type.
+    #[must_use]
+    pub fn has_type_of(&self, other: &Self) -> bool {
+        self.0[0] == other.0[0]
+    }
+
     /// Returns the sortable encoding.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
