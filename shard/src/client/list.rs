@@ -1,96 +1,70 @@
-//! Paginated listing. Each page is a consistent view of one partition, and its END marker confirms that it is
-//! complete.
+//! Lists, with filters and aggregates that the nodes evaluate.
 
 use std::marker::PhantomData;
-use std::time::Instant;
+use std::ops::Range;
 
-use odgm_transport::session::Call;
+use super::ordered::Ordered;
+use super::page::{Find, Page, Pages, Selected};
+use super::{ClientError, GridClient, Result};
+use crate::object::Partition;
+use crate::protocol::Code;
+use crate::state::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
 
-use super::error::invalid;
-use super::permissions::Action;
-use super::{ClientError, Consistency, Found, GridClient, Result, wire};
-use crate::object::{CollectionName, ObjectKey, Partition};
-use crate::protocol::reply::{Answer, End, decode};
-use crate::protocol::{Effect, Plane, Refusal};
-
-/// The selection of keys to list.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Selected {
-    /// The collection.
-    pub collection: CollectionName,
-    /// The object and entry chunks in zenoh's syntax, such as `*` or `alice/**`.
-    pub pattern: String,
-    /// The partition to list; with `None`, all partitions in turn.
-    pub partition: Option<Partition>,
-    /// Whether to return values as well as keys.
-    pub values: bool,
-    /// The read consistency.
-    pub consistency: Consistency,
-    /// Number of keys per page.
-    pub page: usize,
-    /// An index query, which restricts the list to the matching objects, in index order.
-    pub find: Option<Find>,
-}
-
-/// An index query for a value or a range. Values are JSON scalars or plain text.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Find {
-    /// The name of the index.
-    pub index: String,
-    /// The exact value to match.
-    pub eq: Option<String>,
-    /// The inclusive lower bound.
-    pub ge: Option<String>,
-    /// The exclusive upper bound.
-    pub lt: Option<String>,
-}
-
-/// A key in a page.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listed {
-    /// The key.
-    pub key: ObjectKey,
-    /// The value (empty if only keys were requested) and its metadata.
-    pub found: Found,
-}
-
-/// A page, in key order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Page {
-    /// The partition that the page belongs to.
-    pub partition: Partition,
-    /// The partition revision that the page reflects.
-    pub revision: u64,
-    /// The collection's incarnation, in hexadecimal.
-    pub incarnation: String,
-    /// The keys.
-    pub objects: Vec<Listed>,
-}
-
-/// A list in progress.
+/// A list in progress. Call its builder methods before the first page is fetched.
+///
+/// ```no_run
+/// # use odgm_shard::client::{Collection, Operator, Result};
+/// # async fn example(robots: Collection<'_>) -> Result<()> {
+/// let mut low = robots.list("*").filter("/battery", Operator::Lt, 20).filter("/status", Operator::Eq, "idle");
+/// while let Some(page) = low.next_page().await? {
+///     page.objects.iter().for_each(|robot| println!("{}", robot.key));
+/// }
+/// let totals = robots.list("*").sum("/load").min("/battery").totals().await?;
+/// println!("{} robots carry {:?}", totals.count, totals.sum);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug)]
 pub struct Lister<'a> {
-    client: GridClient,
     /// Nothing is borrowed; the parameter remains for programs that name it.
     lifetime: PhantomData<&'a ()>,
-    selected: Selected,
-    partition: u32,
-    last_partition: Option<u32>,
-    cursor: Option<String>,
+    pages: Pages,
+    /// The problem with an argument of a builder method.
+    invalid: Option<String>,
+    /// `None` until the first page is requested.
+    progress: Option<Progress>,
+}
+
+#[derive(Debug)]
+enum Progress {
+    /// The remaining partitions, and the cursor in the first of them.
+    InTurn(Range<u32>, Option<String>),
+    /// The number of partitions if no page was returned yet, and their merge.
+    Ordered(Option<u32>, Ordered),
+}
+
+/// The aggregates of a list. Each is `None` unless it was requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The number of keys, including those without a number to aggregate.
+    pub count: u64,
+    /// The sum, which is exact for integers. Also `None` if it overflowed a float.
+    pub sum: Option<Number>,
+    /// The smallest number. Also `None` if there is no number.
+    pub min: Option<Number>,
+    /// The largest number. Also `None` if there is no number.
+    pub max: Option<Number>,
 }
 
 impl GridClient {
     /// Lists the selected keys. No request is sent until the first page is fetched.
     pub fn list(&self, selected: Selected) -> Lister<'static> {
-        let partition = selected.partition.map_or(0, |partition| partition.0);
-        let last_partition = selected.partition.map(|partition| partition.0);
         Lister {
-            client: self.clone(),
             lifetime: PhantomData,
-            selected,
-            partition,
-            last_partition,
-            cursor: None,
+            pages: Pages::new(self.clone(), selected),
+            invalid: None,
+            progress: None,
         }
     }
 
@@ -99,125 +73,160 @@ impl GridClient {
     /// # Errors
     /// As [`Lister::next_page`].
     pub async fn count(&self, selected: Selected) -> Result<u64> {
-        let mut lister = self.list(selected);
-        let mut count = 0;
-        let last = lister.last().await?;
-        while lister.partition <= last {
-            count += lister.page(&[("count", "1"), ("end", "1")]).await?.1.count;
-            lister.partition += 1;
-        }
-        Ok(count)
+        Ok(self.list(selected).totals().await?.count)
     }
 }
 
 impl Lister<'_> {
-    /// Returns the next page, or `None` at the end. A page may be empty.
+    /// Keeps only the keys whose JSON value has a field at `pointer` that compares to `value` in this way.
+    /// All conditions must hold; up to 16 are allowed. The node uses an index if one fits.
+    #[must_use]
+    pub fn filter(mut self, pointer: &str, operator: Operator, value: impl Into<serde_json::Value>) -> Self {
+        match Comparison::new(pointer, operator, &value.into().to_string()) {
+            Ok(condition) => return self.matching(condition),
+            Err(problem) => self.invalid = Some(format!("invalid condition on {pointer:?}: {problem}")),
+        }
+        self
+    }
+
+    /// Like [`Lister::filter`], for a condition that was parsed from text such as `/battery < 20`.
+    #[must_use]
+    pub fn matching(mut self, condition: Comparison) -> Self {
+        match std::mem::take(&mut self.pages.filter).and(condition) {
+            Ok(filter) => self.pages.filter = filter,
+            Err(problem) => self.invalid = Some(problem),
+        }
+        self
+    }
+
+    /// Keeps only the objects that an index finds, and lists them in index order.
+    #[must_use]
+    pub fn index(mut self, find: Find) -> Self {
+        self.pages.selected.find = Some(find);
+        self
+    }
+
+    /// Requests the sum of the numbers at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn sum(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.sum)
+    }
+
+    /// Requests the smallest number at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn min(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.min)
+    }
+
+    /// Requests the largest number at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn max(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.max)
+    }
+
+    fn aggregate(mut self, pointer: &str, field: fn(&mut Aggregates) -> &mut Option<Pointer>) -> Self {
+        match Pointer::parse(pointer) {
+            Some(pointer) => *field(&mut self.pages.aggregates) = Some(pointer),
+            None => self.invalid = Some(format!("invalid pointer {pointer:?}: expected {}", Pointer::SYNTAX)),
+        }
+        self
+    }
+
+    /// Returns the next page, or `None` at the end. A page may be empty. Cancel-safe.
+    ///
+    /// The partitions are listed in turn, each in key order. An index query is instead ordered by indexed
+    /// value across all partitions, so its pages are short: each ends where another partition continues.
     ///
     /// # Errors
-    /// Fails if the grid refuses the request, or with [`ClientError::Unknown`] if no complete page arrives in
-    /// time.
+    /// Fails if an argument of a builder method was invalid, if the grid refuses the request, or with
+    /// [`ClientError::Unknown`] if no complete page arrives in time.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
-        let last = self.last().await?;
-        if self.partition > last {
-            return Ok(None);
-        }
-        let limit = self.selected.page.max(1).to_string();
-        let cursor = self.cursor.clone();
-        let mut parameters = vec![("end", "1"), ("limit", limit.as_str())];
-        parameters.extend(cursor.as_deref().map(|cursor| ("cursor", cursor)));
-        if !self.selected.values {
-            parameters.push(("keys", "1"));
-        }
-        let (objects, end) = self.page(&parameters).await?;
-        let partition = Partition(self.partition);
-        self.cursor = end.next;
-        if self.cursor.is_none() {
-            self.partition += 1;
-        }
-        Ok(Some(Page { partition, revision: end.revision, incarnation: end.incarnation, objects }))
-    }
-
-    async fn last(&mut self) -> Result<u32> {
-        if let Some(last) = self.last_partition {
-            return Ok(last);
-        }
-        let meta = self.client.meta(&self.selected.collection).await?;
-        let last = meta.partitions.saturating_sub(1);
-        self.last_partition = Some(last);
-        Ok(last)
-    }
-
-    /// Retries the request until a complete page arrives.
-    async fn page(&self, parameters: &[(&str, &str)]) -> Result<(Vec<Listed>, End)> {
-        let client = &self.client;
-        let Selected { collection, pattern, consistency, find, .. } = &self.selected;
-        let mut given = parameters.to_vec();
-        given.extend(consistency.parameter());
-        if let Some(Find { index, eq, ge, lt }) = find {
-            given.push(("index", index));
-            let bounds = [("eq", eq), ("ge", ge), ("lt", lt)];
-            given.extend(bounds.into_iter().filter_map(|(name, bound)| Some((name, bound.as_deref()?))));
-        }
-        let partition = Partition(self.partition);
-        let key =
-            client.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;
-        let call = Call { many: true, ..client.call(key, &given) };
-        let start = Instant::now();
-        let deadline = start + client.options.deadline;
-        let mut last: Option<Refusal> = None;
-        let mut no_collection = 0;
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
-            }
-            let mut call = call.clone();
-            // A page may take until the deadline; only a query that ends without a result is worth retrying.
-            call.timeout = left;
-            let key = call.key.clone();
-            match self.attempt(call).await? {
-                Ok(page) => return Ok(page),
-                Err(Some(refused)) if refused.code.retry() || refused.code.applied() == Effect::Unknown => {
-                    last = Some(refused)
-                }
-                Err(Some(refused)) => return Err(ClientError::Refused(refused)),
-                Err(None) => {
-                    if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
-                        return Err(ClientError::Refused(forbidden));
-                    }
-                    if let Err(ClientError::Refused(refused)) = client.meta(collection).await {
-                        no_collection += 1;
-                        if no_collection > 1 {
-                            return Err(ClientError::Refused(refused));
+            match &mut self.progress {
+                None => {
+                    let partitions = self.partitions().await?;
+                    self.progress = Some(match self.pages.selected.find {
+                        Some(_) if partitions.len() > 1 => {
+                            Progress::Ordered(Some(partitions.end), Ordered::new(partitions.end))
                         }
+                        _ => Progress::InTurn(partitions, None),
+                    });
+                }
+                Some(Progress::Ordered(unstarted, ordered)) => {
+                    match (ordered.next_page(&self.pages).await, *unstarted) {
+                        (Err(ClientError::Refused(refused)), Some(partitions))
+                            if refused.code == Code::InvalidParameter
+                                && refused.message.contains("\"indexed\"") =>
+                        {
+                            tracing::warn!(
+                                "a node runs an earlier version; listing each partition in its own index order"
+                            );
+                            self.progress = Some(Progress::InTurn(0..partitions, None));
+                        }
+                        (page, _) => return page.inspect(|_| *unstarted = None),
                     }
                 }
+                Some(Progress::InTurn(partitions, _)) if partitions.start == partitions.end => {
+                    return Ok(None);
+                }
+                Some(Progress::InTurn(partitions, cursor)) => {
+                    let (partition, limit) = (Partition(partitions.start), self.pages.selected.page);
+                    let (objects, end) = self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
+                    partitions.start += u32::from(end.next.is_none());
+                    *cursor = end.next;
+                    return Ok(Some(Page {
+                        partition,
+                        revision: end.revision,
+                        incarnation: end.incarnation,
+                        objects,
+                    }));
+                }
             }
-            tokio::time::sleep(std::time::Duration::from_millis(50).min(left)).await;
         }
     }
 
-    async fn attempt(&self, call: Call) -> Result<Result<(Vec<Listed>, End), Option<Refusal>>> {
-        let count_only = call.parameters.split(';').any(|parameter| parameter == "count=1");
-        let mut replies = self.client.session.call(call)?;
-        let (mut objects, mut refusal) = (Vec::new(), None);
-        while let Some(reply) = replies.next().await {
-            match decode(reply) {
-                Answer::Sample(sample) => {
-                    let (_, key) = wire::key(&self.client.options.keys, Plane::Data, &sample)?;
-                    objects.push(Listed { key, found: Found::read(sample)? });
+    /// Counts and aggregates the whole list on the nodes, without transferring any key. A partition that
+    /// takes more than half of the client's deadline is evaluated in several views.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`].
+    pub async fn totals(&self) -> Result<Totals> {
+        let unlimited = u64::MAX.to_string();
+        let mut parameters = vec![("count", "1")];
+        // A limit allows the node to reply with a cursor instead of timing out.
+        parameters.extend(self.pages.evaluates().then_some(("limit", unlimited.as_str())));
+        let (mut count, mut totals, mut has_overflowed) = (0, Accumulator::default(), false);
+        for partition in self.partitions().await?.map(Partition) {
+            let mut cursor = None;
+            loop {
+                let (_, end) = self.pages.request(partition, cursor.as_deref(), &parameters).await?;
+                count += end.count;
+                has_overflowed |= end.sum == Some(None);
+                totals.add([end.sum, end.min, end.max].map(Option::flatten));
+                cursor = end.next;
+                if cursor.is_none() {
+                    break;
                 }
-                Answer::End(end) if count_only || end.count == objects.len() as u64 => {
-                    return Ok(Ok((objects, end)));
-                }
-                Answer::End(end) => {
-                    let message = format!("received {} keys, but END counts {}", objects.len(), end.count);
-                    return Err(ClientError::Malformed(message));
-                }
-                Answer::Refused(refused) => refusal = Some(refused),
-                Answer::Foreign(_) => {}
             }
         }
-        Ok(Err(refusal))
+        let [sum, min, max] = totals.result();
+        Ok(Totals {
+            count,
+            sum: sum.filter(|_| self.pages.aggregates.sum.is_some() && !has_overflowed),
+            min,
+            max,
+        })
+    }
+
+    /// Checks the arguments, and returns the partitions to list.
+    async fn partitions(&self) -> Result<Range<u32>> {
+        if let Some(problem) = &self.invalid {
+            return Err(ClientError::Invalid(problem.clone()));
+        }
+        let Pages { client, selected, .. } = &self.pages;
+        Ok(match selected.partition {
+            Some(Partition(partition)) => partition..partition.saturating_add(1),
+            None => 0..client.meta(&selected.collection).await?.partitions,
+        })
     }
 }

@@ -1,5 +1,7 @@
 //! Reading one key.
 
+use std::time::{Duration, SystemTime};
+
 use bytes::Bytes;
 use odgm_transport::session::{Sample, Timestamp};
 
@@ -57,6 +59,13 @@ impl Found {
     /// Returns whether there is a value. A list also includes objects that have only entries.
     pub fn has_value(&self) -> bool {
         self.encoding != Value::NONE_ENCODING
+    }
+
+    /// Returns the commit time as a system time.
+    pub fn committed(&self) -> Option<SystemTime> {
+        let time = self.timestamp?.time;
+        let nanoseconds = ((time & 0xffff_ffff) * 1_000_000_000) >> 32;
+        Some(SystemTime::UNIX_EPOCH + Duration::from_secs(time >> 32) + Duration::from_nanos(nanoseconds))
     }
 
     pub(super) fn read(sample: Sample) -> Result<Self> {

@@ -1,74 +1,112 @@
-//! A watch that misses no changes. It starts with the retained changes from a given revision, and replays
-//! missing ones whenever there is a gap in the revisions. If the history does not reach back far enough, the
-//! collection was recreated, or the partition went back in time, it lists all keys and continues from there.
+//! A watch that misses no changes. It subscribes to the events, replays what a gap in the revisions may hide,
+//! and checks each partition periodically, because a lost connection is not reported.
+//!
+//! The partitions are independent: one that is unavailable does not delay the others.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
-use std::time::{Duration, Instant};
+use std::collections::{BTreeMap, HashMap};
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
 
-use odgm_transport::session::{Call, Replies};
+use tokio::task::{Id, JoinSet};
+use tokio::time::Instant;
 
-use super::error::invalid;
-use super::permissions::Action;
-use super::watch::unpack;
-use super::{ClientError, Consistency, Event, Found, GridClient, Lister, Result, Selected, Watch};
-use crate::object::{CollectionName, Partition};
-use crate::protocol::reply::{Answer, End, decode};
-use crate::protocol::{Code, Plane, Refusal};
+use super::catch_up::{Failed, Place, Reply};
+use super::page::{Pages, Selected};
+use super::track::{PAGE, Phase, Ready, Seen, Start, Track};
+use super::watch::QUEUE;
+use super::{ClientError, Collection, CollectionMeta, Consistency, Event, GridClient, Result, Watch};
+use crate::object::{CollectionName, ObjectId, Partition, partition_of};
+use crate::protocol::{Code, End, Refusal};
 
-/// Number of changes in the first page of a replay, and in each page of a list.
-const PAGE: usize = 1000;
-/// Target size of a replay page, estimated from the previous page: large enough to amortize the request, and
-/// small enough to hold two pages in memory.
-const PAGE_BYTES: usize = 8 << 20;
-/// Minimum and maximum number of changes per page.
-const PAGES: RangeInclusive<usize> = 16..=20_000;
-/// Size of a change, excluding its value.
-const CHANGE_BYTES: usize = 256;
-/// Idle time after which a watch queries for missed events, because a lost connection is not reported.
-const QUIET: Duration = Duration::from_secs(5);
+/// Interval at which a watch checks each partition for missed events.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before a partition is asked again after an error.
+const ERROR_PAUSE: Duration = Duration::from_millis(500);
+/// Maximum number of requests in flight.
+const REQUESTS: usize = 8;
 
-/// The source of a change.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
-    /// Received live, as it was published.
-    Live,
-    /// Replayed from the history.
-    Replayed,
-    /// Taken from a list of the current values; earlier changes are unknown.
-    Listed,
-}
-
-/// The position of a watch in a partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
-    /// The next expected revision.
-    pub next: u64,
-    /// The incarnation that the revision belongs to, in hexadecimal; `None` until one is known.
-    pub incarnation: Option<String>,
-}
-
-/// A resumed watch.
+/// A watch that misses no changes.
 #[derive(Debug)]
 pub struct Resumed<'a> {
-    client: &'a GridClient,
-    collection: CollectionName,
-    pattern: String,
+    /// Nothing is borrowed; the parameter remains for programs that name it.
+    lifetime: PhantomData<&'a ()>,
+    pages: Arc<Pages>,
+    start: Start,
+    meta: Arc<CollectionMeta>,
     live: Watch,
+    tracks: BTreeMap<Partition, Track>,
+    requests: JoinSet<Result<(Reply, End), Failed>>,
+    /// The request whose reply each partition awaits.
+    awaited: HashMap<Partition, Id>,
+    /// When the next request is due.
+    wake: Instant,
+    pub(super) check_interval: Duration,
+    /// Whether the first list is incomplete. No change is returned before all of its values.
+    is_starting: bool,
+    ready: Ready,
+    /// The partitions whose tracks are ahead of `places` until `ready` is empty.
+    advanced: Vec<Partition>,
     places: BTreeMap<Partition, Place>,
-    /// Partitions whose history may contain more changes.
-    behind: BTreeSet<Partition>,
-    listing: Option<(Partition, Lister<'a>)>,
-    /// Buffered changes that were received together, and their source.
-    ready: (Seen, std::vec::IntoIter<Event>),
-    /// Maximum number of changes in the next page of a replay.
-    page: usize,
-    /// The next page, prefetched while the current one is consumed.
-    ahead: Option<(Partition, Place, Replies)>,
+}
+
+/// What a watch has to report.
+#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
+pub(super) enum Step {
+    Change(Seen, Event),
+    /// [`Resumed::synced`] may have changed.
+    Progress,
+    Closed,
+}
+
+impl Collection<'_> {
+    /// Watches the changes after this call. Unlike [`Collection::watch`], it replays the events that a lost
+    /// connection or a slow reader would miss.
+    ///
+    /// If they are no longer retained, or the collection was created again, [`Resumed::next`] returns
+    /// `COMPACTED` once and the watch continues. It needs only the permission `events`. A partition that is
+    /// unavailable during this call is watched from its first reply or event.
+    ///
+    /// # Errors
+    /// Fails if the pattern is invalid or forbidden, the session fails, or `@meta` does not reply.
+    pub async fn watch_from_now(&self, pattern: &str) -> Result<Resumed<'static>> {
+        let mut watch = Resumed::open(&self.client, self.name(), pattern, None, Start::Now).await?;
+        watch.live.check_permission().await?;
+        let deadline = Instant::now() + self.client.options.attempt;
+        watch.schedule(Instant::now());
+        for _ in 0..watch.tracks.len() {
+            let Ok(Some(Ok((id, reply)))) =
+                tokio::time::timeout_at(deadline, watch.requests.join_next_with_id()).await
+            else {
+                break;
+            };
+            // A failed request is repeated, and `next` reports an error that persists.
+            let _ = watch.finish(id, reply);
+        }
+        Ok(watch)
+    }
+
+    /// Returns the current values as puts, marked [`Seen::Listed`], and then every later change once.
+    ///
+    /// If changes are no longer retained, or the collection was created again, the watch lists again and
+    /// returns the differences, including a delete for each key that is gone. For this it remembers the name
+    /// of every matching key. It needs the permissions `read` and `events`.
+    ///
+    /// # Errors
+    /// As [`Collection::watch_from_now`].
+    pub async fn watch_with_values(&self, pattern: &str) -> Result<Resumed<'static>> {
+        let mut watch = Resumed::open(&self.client, self.name(), pattern, None, Start::Values).await?;
+        watch.live.check_permission().await?;
+        Ok(watch)
+    }
 }
 
 impl GridClient {
     /// Watches the keys that match `pattern`, starting at revision `from` in each partition.
+    ///
+    /// If the history does not reach back far enough, the collection was created again, or a partition went
+    /// back in time, the watch lists the partition and continues from there. It cannot know which keys were
+    /// deleted meanwhile; [`Collection::watch_with_values`] does.
     ///
     /// # Errors
     /// Fails if the pattern is invalid, the session fails, or `@meta` does not reply.
@@ -78,224 +116,256 @@ impl GridClient {
         pattern: &str,
         partition: Option<Partition>,
         from: u64,
-    ) -> Result<Resumed<'_>> {
-        let live = self.watch(collection, pattern)?;
-        // Subscribe first, so that changes that a replay misses arrive as events.
-        let meta = self.meta(collection).await?;
-        let partitions: Vec<Partition> = match partition {
-            Some(partition) => vec![partition],
-            None => (0..meta.partitions).map(Partition).collect(),
-        };
-        let place = Place { next: from, incarnation: None };
-        Ok(Resumed {
-            client: self,
-            collection: collection.clone(),
-            pattern: pattern.to_owned(),
-            live,
-            places: partitions.iter().map(|partition| (*partition, place.clone())).collect(),
-            behind: partitions.into_iter().collect(),
-            listing: None,
-            ready: (Seen::Live, Vec::new().into_iter()),
-            page: PAGE,
-            ahead: None,
-        })
+    ) -> Result<Resumed<'static>> {
+        Resumed::open(self, collection, pattern, partition, Start::Revision(from)).await
     }
 }
 
 impl Resumed<'_> {
-    /// Returns the positions of the watch, which suffice to resume it later.
-    pub fn places(&self) -> &BTreeMap<Partition, Place> {
-        &self.places
-    }
-
-    /// Returns the next change, or `None` when the session is closed. Each change is returned once, in order
-    /// within its partition. Replayed values share the memory of the pack that they arrived in, about 64 KiB,
-    /// so copy any that you keep.
-    ///
-    /// # Errors
-    /// Fails if the grid refuses a request or does not reply before the client's deadline. The call can be
-    /// retried.
-    pub async fn next(&mut self) -> Result<Option<(Seen, Event)>> {
-        loop {
-            if let (seen, Some(event)) = (self.ready.0, self.ready.1.next()) {
-                return Ok(Some((seen, event)));
-            }
-            if let Some((partition, lister)) = &mut self.listing {
-                let partition = *partition;
-                match lister.next_page().await? {
-                    Some(page) => self.listed(page, partition),
-                    None => self.listing = None,
-                }
-                continue;
-            }
-            if let Some(partition) = self.behind.first().copied() {
-                self.replay(partition).await?;
-                continue;
-            }
-            match tokio::time::timeout(QUIET, self.live.next()).await {
-                Ok(Ok(Some(event))) => {
-                    if let Some(event) = self.take(event) {
-                        return Ok(Some((Seen::Live, event)));
-                    }
-                }
-                Ok(Ok(None)) => return Ok(None),
-                Ok(Err(ClientError::Lagged)) | Err(_) => self.behind.extend(self.places.keys()),
-                Ok(Err(error)) => match self.live.went_back() {
-                    Some(partition) if self.places.contains_key(&partition) => self.list(partition),
-                    Some(_) => {}
-                    None => return Err(error),
-                },
-            }
-        }
-    }
-
-    /// Returns the event if it is the next in sequence. After a gap, schedules a replay of the missing
-    /// changes.
-    fn take(&mut self, event: Event) -> Option<Event> {
-        let place = self.places.get_mut(&event.partition)?;
-        let same = place.incarnation.as_deref() == Some(hex(&event.found).as_str());
-        if same && event.found.revision < place.next {
-            return None;
-        }
-        if same && event.found.revision == place.next {
-            place.next += 1;
-            return Some(event);
-        }
-        // A gap means that changes were lost or belong to keys that do not match. The replay also includes
-        // this event.
-        self.behind.insert(event.partition);
-        None
-    }
-
-    async fn replay(&mut self, partition: Partition) -> Result<()> {
-        let place = self.places[&partition].clone();
-        let asked = self.ahead.take().filter(|(of, from, _)| *of == partition && *from == place);
-        let (call, limit) = (self.page(partition, &place)?, self.page);
-        match self.ask(call, asked.map(|(_, _, replies)| replies)).await {
-            Ok((events, end)) => {
-                let whole = events.len() < limit;
-                let bytes = |event: &Event| event.found.value.len() + event.found.attachment.len();
-                self.page = next_page(events.len(), events.iter().map(bytes).sum());
-                self.ready = (Seen::Replayed, events.into_iter());
-                let next = end.next.as_deref().and_then(|next| next.parse().ok()).unwrap_or(place.next);
-                let place = Place { next, incarnation: Some(end.incarnation) };
-                if whole {
-                    self.behind.remove(&partition);
-                } else {
-                    // A failed prefetch is retried when the page is needed.
-                    let replies = self.page(partition, &place).ok();
-                    let replies = replies.and_then(|call| self.client.session.call(call).ok());
-                    self.ahead = replies.map(|replies| (partition, place.clone(), replies));
-                }
-                self.places.insert(partition, place);
-                Ok(())
-            }
-            Err(ClientError::Refused(refused)) if refused.code == Code::Compacted => {
-                self.list(partition);
-                Ok(())
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Restarts a partition by listing its keys.
-    fn list(&mut self, partition: Partition) {
+    async fn open(
+        client: &GridClient,
+        collection: &CollectionName,
+        pattern: &str,
+        partition: Option<Partition>,
+        start: Start,
+    ) -> Result<Self> {
+        // Subscribe first, so that changes that a replay misses arrive as events.
+        let live = client.watch(collection, pattern)?;
+        let meta = client.meta(collection).await?;
         let selected = Selected {
-            collection: self.collection.clone(),
-            pattern: self.pattern.clone(),
-            partition: Some(partition),
+            collection: collection.clone(),
+            pattern: pattern.to_owned(),
+            partition,
             values: true,
             consistency: Consistency::Strongest,
             page: PAGE,
             find: None,
         };
-        self.live.reset(partition);
-        self.places.insert(partition, Place { next: 0, incarnation: None });
-        self.behind.insert(partition);
-        self.listing = Some((partition, self.client.list(selected)));
+        let mut watch = Resumed {
+            lifetime: PhantomData,
+            pages: Arc::new(Pages::new(client.clone(), selected)),
+            start,
+            meta,
+            live,
+            tracks: BTreeMap::new(),
+            requests: JoinSet::new(),
+            awaited: HashMap::new(),
+            wake: Instant::now(),
+            check_interval: CHECK_INTERVAL,
+            is_starting: start == Start::Values,
+            ready: Ready::new(),
+            advanced: Vec::new(),
+            places: BTreeMap::new(),
+        };
+        watch.track_partitions(start);
+        Ok(watch)
     }
 
-    /// Builds the request for the page that begins at `place`.
-    fn page(&self, partition: Partition, place: &Place) -> Result<Call> {
-        let (from, limit) = (place.next.to_string(), self.page.to_string());
-        let mut given = vec![("from", from.as_str()), ("limit", limit.as_str()), ("pack", "1"), ("end", "1")];
-        given.extend(place.incarnation.as_deref().map(|incarnation| ("incarnation", incarnation)));
-        let keys = &self.client.options.keys;
-        let key = keys.matching(Plane::Event, &self.collection, partition, &self.pattern).map_err(invalid)?;
-        let call = self.client.call(key, &given);
-        // A page may take until the deadline; only a query that ends without a result is worth retrying.
-        Ok(Call { timeout: self.client.options.deadline, ..call })
+    /// Starts in every partition that can have matching keys.
+    fn track_partitions(&mut self, start: Start) {
+        let Selected { pattern, partition, .. } = &self.pages.selected;
+        let object = pattern.split('/').next().and_then(|object| ObjectId::parse(object).ok());
+        let partitions = match (partition, &object) {
+            (Some(partition), _) => vec![*partition],
+            (None, Some(object)) => vec![partition_of(object, self.meta.partitions)],
+            (None, None) => (0..self.meta.partitions).map(Partition).collect(),
+        };
+        let (capacity, now) = (QUEUE / partitions.len().max(1), Instant::now());
+        let track = |partition| (partition, Track::new(partition, start, object.is_some(), capacity, now));
+        self.tracks = partitions.into_iter().map(track).collect();
+        self.places =
+            self.tracks.iter().map(|(partition, track)| (*partition, track.place.clone())).collect();
+        (self.requests, self.awaited, self.wake) = (JoinSet::new(), HashMap::new(), now);
     }
 
-    /// Buffers a page of the list. Changes made since the first page are replayed afterwards.
-    fn listed(&mut self, page: super::Page, partition: Partition) {
-        if self.places[&partition].incarnation.is_none() {
-            let place = Place { next: page.revision + 1, incarnation: Some(page.incarnation) };
+    /// Returns the positions after the changes that were returned, which suffice to resume the watch later.
+    /// During a list, the position of its partition is revision 0.
+    pub fn places(&self) -> &BTreeMap<Partition, Place> {
+        &self.places
+    }
+
+    /// Returns the next change, or `None` when the session is closed. Each change is returned once, in order
+    /// within its partition. Cancel-safe. Replayed values share the memory of the pack that they arrived in,
+    /// about 64 KiB, so copy any that you keep.
+    ///
+    /// # Errors
+    /// Fails if the grid refuses a request or does not reply before the client's deadline. The call can be
+    /// retried, and the watch continues where it was.
+    pub async fn next(&mut self) -> Result<Option<(Seen, Event)>> {
+        loop {
+            match self.step().await? {
+                Step::Change(seen, event) => return Ok(Some((seen, event))),
+                Step::Progress => {}
+                Step::Closed => return Ok(None),
+            }
+        }
+    }
+
+    /// Returns a time before which all acknowledged changes have been returned. Valid after [`Step::Progress`].
+    pub(super) fn synced(&self) -> Option<Instant> {
+        self.tracks.values().map(|track| track.synced).min().flatten()
+    }
+
+    /// Checks all partitions for missed events without waiting for the interval.
+    pub(super) fn check_now(&mut self) {
+        self.wake = Instant::now();
+        self.tracks.values_mut().for_each(|track| track.due = track.due.min(self.wake));
+    }
+
+    /// Waits for the next thing to report. Cancel-safe.
+    pub(super) async fn step(&mut self) -> Result<Step> {
+        loop {
+            if let Some((seen, event)) = self.ready.pop_front() {
+                if let Some(place) = self.places.get_mut(&event.partition).filter(|_| seen != Seen::Listed) {
+                    place.next = event.found.revision + 1;
+                }
+                return Ok(Step::Change(seen, event));
+            }
+            if !self.advanced.is_empty() {
+                self.update_places();
+                return Ok(Step::Progress);
+            }
+            let now = Instant::now();
+            if now >= self.wake {
+                self.schedule(now);
+            }
+            tokio::select! {
+                biased;
+                Some(joined) = self.requests.join_next_with_id() => {
+                    // A request is cancelled only when the runtime shuts down.
+                    let Ok((id, reply)) = joined else { return Ok(Step::Closed) };
+                    let has_failed = reply.is_err();
+                    self.finish(id, reply)?;
+                    if has_failed {
+                        return Ok(Step::Progress);
+                    }
+                }
+                event = self.live.next() => match event {
+                    Ok(Some(event)) => self.receive(event),
+                    Ok(None) => return Ok(Step::Closed),
+                    Err(ClientError::Lagged) => self.check_now(),
+                    Err(error) => self.went_back(error)?,
+                },
+                () = tokio::time::sleep_until(self.wake) => {}
+            }
+        }
+    }
+
+    fn update_places(&mut self) {
+        for partition in self.advanced.drain(..) {
+            let Some(track) = self.tracks.get(&partition) else { continue };
+            let is_listing = matches!(track.phase, Phase::Listing(_));
+            let place = if is_listing { Place { next: 0, incarnation: None } } else { track.place.clone() };
             self.places.insert(partition, place);
         }
-        let event =
-            |listed: super::Listed| Event { partition, key: listed.key, deleted: false, found: listed.found };
-        // An object without a value produces no event.
-        let keys = page.objects.into_iter().filter(|listed| listed.found.has_value());
-        let events: Vec<_> = keys.map(event).collect();
-        self.ready = (Seen::Listed, events.into_iter());
     }
 
-    /// Retries until a complete replay page arrives. `asked` holds the replies to a first attempt.
-    async fn ask(&self, call: Call, mut asked: Option<Replies>) -> Result<(Vec<Event>, End)> {
-        let start = Instant::now();
-        let deadline = self.client.options.deadline;
-        let mut last: Option<Refusal> = None;
-        loop {
-            let left = deadline.saturating_sub(start.elapsed());
-            if left.is_zero() {
-                return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
-            }
-            let mut replies = match asked.take() {
-                Some(asked) => asked,
-                None => self.client.session.call(Call { timeout: left, ..call.clone() })?,
-            };
-            let mut events = Vec::with_capacity(self.page);
-            while let Some(reply) = replies.next().await {
-                match decode(reply) {
-                    Answer::Sample(sample) => {
-                        events.extend(unpack(&self.client.options.keys, &sample)?);
-                    }
-                    Answer::End(end) if end.count == events.len() as u64 => return Ok((events, end)),
-                    Answer::Refused(refused) if !refused.code.retry() => {
-                        return Err(ClientError::Refused(refused));
-                    }
-                    Answer::Refused(refused) => last = Some(refused),
-                    Answer::End(_) | Answer::Foreign(_) => {}
-                }
-            }
-            if let Some(forbidden) = self.client.permissions.current_refusal(Action::Query, &call.key).await {
-                return Err(ClientError::Refused(forbidden));
-            }
-            tokio::time::sleep(Duration::from_millis(50).min(left)).await;
+    fn receive(&mut self, event: Event) {
+        let partition = event.partition;
+        let Some(track) = self.tracks.get_mut(&partition) else { return };
+        track.receive(event, Instant::now(), &mut self.ready);
+        if self.requests.len() < REQUESTS && !self.is_starting && !self.awaited.contains_key(&partition) {
+            self.wake = self.wake.min(track.next_request());
         }
     }
-}
 
-/// Returns the number of changes to request in the next page, based on the sizes in the previous one.
-fn next_page(changes: usize, bytes: usize) -> usize {
-    let mean = bytes / changes.max(1) + CHANGE_BYTES;
-    (PAGE_BYTES / mean).clamp(*PAGES.start(), *PAGES.end())
-}
+    /// Sends the requests that are due, the most overdue first.
+    fn schedule(&mut self, now: Instant) {
+        self.is_starting &= self.tracks.values().any(|track| matches!(track.phase, Phase::Listing(_)));
+        let may_ask = |(partition, track): &(&Partition, &mut Track)| {
+            !(self.awaited.contains_key(*partition) || (self.is_starting && track.phase == Phase::Listed))
+        };
+        let mut idle: Vec<_> = self.tracks.iter_mut().filter(may_ask).collect();
+        idle.sort_by_key(|(_, track)| track.next_request());
+        self.wake = now + self.check_interval;
+        for (&partition, track) in idle.into_iter().take(REQUESTS.saturating_sub(self.requests.len())) {
+            if track.next_request() > now {
+                self.wake = track.next_request();
+                break;
+            }
+            let request = track.request(now, self.check_interval);
+            let (pages, partitions) = (self.pages.clone(), self.meta.partitions);
+            let sent = self.requests.spawn(async move { request.send(&pages, partition, partitions).await });
+            self.awaited.insert(partition, sent.id());
+        }
+    }
 
-fn hex(found: &Found) -> String {
-    format!("{:032x}", u128::from_be_bytes(found.incarnation))
-}
+    /// Takes the result of a request, and sends the next ones while its changes are consumed.
+    fn finish(&mut self, id: Id, reply: Result<(Reply, End), Failed>) -> Result<()> {
+        let awaited = self.awaited.extract_if(|_, awaited| *awaited == id).next();
+        let track = awaited.and_then(|(partition, _)| Some((partition, self.tracks.get_mut(&partition)?)));
+        let outcome = match (track, reply) {
+            (None, _) => Ok(()),
+            (Some((partition, track)), Ok((reply, end))) => {
+                track.replied(reply, end, &mut self.ready);
+                self.advanced.push(partition);
+                Ok(())
+            }
+            (_, Err((_, Some(meta)))) if meta.incarnation != self.meta.incarnation => self.recreated(meta),
+            (Some((partition, _)), Err((error, _))) => self.failed(partition, error),
+        };
+        self.schedule(Instant::now());
+        outcome
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::next_page;
+    fn failed(&mut self, partition: Partition, error: ClientError) -> Result<()> {
+        let Some(track) = self.tracks.get_mut(&partition) else { return Ok(()) };
+        self.advanced.push(partition);
+        match (&error, self.start) {
+            (ClientError::Refused(refused), Start::Now) if refused.code == Code::Compacted => {
+                self.live.reset(partition);
+                match track.skip(refused, &mut self.ready) {
+                    true => Err(ClientError::Refused(refused.clone().with("partition", partition.0))),
+                    false => Ok(()),
+                }
+            }
+            (ClientError::Refused(refused), _) if refused.code == Code::Compacted => {
+                self.live.reset(partition);
+                track.list();
+                Ok(())
+            }
+            // The collection has no events, until they are enabled.
+            (ClientError::Refused(refused), Start::Now) if refused.code == Code::Unsupported => {
+                track.unplace(&mut self.ready);
+                track.due = Instant::now() + self.check_interval;
+                Ok(())
+            }
+            _ => {
+                (track.due, track.synced) = (Instant::now() + ERROR_PAUSE, None);
+                Err(error)
+            }
+        }
+    }
 
-    #[test]
-    fn page_holds_as_many_changes_as_fit_and_at_least_one() {
-        assert_eq!(next_page(0, 0), 20_000, "nothing is known");
-        assert_eq!(next_page(1000, 1000 * 768), 8192);
-        assert_eq!(next_page(1, 0), 20_000);
-        assert_eq!(next_page(2, 16 << 20), 16);
+    /// Starts again in a new collection of the same name, whose partitions may differ.
+    fn recreated(&mut self, meta: Arc<CollectionMeta>) -> Result<()> {
+        for track in self.tracks.values_mut() {
+            track.list();
+            track.delete_unlisted(0, &mut self.ready);
+        }
+        self.meta = meta;
+        if self.start == Start::Now {
+            self.track_partitions(Start::Revision(1));
+            let message = "the collection was deleted and created again";
+            return Err(ClientError::Refused(Refusal::new(Code::Compacted, message)));
+        }
+        self.track_partitions(self.start);
+        self.tracks.values_mut().for_each(Track::list);
+        Ok(())
+    }
+
+    /// Handles an error of the subscription, which reports a partition that was restored from an earlier copy.
+    fn went_back(&mut self, error: ClientError) -> Result<()> {
+        let Some(partition) = self.live.went_back() else { return Err(error) };
+        let Some(track) = self.tracks.get_mut(&partition) else { return Ok(()) };
+        self.awaited.remove(&partition);
+        self.advanced.push(partition);
+        self.wake = Instant::now();
+        if self.start == Start::Now {
+            track.unplace(&mut self.ready);
+            return Err(error);
+        }
+        track.list();
+        Ok(())
     }
 }

@@ -16,7 +16,7 @@ use crate::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, pack};
 use crate::state::{Change, ChangeKind};
 
 /// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
-const QUEUE: usize = 65_536;
+pub(super) const QUEUE: usize = 65_536;
 
 /// A committed change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,11 +92,8 @@ impl Watch {
         if let Some(event) = self.held.take() {
             return Ok(Some(event));
         }
-        if let Some((permissions, key)) = self.unchecked.as_ref().filter(|_| self.events.is_empty()) {
-            if let Some(forbidden) = permissions.refusal(Action::Subscribe, key).await {
-                return Err(ClientError::Refused(forbidden));
-            }
-            self.unchecked = None;
+        if self.events.is_empty() {
+            self.check_permission().await?;
         }
         loop {
             if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
@@ -122,6 +119,17 @@ impl Watch {
                 return Err(ClientError::Refused(refusal));
             }
         }
+    }
+
+    /// Fails if no role of the login covers the pattern.
+    pub(super) async fn check_permission(&mut self) -> Result<()> {
+        if let Some((permissions, key)) = &self.unchecked
+            && let Some(forbidden) = permissions.refusal(Action::Subscribe, key).await
+        {
+            return Err(ClientError::Refused(forbidden));
+        }
+        self.unchecked = None;
+        Ok(())
     }
 
     /// Returns the partition that went back in time, after [`Watch::next`] has returned `COMPACTED`.

@@ -1,0 +1,84 @@
+//! The requests with which a watch catches up with a partition.
+
+use std::sync::Arc;
+
+use super::page::{Listed, Pages};
+use super::{ClientError, CollectionMeta, Event, Result};
+use crate::object::Partition;
+use crate::protocol::{Code, End, Refusal};
+
+/// The position of a watch in a partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// The next expected revision.
+    pub next: u64,
+    /// The incarnation that the revision belongs to, in hexadecimal; `None` until one is known.
+    pub incarnation: Option<String>,
+}
+
+/// A request to one partition.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// The current revision.
+    Position,
+    /// The page of the list after a cursor.
+    List(Option<String>),
+    /// At most this many changes from a position.
+    Replay(Place, usize),
+}
+
+/// The result of a [`Request`], in addition to its END record.
+#[derive(Debug)]
+pub(super) enum Reply {
+    Position,
+    List(Vec<Listed>),
+    Replay(Vec<Event>),
+}
+
+/// A failed request, and the metadata of the collection afterwards, which shows whether it was recreated.
+pub(super) type Failed = (ClientError, Option<Arc<CollectionMeta>>);
+
+impl Request {
+    /// Sends the request to one of `partitions` partitions, with retries.
+    pub(super) async fn send(
+        self,
+        pages: &Pages,
+        partition: Partition,
+        partitions: u32,
+    ) -> Result<(Reply, End), Failed> {
+        let error = match self.reply(pages, partition).await {
+            Ok((reply, end)) if end.partitions == partitions => return Ok((reply, end)),
+            Ok(_) => ClientError::Refused(Refusal::new(Code::Compacted, "the collection was created again")),
+            Err(error) => error,
+        };
+        let Pages { client, selected, .. } = pages;
+        let meta = tokio::time::timeout(client.options.attempt, client.meta(&selected.collection)).await;
+        Err((error, meta.ok().and_then(Result::ok)))
+    }
+
+    async fn reply(self, pages: &Pages, partition: Partition) -> Result<(Reply, End)> {
+        let Pages { client, selected, .. } = pages;
+        let (collection, pattern) = (&selected.collection, selected.pattern.as_str());
+        match self {
+            Request::Position => {
+                let mut replayed = client.replay(collection, partition, pattern, &[("from", "now")]).await;
+                // A node of an earlier version reports its revision only at the end of a real replay.
+                if replayed.as_ref().is_err_and(|error| error.code() == Some(Code::InvalidParameter)) {
+                    replayed = client.replay(collection, partition, pattern, &[("limit", "1")]).await;
+                }
+                Ok((Reply::Position, replayed?.1))
+            }
+            Request::List(cursor) => {
+                let (keys, end) = pages.fetch(partition, cursor.as_deref(), selected.page, &[]).await?;
+                Ok((Reply::List(keys), end))
+            }
+            Request::Replay(place, limit) => {
+                let (from, limit) = (place.next.to_string(), limit.to_string());
+                let mut given = vec![("from", from.as_str()), ("limit", limit.as_str())];
+                given.extend(place.incarnation.as_deref().map(|incarnation| ("incarnation", incarnation)));
+                let (events, end) = client.replay(collection, partition, pattern, &given).await?;
+                Ok((Reply::Replay(events), end))
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
+//! is complete.
+
+use std::time::Instant;
+
+use odgm_transport::session::Call;
+
+use super::error::invalid;
+use super::permissions::Action;
+use super::{ClientError, Consistency, Found, GridClient, Result, wire};
+use crate::object::{CollectionName, ObjectKey, Partition};
+use crate::protocol::parameters::{MAX_TIMEOUT, duration_text};
+use crate::protocol::reply::{Answer, End, decode};
+use crate::protocol::{Effect, Plane, Refusal};
+use crate::state::{Aggregates, Filter};
+
+/// The selection of keys to list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selected {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The object and entry chunks in zenoh's syntax, such as `*` or `alice/**`.
+    pub pattern: String,
+    /// The partition to list; with `None`, all partitions in turn.
+    pub partition: Option<Partition>,
+    /// Whether to return values as well as keys.
+    pub values: bool,
+    /// The read consistency.
+    pub consistency: Consistency,
+    /// Number of keys per page.
+    pub page: usize,
+    /// An index query, which restricts the list to the matching objects, in index order across all partitions.
+    pub find: Option<Find>,
+}
+
+/// An index query for a value or a range. Values are JSON scalars or plain text.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Find {
+    /// The name of the index.
+    pub index: String,
+    /// The exact value to match.
+    pub eq: Option<String>,
+    /// The inclusive lower bound.
+    pub ge: Option<String>,
+    /// The exclusive upper bound.
+    pub lt: Option<String>,
+}
+
+/// A key in a page.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    /// The key.
+    pub key: ObjectKey,
+    /// The value (empty if only keys were requested) and its metadata.
+    pub found: Found,
+}
+
+/// Consecutive keys of a list that belong to one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Page {
+    /// The partition that the page belongs to.
+    pub partition: Partition,
+    /// The partition revision that the page reflects.
+    pub revision: u64,
+    /// The collection's incarnation, in hexadecimal.
+    pub incarnation: String,
+    /// The keys.
+    pub objects: Vec<Listed>,
+}
+
+/// Requests the pages of one list.
+#[derive(Debug, Clone)]
+pub(super) struct Pages {
+    pub(super) client: GridClient,
+    pub(super) selected: Selected,
+    pub(super) filter: Filter,
+    pub(super) aggregates: Aggregates,
+}
+
+impl Pages {
+    pub(super) fn new(client: GridClient, selected: Selected) -> Self {
+        Pages { client, selected, filter: Filter::default(), aggregates: Aggregates::default() }
+    }
+
+    /// Returns whether the node parses values, for a filter or an aggregate.
+    pub(super) fn evaluates(&self) -> bool {
+        !self.filter.is_empty() || !self.aggregates.is_empty()
+    }
+
+    /// Fetches up to `limit` keys after `cursor`.
+    pub(super) async fn fetch(
+        &self,
+        partition: Partition,
+        cursor: Option<&str>,
+        limit: usize,
+        parameters: &[(&str, &str)],
+    ) -> Result<(Vec<Listed>, End)> {
+        let limit = limit.max(1).to_string();
+        let mut given = [parameters, &[("limit", limit.as_str())]].concat();
+        given.extend((!self.selected.values).then_some(("keys", "1")));
+        self.request(partition, cursor, &given).await
+    }
+
+    /// Retries the request until a complete page arrives.
+    pub(super) async fn request(
+        &self,
+        partition: Partition,
+        cursor: Option<&str>,
+        parameters: &[(&str, &str)],
+    ) -> Result<(Vec<Listed>, End)> {
+        let client = &self.client;
+        let Selected { collection, pattern, consistency, find, .. } = &self.selected;
+        let mut given = parameters.to_vec();
+        given.push(("end", "1"));
+        given.extend(cursor.map(|cursor| ("cursor", cursor)));
+        given.extend(consistency.parameter());
+        let (filter, timeout) =
+            (self.filter.to_string(), duration_text(client.options.deadline.min(MAX_TIMEOUT)));
+        given.extend((!self.filter.is_empty()).then_some(("where", filter.as_str())));
+        given.extend(self.aggregates.parameters().map(|(name, pointer)| (name, pointer.as_str())));
+        // The node ends such a page after half of the timeout, so that it arrives before the deadline.
+        given.extend(self.evaluates().then_some(("timeout", timeout.as_str())));
+        if let Some(Find { index, eq, ge, lt }) = find {
+            given.push(("index", index));
+            let bounds = [("eq", eq), ("ge", ge), ("lt", lt)];
+            given.extend(bounds.into_iter().filter_map(|(name, bound)| Some((name, bound.as_deref()?))));
+        }
+        let key =
+            client.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;
+        let call = Call { many: true, ..client.call(key, &given) };
+        let start = Instant::now();
+        let deadline = start + client.options.deadline;
+        let mut last: Option<Refusal> = None;
+        let mut no_collection = 0;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if left.is_zero() {
+                return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
+            }
+            let mut call = call.clone();
+            // A page may take until the deadline; only a query that ends without a result is worth retrying.
+            call.timeout = left;
+            let key = call.key.clone();
+            match self.attempt(call).await? {
+                Ok(page) => return Ok(page),
+                Err(Some(refused)) if refused.code.retry() || refused.code.applied() == Effect::Unknown => {
+                    last = Some(refused)
+                }
+                Err(Some(refused)) => return Err(ClientError::Refused(refused)),
+                Err(None) => {
+                    if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
+                        return Err(ClientError::Refused(forbidden));
+                    }
+                    if let Err(ClientError::Refused(refused)) = client.meta(collection).await {
+                        no_collection += 1;
+                        if no_collection > 1 {
+                            return Err(ClientError::Refused(refused));
+                        }
+                    }
+                }
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(50).min(left)).await;
+        }
+    }
+
+    async fn attempt(&self, call: Call) -> Result<Result<(Vec<Listed>, End), Option<Refusal>>> {
+        let count_only = call.parameters.split(';').any(|parameter| parameter == "count=1");
+        let mut replies = self.client.session.call(call)?;
+        let (mut objects, mut refusal) = (Vec::new(), None);
+        while let Some(reply) = replies.next().await {
+            match decode(reply) {
+                Answer::Sample(sample) => {
+                    let (_, key) = wire::key(&self.client.options.keys, Plane::Data, &sample)?;
+                    objects.push(Listed { key, found: Found::read(sample)? });
+                }
+                Answer::End(end) if count_only || end.count == objects.len() as u64 => {
+                    return Ok(Ok((objects, end)));
+                }
+                Answer::End(end) => {
+                    let message = format!("received {} keys, but END counts {}", objects.len(), end.count);
+                    return Err(ClientError::Malformed(message));
+                }
+                Answer::Refused(refused) => refusal = Some(refused),
+                Answer::Foreign(_) => {}
+            }
+        }
+        Ok(Err(refusal))
+    }
+}

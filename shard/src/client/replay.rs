@@ -1,0 +1,104 @@
+//! Replays of the retained changes of a partition, and the history of a key.
+
+use std::time::{Duration, Instant};
+
+use odgm_transport::session::Call;
+
+use super::error::invalid;
+use super::permissions::Action;
+use super::watch::unpack;
+use super::{ClientError, Collection, Event, GridClient, Result};
+use crate::object::{CollectionName, ObjectKey, Partition};
+use crate::protocol::reply::{Answer, End, decode};
+use crate::protocol::{Code, Plane, Refusal};
+
+/// Delay between attempts.
+const PAUSE: Duration = Duration::from_millis(50);
+
+impl Collection<'_> {
+    /// Returns the retained changes of a key, oldest first. [`Found::committed`](super::Found::committed) is
+    /// the time of each.
+    ///
+    /// # Errors
+    /// As [`GridClient::history`].
+    pub async fn history(&self, key: &str) -> Result<Vec<Event>> {
+        let key = key.parse::<ObjectKey>().map_err(|error| ClientError::Invalid(error.to_string()))?;
+        self.client.history(self.name(), &key).await
+    }
+}
+
+impl GridClient {
+    /// Returns the retained changes of a key, oldest first. The collection's `events.retain` decides how far
+    /// they reach back, so a value that has not changed for a long time may have none.
+    ///
+    /// # Errors
+    /// `UNSUPPORTED` if the collection has no events; [`ClientError::Unknown`] if no complete reply arrives.
+    pub async fn history(&self, collection: &CollectionName, key: &ObjectKey) -> Result<Vec<Event>> {
+        let partition = self.partition(collection, &key.object).await?;
+        let replayed = self.replay(collection, partition, &key.to_string(), &[]).await;
+        if replayed.is_err() {
+            // The collection may have been created again with another number of partitions.
+            self.forget(collection);
+        }
+        Ok(replayed?.0)
+    }
+
+    /// Retries a replay until a complete page arrives.
+    pub(super) async fn replay(
+        &self,
+        collection: &CollectionName,
+        partition: Partition,
+        pattern: &str,
+        parameters: &[(&str, &str)],
+    ) -> Result<(Vec<Event>, End)> {
+        let key =
+            self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)?;
+        let call = self.call(key, &[parameters, &[("pack", "1"), ("end", "1")]].concat());
+        let start = Instant::now();
+        let mut last: Option<Refusal> = None;
+        loop {
+            let left = self.options.deadline.saturating_sub(start.elapsed());
+            if left.is_zero() {
+                return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
+            }
+            // A page may take until the deadline; only a query that ends without a result is worth retrying.
+            let mut replies = self.session.call(Call { timeout: left, ..call.clone() })?;
+            let (mut events, mut is_answered) = (Vec::new(), false);
+            while let Some(reply) = replies.next().await {
+                match decode(reply) {
+                    Answer::Sample(sample) => events.extend(unpack(&self.options.keys, &sample)?),
+                    Answer::End(end) if end.count == events.len() as u64 => return Ok((events, end)),
+                    Answer::Refused(refused) if !refused.code.retry() => {
+                        return Err(ClientError::Refused(refused));
+                    }
+                    Answer::Refused(refused) => (last, is_answered) = (Some(refused), true),
+                    Answer::End(_) | Answer::Foreign(_) => {}
+                }
+            }
+            if !is_answered && start.elapsed() < self.options.deadline {
+                self.explain_silence(collection, partition, &call).await?;
+            }
+            tokio::time::sleep(PAUSE.min(left)).await;
+        }
+    }
+
+    /// Fails if a request got no reply because it is forbidden, or because its partition does not exist.
+    async fn explain_silence(
+        &self,
+        collection: &CollectionName,
+        partition: Partition,
+        call: &Call,
+    ) -> Result<()> {
+        if let Some(forbidden) = self.permissions.current_refusal(Action::Query, &call.key).await {
+            return Err(ClientError::Refused(forbidden));
+        }
+        match tokio::time::timeout(self.options.attempt, self.meta(collection)).await {
+            Ok(Err(refused @ ClientError::Refused(_))) => Err(refused),
+            Ok(Ok(meta)) if partition.0 >= meta.partitions => {
+                let message = format!("collection {collection} has no partition {partition}");
+                Err(ClientError::Refused(Refusal::new(Code::NoCollection, message)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
