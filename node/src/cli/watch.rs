@@ -1,10 +1,11 @@
-//! `odgm watch`.
+//! `odgm watch` and `odgm history`.
 
-use odgm_shard::client::{Event, GridClient, Seen};
+use odgm_shard::client::{ClientError, Event, GridClient, Seen};
 use odgm_shard::object::CollectionName;
-use serde_json::json;
+use odgm_shard::protocol::Code;
+use serde_json::{Value, json};
 
-use super::arguments::WatchArguments;
+use super::arguments::{History, WatchArguments};
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArguments) -> Result<(), Failure> {
@@ -14,37 +15,81 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
         (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
         (Some(pattern), _) => pattern.clone(),
     };
-    let mut left = watch.count.unwrap_or(u64::MAX);
-    if let Some(from) = watch.from {
-        let partition = match watch.pattern.key() {
-            Some(key) => Some(client.partition(collection, &key.key.object).await?),
-            None => None,
-        };
-        let mut events = client.resume(collection, &chunks, partition, from).await?;
-        output::say(&format!("watching {collection}/{chunks}"));
-        while left > 0 {
-            let event = tokio::select! {
-                event = events.next() => event?,
-                _ = tokio::signal::ctrl_c() => return Ok(()),
-            };
-            let (seen, event) = event.ok_or_else(closed)?;
-            left -= 1;
-            show_event(format, collection, &event, Some(seen))?;
-        }
-        return Ok(());
-    }
-    let mut events = client.watch(collection, &chunks)?;
-    // This request follows the subscription on the same link, so its reply proves that the node knows the
-    // subscription.
-    client.meta(collection).await?;
+    let mut events = match watch.from {
+        Some(from) => client.resume(collection, &chunks, None, from).await?,
+        None if watch.initial => client.collection(collection.as_str())?.watch_with_values(&chunks).await?,
+        None => client.collection(collection.as_str())?.watch_from_now(&chunks).await?,
+    };
     output::say(&format!("watching {collection}/{chunks}"));
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let (mut left, mut warned) = (watch.count.unwrap_or(u64::MAX), None);
     while left > 0 {
-        let event = tokio::select! {
-            event = events.next() => event?,
-            _ = tokio::signal::ctrl_c() => return Ok(()),
+        let next = tokio::select! {
+            next = events.next() => next,
+            _ = &mut interrupted => return Ok(()),
         };
-        left -= 1;
-        show_event(format, collection, &event.ok_or_else(closed)?, None)?;
+        let (seen, event) = match next {
+            Ok(next) => next.ok_or_else(closed)?,
+            Err(error) => {
+                let Some(consequence) = consequence(&error).filter(|_| watch.from.is_none()) else {
+                    return Err(error.into());
+                };
+                if warned.replace(consequence) != Some(consequence) {
+                    output::say(&format!("warning: {consequence}: {error}"));
+                }
+                continue;
+            }
+        };
+        (left, warned) = (left - 1, None);
+        match format {
+            Format::Text if watch.time => output::line(timed_line(collection, &event))?,
+            Format::Text => output::line(output::event_line(collection, &event))?,
+            Format::Json => {
+                let mut shown = event_json(collection, &event);
+                if watch.from.is_some() || watch.initial {
+                    shown["seen"] = json!(match seen {
+                        Seen::Live => "live",
+                        Seen::Replayed => "replayed",
+                        Seen::Listed => "listed",
+                    });
+                }
+                if watch.time {
+                    shown["time"] = json!(time(&event));
+                }
+                output::line(shown.to_string())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns what an error means for a watch that continues after it, or `None` if the watch must end.
+fn consequence(error: &ClientError) -> Option<&'static str> {
+    match (error, error.code()) {
+        (_, Some(Code::Compacted)) => Some("changes may have been missed"),
+        (_, Some(Code::NoCollection)) => Some("waiting for the collection"),
+        (ClientError::Unknown { .. }, _) => Some("retrying"),
+        _ => None,
+    }
+}
+
+pub(super) async fn history(client: &GridClient, format: Format, history: History) -> Result<(), Failure> {
+    let History { key, limit } = history;
+    let events = client.history(&key.collection, &key.key).await?;
+    let newest = &events[events.len().saturating_sub(limit.unwrap_or(usize::MAX))..];
+    match format {
+        Format::Text if events.is_empty() => output::say(&format!("no change of {key} is retained")),
+        Format::Text => {
+            newest.iter().try_for_each(|event| output::line(timed_line(&key.collection, event)))?
+        }
+        Format::Json => {
+            for (number, event) in newest.iter().enumerate() {
+                let mut shown = event_json(&key.collection, event);
+                shown["time"] = json!(time(event));
+                output::raw(format!("{}\n{shown}", if number == 0 { '[' } else { ',' }).as_bytes())?;
+            }
+            output::line(if newest.is_empty() { "[]" } else { "\n]" })?;
+        }
     }
     Ok(())
 }
@@ -53,28 +98,18 @@ fn closed() -> Failure {
     Failure::Unreachable(odgm_transport::Error::Session("closed".into()))
 }
 
-fn show_event(
-    format: Format,
-    collection: &CollectionName,
-    event: &Event,
-    seen: Option<Seen>,
-) -> Result<(), Failure> {
-    match format {
-        Format::Text => output::line(output::event_line(collection, event))?,
-        Format::Json => {
-            let partition = Some(event.partition);
-            let mut shown =
-                output::found_json(collection, partition, &event.key, &event.found, !event.deleted);
-            shown["kind"] = json!(if event.deleted { "delete" } else { "put" });
-            if let Some(seen) = seen {
-                shown["seen"] = json!(match seen {
-                    Seen::Live => "live",
-                    Seen::Replayed => "replayed",
-                    Seen::Listed => "listed",
-                });
-            }
-            output::line(shown.to_string())?;
-        }
-    }
-    Ok(())
+/// Formats the commit time as RFC 3339. A delete that was inferred from a list has none.
+fn time(event: &Event) -> Option<String> {
+    event.found.committed().map(|time| humantime::format_rfc3339_millis(time).to_string())
+}
+
+fn timed_line(collection: &CollectionName, event: &Event) -> Vec<u8> {
+    [time(event).as_deref().unwrap_or("-").as_bytes(), b"\t", &output::event_line(collection, event)].concat()
+}
+
+fn event_json(collection: &CollectionName, event: &Event) -> Value {
+    let mut shown =
+        output::found_json(collection, Some(event.partition), &event.key, &event.found, !event.deleted);
+    shown["kind"] = json!(if event.deleted { "delete" } else { "put" });
+    shown
 }
