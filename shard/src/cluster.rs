@@ -6,7 +6,9 @@
 
 pub mod answers;
 pub mod balance;
+pub mod capture;
 pub mod collection;
+pub mod description;
 mod error;
 pub mod formats;
 pub mod limits;

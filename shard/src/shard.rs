@@ -10,6 +10,7 @@
 mod admit;
 pub mod budget;
 mod cache;
+mod capture;
 mod deadline;
 mod declarations;
 pub mod events;
@@ -39,10 +40,12 @@ use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
+use odgm_transport::timer::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use budget::{Budget, Limits};
+pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica};
 pub use events::EventManager;
 pub use quota::Quota;
 
@@ -100,6 +103,8 @@ pub struct ShardParts {
 pub struct ObjectShard<R: Runtime> {
     encoder: Arc<ReplyEncoder>,
     state: Arc<dyn ShardState>,
+    handler: Arc<RequestHandler<R>>,
+    session: Arc<dyn Session>,
     /// Undeclares all keys when cancelled.
     stop: CancellationToken,
     /// Aborts streamed replies when cancelled.
@@ -179,7 +184,7 @@ impl<R: Runtime> ObjectShard<R> {
         let answers: Arc<AtomicBool> = Arc::default();
         let declarations = KeyDeclarations {
             encoder: encoder.clone(),
-            session,
+            session: session.clone(),
             state: state.clone(),
             intake,
             budget: parts.budget,
@@ -190,12 +195,23 @@ impl<R: Runtime> ObjectShard<R> {
         };
         let tasks = Tasks {
             declarations: R::spawn(declarations.run::<R>(stop.clone())),
-            worker: R::spawn(Worker::new(handler, queue).run(abort.clone())),
+            worker: R::spawn(Worker::new(handler.clone(), queue).run(abort.clone())),
             publisher: R::spawn(publisher),
             upkeep: R::spawn(upkeep.run::<R>(stop.clone())),
         };
         let tasks = Mutex::new(Some(tasks));
-        Ok(Arc::new(ObjectShard { encoder, state, stop, abort, tasks, adds_refused, answers, formats }))
+        Ok(Arc::new(ObjectShard {
+            encoder,
+            state,
+            handler,
+            session,
+            stop,
+            abort,
+            tasks,
+            adds_refused,
+            answers,
+            formats,
+        }))
     }
 
     /// Returns the underlying replica.
@@ -222,6 +238,17 @@ impl<R: Runtime> ObjectShard<R> {
     /// read. A format that is already in use stays in use.
     pub fn allow_formats(&self, formats: u32) {
         self.formats.store(formats, Ordering::Relaxed);
+    }
+
+    /// Returns the task that stores the captured samples of `inbox` and answers gets on their keys. Cancel `stop`
+    /// and wait for the task before closing the shard.
+    pub fn capture(&self, inbox: Arc<CaptureInbox>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        let task = capture::run(self.handler.clone(), self.session.clone(), inbox, stop);
+        Box::pin(async move {
+            if let Err(error) = R::spawn(task).await {
+                tracing::error!(%error, "capture task failed");
+            }
+        })
     }
 
     /// Undeclares the keys, waits a few seconds at most for accepted requests to complete, and stops. The

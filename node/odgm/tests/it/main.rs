@@ -9,6 +9,7 @@ mod backends;
 mod backup;
 mod bench;
 mod cache;
+mod capture;
 mod cli;
 mod cli_node;
 mod clocks;
