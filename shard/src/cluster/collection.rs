@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::capture::CaptureSpec;
 pub use super::error::SpecError;
 use super::limits::LimitsSpec;
 pub use super::replication::Replication;
@@ -143,7 +144,7 @@ pub struct CollectionSpec {
     pub limits: LimitsSpec,
 }
 
-fn default_partitions() -> u32 {
+pub(super) fn default_partitions() -> u32 {
     DEFAULT_PARTITIONS
 }
 
@@ -167,6 +168,9 @@ pub struct CollectionUpdate {
     pub tombstones: Option<TombstonesSpec>,
     /// Limits, replaced as a whole. An omitted limit reverts to the node's limit.
     pub limits: Option<LimitsSpec>,
+    /// The complete list of captures. The objects of a capture that is not listed are kept.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub capture: Option<Vec<CaptureSpec>>,
 }
 
 impl CollectionUpdate {

@@ -155,7 +155,12 @@ impl<'a> Rearrangement<'a> {
             }
             shards.push(settled);
         }
-        Ok(CollectionRecord { spec, shards, incarnation: before.incarnation.clone() })
+        Ok(CollectionRecord {
+            spec,
+            shards,
+            incarnation: before.incarnation.clone(),
+            capture: before.capture.clone(),
+        })
     }
 
     /// An unreplicated partition cannot be moved, so a node that holds one cannot be removed.

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::cluster::CollectionSpec;
+use crate::cluster::capture::CaptureSpec;
 use crate::cluster::program::Program;
 use crate::object::{CollectionName, GroupId, NodeId, ObjectId, ObjectKey, ReplicaId, Value};
 use crate::state::{Check, CheckKind, Operation, Step};
@@ -88,6 +89,9 @@ pub struct CollectionRecord {
     pub incarnation: String,
     /// One shard per partition, in order.
     pub shards: Vec<ShardRecord>,
+    /// The existing zenoh keys that the collection stores.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub capture: Vec<CaptureSpec>,
 }
 
 impl CollectionRecord {

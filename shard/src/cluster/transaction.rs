@@ -4,12 +4,14 @@
 //! committed first, its `then` does not run, and the caller reads the records again and recomputes it.
 
 use crate::cluster::balance::{self, Load};
+use crate::cluster::capture::{self, CaptureSpec};
 use crate::cluster::collection::CollectionUpdate;
+use crate::cluster::description::CollectionDescription;
 pub use crate::cluster::error::Refused;
 use crate::cluster::formats;
-use crate::cluster::map::ClusterMap;
+use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
-use crate::cluster::program::Program;
+use crate::cluster::program::{APPLICATION_COMMANDS, Program};
 use crate::cluster::records::{self, Counters, txn};
 use crate::cluster::votes::check_replica_limit;
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord, placement};
@@ -53,13 +55,27 @@ pub fn describe_node(
     Ok(txn(checks, then))
 }
 
-/// Creates a collection with its placement.
+/// Like [`create_described`], for a collection without captures.
 ///
 /// # Errors
-/// Fails if the spec is invalid, the name is taken, or a node would hold too many replicas.
+/// See [`create_described`].
 pub fn create_collection(
     map: &ClusterMap,
     spec: &CollectionSpec,
+    incarnation: [u8; 16],
+    replicas_per_node: usize,
+) -> Result<Operation, Refused> {
+    create_described(map, &spec.clone().into(), incarnation, replicas_per_node)
+}
+
+/// Creates a collection with its placement.
+///
+/// # Errors
+/// Fails if the description is invalid, the name or a captured key is taken, or a node would hold too many
+/// replicas.
+pub fn create_described(
+    map: &ClusterMap,
+    CollectionDescription { spec, capture }: &CollectionDescription,
     incarnation: [u8; 16],
     replicas_per_node: usize,
 ) -> Result<Operation, Refused> {
@@ -68,6 +84,7 @@ pub fn create_collection(
         return Err(Refused::Exists(format!("collection {name}")));
     }
     all_read(map, spec)?;
+    let capture = claim_keys(map, &name, capture)?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let nodes = map.node_records();
     let replicas = spec.replicas_on(nodes.len())?;
@@ -97,7 +114,7 @@ pub fn create_collection(
     }
     let incarnation = hexadecimal(incarnation);
     let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };
-    let record = CollectionRecord { spec, incarnation, shards };
+    let record = CollectionRecord { spec, incarnation, shards, capture };
     Ok(txn(
         vec![
             records::unchanged(records::counters_key(), Some(counters.revision)),
@@ -119,6 +136,27 @@ fn all_read(map: &ClusterMap, spec: &CollectionSpec) -> Result<(), Refused> {
             nodes.join(", ")
         ))),
     }
+}
+
+/// Returns the captures to record for a collection. The transaction must check and write the counters, so that
+/// two collections cannot claim the same keys concurrently.
+fn claim_keys(
+    map: &ClusterMap,
+    name: &CollectionName,
+    wanted: &[CaptureSpec],
+) -> Result<Vec<CaptureSpec>, Refused> {
+    let before = map.collections.get(name).map_or(&[][..], |collection| &collection.record.capture);
+    let resolved = capture::resolve(wanted, before)?;
+    for (other, collection) in map.collections.iter().filter(|(other, _)| *other != name) {
+        let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
+        resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;
+    }
+    let older = formats::without(map, APPLICATION_COMMANDS);
+    if !resolved.is_empty() && !older.is_empty() {
+        let nodes = older.join(", ");
+        return Err(Refused::NotNow(format!("capture requires a newer version on {nodes}; upgrade first")));
+    }
+    Ok(resolved)
 }
 
 fn hexadecimal(incarnation: [u8; 16]) -> String {
@@ -168,17 +206,27 @@ pub fn update_collection(
 ) -> Result<Operation, Refused> {
     let collection =
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
-    let spec = update.apply(&collection.record.spec)?;
-    all_read(map, &spec)?;
-    if spec.replicas != collection.record.spec.replicas {
-        return moves::resize_collection(map, name, spec, limits);
+    let mut record = collection.record.clone();
+    if let Some(wanted) = &update.capture {
+        record.capture = claim_keys(map, name, wanted)?;
     }
-    let record = CollectionRecord { spec, ..collection.record.clone() };
+    let spec = update.apply(&record.spec)?;
+    all_read(map, &spec)?;
+    if spec.replicas != record.spec.replicas {
+        let mut map = map.clone();
+        map.collections.insert(name.clone(), Revised { revision: collection.revision, record });
+        return moves::resize_collection(&map, name, spec, limits);
+    }
+    record.spec = spec;
     let key = records::collection_key(name);
-    Ok(txn(
-        vec![records::unchanged(key.clone(), Some(collection.revision))],
-        vec![records::put(key, &record)],
-    ))
+    let mut checks = vec![records::unchanged(key.clone(), Some(collection.revision))];
+    let mut then = vec![records::put(key, &record)];
+    if record.capture != collection.record.capture {
+        let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
+        checks.push(records::unchanged(records::counters_key(), Some(counters.revision)));
+        then.push(records::put(records::counters_key(), &counters.record));
+    }
+    Ok(txn(checks, then))
 }
 
 /// Deletes a collection and everything in it.
@@ -205,7 +253,6 @@ pub fn delete_collection(map: &ClusterMap, name: &CollectionName) -> Result<Oper
 pub(super) mod tests {
     use super::*;
     use crate::cluster::limits::LimitsSpec;
-    use crate::cluster::map::Revised;
     use std::collections::BTreeSet;
 
     #[test]

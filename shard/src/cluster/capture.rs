@@ -1,0 +1,93 @@
+//! Captures: zenoh keys outside the root whose samples a collection stores. No key belongs to two captures.
+
+mod mapping;
+mod spec;
+
+use odgm_transport::keyexpr;
+
+pub use self::mapping::Capture;
+pub use self::spec::CaptureSpec;
+use super::error::SpecError;
+
+/// Maximum number of captures of a collection.
+pub const MAX_CAPTURES: usize = 16;
+
+/// Validates the captures of one collection, and returns them with `strip_prefix` decided. `before` are the
+/// captures that they replace, whose objects must stay readable.
+///
+/// # Errors
+/// Names the invalid capture and the cause.
+pub fn resolve(wanted: &[CaptureSpec], before: &[CaptureSpec]) -> Result<Vec<CaptureSpec>, SpecError> {
+    if wanted.len() > MAX_CAPTURES {
+        let count = wanted.len();
+        return Err(SpecError::Invalid(format!(
+            "{count} captures are defined, but at most {MAX_CAPTURES} are allowed"
+        )));
+    }
+    let mut resolved: Vec<CaptureSpec> = Vec::new();
+    for spec in wanted {
+        spec.validate()?;
+        let same_prefix = |other: &&CaptureSpec| other.prefix() == spec.prefix();
+        let inherited = resolved.iter().chain(before).find(same_prefix).and_then(|other| other.strip_prefix);
+        let is_first = !resolved.iter().chain(before).chain(wanted).any(CaptureSpec::strips_prefix);
+        let strip_prefix = spec.strip_prefix.or(inherited).or(Some(is_first));
+        let spec = CaptureSpec { strip_prefix, ..spec.clone() };
+        let layout = |spec: &CaptureSpec| (spec.object_chunks, spec.strip_prefix);
+        check_disjoint(&spec, &resolved, "this collection")?;
+        if before.iter().filter(same_prefix).any(|other| layout(other) != layout(&spec)) {
+            return Err(spec.invalid(
+                "changes object_chunks or strip_prefix, which would hide the stored samples; \
+                 remove the capture first",
+            ));
+        }
+        for other in &resolved {
+            if same_prefix(&other) && layout(other) != layout(&spec) {
+                let keys = &other.keys;
+                return Err(spec.invalid(format!(
+                    "has the same prefix as {keys:?}, so both need the same object_chunks and strip_prefix"
+                )));
+            }
+            if !same_prefix(&other) && other.strips_prefix() && spec.strips_prefix() {
+                let keys = &other.keys;
+                return Err(spec.invalid(format!(
+                    "and {keys:?} both set strip_prefix, so their object ids would collide"
+                )));
+            }
+        }
+        resolved.push(spec);
+    }
+    Ok(resolved)
+}
+
+/// Checks that a capture shares no key with those of `owner`.
+///
+/// # Errors
+/// Names both captures.
+pub fn check_disjoint(spec: &CaptureSpec, others: &[CaptureSpec], owner: &str) -> Result<(), SpecError> {
+    match others.iter().find(|other| intersect(&spec.keys, &other.keys)) {
+        Some(other) => Err(spec.invalid(format!("overlaps capture {:?} of {owner}", other.keys))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that no capture matches a key under the root, where it would receive the node's own traffic.
+///
+/// # Errors
+/// Names the capture and the root.
+pub fn check_root(specs: &[CaptureSpec], root: &str) -> Result<(), SpecError> {
+    for spec in specs {
+        spec.validate()?;
+        // `ROOT/**` would miss the planes, because no wildcard matches a chunk that starts with `@`.
+        let ends = spec.keys.match_indices('/').map(|(at, _)| at).chain([spec.keys.len()]);
+        if ends.into_iter().any(|end| intersect(&spec.keys[..end], root)) {
+            return Err(spec.invalid(format!(
+                "overlaps the keys of odgm under {root}/; begin it with another prefix, such as fleet/**"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn intersect(one: &str, other: &str) -> bool {
+    matches!((keyexpr::new(one), keyexpr::new(other)), (Ok(one), Ok(other)) if one.intersects(other))
+}
