@@ -7,13 +7,14 @@
 use std::sync::Arc;
 
 use odgm_transport::timer::BoxFuture;
+use tokio_util::sync::CancellationToken;
 
 use crate::Result;
 use crate::cluster::{Replication, ShardRecord};
 use crate::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
 use crate::replication::{Opened, ReplicaParts, ShardFactory};
 use crate::runtime::CoreRuntime;
-use crate::shard::{ObjectShard, ShardParts};
+use crate::shard::{CaptureInbox, ObjectShard, ShardParts};
 
 /// Calls [`ShardFactory::open`].
 #[inline(never)]
@@ -43,4 +44,14 @@ pub fn raft_shard(
 #[inline(never)]
 pub fn object_shard(parts: ShardParts) -> Result<Arc<ObjectShard<CoreRuntime>>> {
     ObjectShard::start(parts)
+}
+
+/// Calls [`ObjectShard::capture`].
+#[inline(never)]
+pub fn capture(
+    shard: &ObjectShard<CoreRuntime>,
+    inbox: Arc<CaptureInbox>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    shard.capture(inbox, stop)
 }

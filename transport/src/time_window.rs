@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use zenoh::query::TimeRange;
+use zenoh::query::{TimeBound, TimeRange};
 use zenoh::time::NTP64;
 
 /// A time range; either end may be open.
@@ -21,6 +21,11 @@ impl TimeWindow {
     /// Returns whether the range contains an NTP64 time.
     pub fn contains(&self, time: u64) -> bool {
         self.0.contains(NTP64(time).to_system_time())
+    }
+
+    /// Returns whether the whole range is later than an NTP64 time.
+    pub fn is_after(&self, time: u64) -> bool {
+        !TimeRange { end: TimeBound::Unbounded, ..self.0 }.contains(NTP64(time).to_system_time())
     }
 }
 

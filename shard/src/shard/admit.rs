@@ -217,7 +217,7 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
     /// space.
-    fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
+    pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
         if !command.operation.may_add() {
             return Ok(());
         }
@@ -230,7 +230,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// Rejects a command that would exceed the collection's quota.
-    fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
+    pub(super) fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
         let quota = self.limits.borrow().quota;
         let partitions = self.encoder.shard().partitions;
         // The state machine makes the exact decision. A large value is also checked here, to keep it out of

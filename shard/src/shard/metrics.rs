@@ -12,6 +12,10 @@ pub const REQUESTS: &str = "odgm_requests_total";
 pub const SAMPLES: &str = "odgm_samples_total";
 /// Plain puts and deletes rejected or lost, by collection and `code`.
 pub const SAMPLES_REFUSED: &str = "odgm_samples_refused_total";
+/// Captured samples stored, by collection.
+pub const CAPTURED: &str = "odgm_capture_stored_total";
+/// Captured samples that were not stored, by collection and `reason`.
+pub const CAPTURE_DROPPED: &str = "odgm_capture_dropped_total";
 /// Events published, by collection. Events without subscribers are counted but not sent.
 pub const EVENTS: &str = "odgm_events_total";
 /// Events lost because the session was closed or the history no longer retained them, by collection.

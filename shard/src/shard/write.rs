@@ -90,7 +90,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
-    async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
+    pub(super) async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         match self.propose(command).await.map_err(refusal::of)? {

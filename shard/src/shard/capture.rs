@@ -1,0 +1,20 @@
+//! Stores the samples of captured keys, and answers gets on those keys.
+//!
+//! Every node with a replica subscribes, so each replica receives the samples of its partition. The serving
+//! replica writes them as ordinary puts and deletes. The other replicas hold each sample until they apply its
+//! change, so a replica that starts serving has exactly the samples that its predecessor did not commit.
+//!
+//! # Life of a sample
+//! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
+
+mod backlog;
+mod inbox;
+mod reads;
+mod router;
+mod sample;
+mod task;
+mod writes;
+
+pub use self::inbox::CaptureInbox;
+pub use self::router::{CaptureRouter, CapturingReplica};
+pub(super) use self::task::run;
