@@ -6,6 +6,7 @@
 //! clients and other nodes, and one with which the node logs in to the other nodes ([`GuardedSession`]).
 
 mod aliases;
+mod captured;
 mod dictionary;
 mod keys;
 mod roles;
@@ -26,6 +27,7 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use self::aliases::Classes;
+pub(crate) use self::captured::CapturedKeys;
 use self::dictionary::{Dictionary, Login};
 pub(crate) use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
@@ -115,7 +117,12 @@ impl Access {
 
     /// Configures the session that accepts clients and other nodes to require a login and enforce the rules.
     /// That session makes no outbound connections.
-    pub(crate) fn guard(&self, options: &mut SessionOptions, config: &NodeConfig) -> anyhow::Result<Guard> {
+    pub(crate) fn guard(
+        &self,
+        options: &mut SessionOptions,
+        config: &NodeConfig,
+        captured: &CapturedKeys,
+    ) -> anyhow::Result<Guard> {
         let classes = Classes::of(&self.options);
         let with_aliases = |(name, password): &Login| {
             let password = password.clone();
@@ -130,7 +137,7 @@ impl Access {
         options.set("transport/auth/usrpwd", json!({"dictionary_file": dictionary.path()}));
         options.set(
             "access_control",
-            rules::access_control(&config.cluster.root, &self.options, &nodes, &classes),
+            rules::access_control(&config.cluster.root, captured, &self.options, &nodes, &classes),
         );
         Ok(Guard { _dictionary: dictionary, aliases: classes.aliases(&self.options) })
     }
@@ -154,8 +161,9 @@ impl Access {
         &self,
         session: &dyn Session,
         config: &NodeConfig,
+        captured: &CapturedKeys,
     ) -> anyhow::Result<Box<dyn Declaration>> {
-        Ok(roles::serve(session, &Keys::new(&config.cluster.root)?, &self.options)?)
+        Ok(roles::serve(session, &Keys::new(&config.cluster.root)?, captured, &self.options)?)
     }
 }
 

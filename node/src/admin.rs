@@ -3,6 +3,7 @@
 //! ([`shards`]).
 
 pub(crate) mod auto_join;
+mod captures;
 mod check;
 mod collections;
 pub(crate) mod configured_collections;

@@ -12,6 +12,7 @@ mod refusing;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -35,6 +36,8 @@ pub(crate) struct ClientEndpoint {
     declared: Mutex<Vec<Weak<dyn Redeclare>>>,
     /// The endpoints on which the listener is bound.
     locators: Mutex<Vec<String>>,
+    /// The collections on which a role of the listener has `admin` by name.
+    delegated: Mutex<BTreeSet<String>>,
     /// The reason why the node left the client network.
     left: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
@@ -70,6 +73,7 @@ impl ClientEndpoint {
             dialer,
             declared: Mutex::default(),
             locators: Mutex::default(),
+            delegated: Mutex::default(),
             left: OnceLock::new(),
             refusing: Mutex::default(),
         })
@@ -86,6 +90,15 @@ impl ClientEndpoint {
 
     pub(crate) fn set_locators(&self, locators: Vec<String>) {
         *self.locators.lock().unpoisoned() = locators;
+    }
+
+    /// Returns whether a client may administer this collection without administering the cluster.
+    pub(crate) fn has_own_administrator(&self, collection: &str) -> bool {
+        self.delegated.lock().unpoisoned().contains(collection)
+    }
+
+    pub(crate) fn set_delegated(&self, collections: BTreeSet<String>) {
+        *self.delegated.lock().unpoisoned() = collections;
     }
 
     /// Returns the reason why the node left the client network, if it did.

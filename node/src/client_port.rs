@@ -5,19 +5,22 @@ mod credentials;
 pub(crate) mod discovery;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use odgm_shard::cluster::ClusterMap;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::relay::{Gateway, ServerTls};
 use odgm_transport::session::Declaration;
 use odgm_transport::zenoh::ZenohSession;
 use serde_json::json;
+use tokio::sync::watch;
 
 use self::credentials::Credentials;
-use crate::access::{Access, Guard};
+use crate::access::{Access, CapturedKeys, Guard};
 use crate::client_endpoint::ClientEndpoint;
 use crate::config::{NodeConfig, ReloadedAccess};
 use crate::context::access_status::{AccessReport, AccessStatus};
@@ -49,6 +52,8 @@ struct Opener {
     nodes: Arc<ZenohSession>,
     max_sessions: usize,
     gateway: Option<Gateway>,
+    /// The captured keys that the rules of the next session cover.
+    captured: Mutex<CapturedKeys>,
 }
 
 /// A session and the resources that must live as long as it is open.
@@ -67,7 +72,8 @@ impl ClientPort {
         nodes: Arc<ZenohSession>,
     ) -> anyhow::Result<Self> {
         let credentials = Credentials { access, tls: ServerTls::read(&config.client_session())? };
-        let mut opener = Opener { config: config.clone(), nodes, max_sessions: 0, gateway: None };
+        let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
+        let mut opener = Opener { config: config.clone(), nodes, max_sessions: 0, gateway: None, captured };
         let options = opener.options(&credentials);
         opener.max_sessions =
             open_files::raise_limit(options.unrelayed_endpoints().0.len() < options.listen.len());
@@ -76,6 +82,7 @@ impl ClientPort {
         let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
         let dialer = opener.open_dialer(&credentials).await?;
         let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
+        endpoint.set_delegated(credentials.delegated_collections());
         endpoint.set_locators(opener.attach(&opened));
         let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
         Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed })
@@ -134,6 +141,28 @@ impl ClientPort {
         }
     }
 
+    /// Keeps the access rules in line with the captures in the records, until the system shard stops.
+    pub(crate) async fn follow_captures(
+        &self,
+        mut records: watch::Receiver<Arc<ClusterMap>>,
+        status: &AccessStatus,
+    ) {
+        loop {
+            let captured = CapturedKeys::of(&self.opener.config, &records.borrow_and_update());
+            {
+                let (installed, opened) = &mut *self.installed.lock().await;
+                let before =
+                    std::mem::replace(&mut *self.opener.captured.lock().unpoisoned(), captured.clone());
+                if installed.access.is_some() && before != captured {
+                    self.replace_session(opened, installed, "captured keys", status).await;
+                }
+            }
+            if records.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     fn report(&self, credentials: &Credentials, problems: Vec<String>) -> AccessReport {
         let failures = self.opener.gateway.as_ref().map(Gateway::failures).unwrap_or_default();
         AccessReport { problems, certificate_expires: credentials.tls.expires(), failures }
@@ -157,7 +186,7 @@ impl ClientPort {
         {
             tracing::info!("installed a new certificate");
         } else {
-            self.replace_session(opened, &next, status).await;
+            self.replace_session(opened, &next, "users, roles or certificates", status).await;
         }
         *installed = next;
         Ok(())
@@ -165,7 +194,13 @@ impl ClientPort {
 
     /// Closes the old session first, even if the new one fails to open: a revoked user must not stay
     /// connected.
-    async fn replace_session(&self, opened: &mut Option<Opened>, next: &Credentials, status: &AccessStatus) {
+    async fn replace_session(
+        &self,
+        opened: &mut Option<Opened>,
+        next: &Credentials,
+        changed: &str,
+        status: &AccessStatus,
+    ) {
         self.opener.gateway.iter().for_each(Gateway::detach);
         let session = self.endpoint.clone();
         if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
@@ -173,7 +208,8 @@ impl ClientPort {
             return;
         }
         *opened = None;
-        tracing::info!("users, roles or certificates changed; clients must reconnect");
+        self.endpoint.set_delegated(next.delegated_collections());
+        tracing::info!("{changed} changed; clients must reconnect");
         while opened.is_none() {
             match self.resume(next).await {
                 Ok(resumed) => *opened = Some(resumed),
@@ -217,14 +253,16 @@ impl Opener {
 
     async fn open(&self, mut options: SessionOptions, credentials: &Credentials) -> anyhow::Result<Opened> {
         let access = credentials.access.as_ref();
-        let guard = access.map(|access| access.guard(&mut options, &self.config)).transpose()?;
+        let captured = self.captured.lock().unpoisoned().clone();
+        let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
         let session = ZenohSession::open_detached(&options, "client").await?;
         match access {
             Some(_) => self.nodes.lead_both(&session, None),
             None => self.nodes.lead(&session),
         }
-        let roles =
-            access.map(|access| access.serve_roles(&*session as &dyn Session, &self.config)).transpose()?;
+        let roles = access
+            .map(|access| access.serve_roles(&*session as &dyn Session, &self.config, &captured))
+            .transpose()?;
         Ok(Opened { session, guard, _roles: roles })
     }
 

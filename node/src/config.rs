@@ -4,8 +4,12 @@
 //! unknown keys, wrong types and invalid values before anything starts, reporting the key, its value, its
 //! source and the allowed values. A validated configuration is not checked again.
 
+use std::collections::BTreeMap;
+
 use odgm_shard::cluster::CollectionSpec;
+use odgm_shard::cluster::capture::CaptureSpec;
 use odgm_shard::cluster::collection::{DEFAULT_PARTITIONS, EventsSpec, Replication};
+use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::cluster::limits::LimitsSpec;
 pub use odgm_shard::replication::raft::ReadMode;
 pub use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
@@ -42,7 +46,7 @@ pub use storage::{
 /// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
 /// the budgets down to fit less.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(from = "Written", into = "Written")]
 pub struct NodeConfig {
     /// This node.
     pub node: NodeOptions,
@@ -52,7 +56,6 @@ pub struct NodeConfig {
     pub zenoh: ZenohOptions,
     /// Access control on the client port. Without this section, anyone who can reach the port has full
     /// access; with it, only what a role allows. Changes take effect without a restart.
-    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
     pub access: Option<AccessOptions>,
     /// Probes, metrics, status.
     pub http: HttpOptions,
@@ -66,6 +69,8 @@ pub struct NodeConfig {
     /// Differences from existing collections are reported, never applied. Defaults to a single collection,
     /// `default`, with one replica.
     pub collections: Vec<CollectionSpec>,
+    /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
+    pub captures: BTreeMap<String, Vec<CaptureSpec>>,
 }
 
 impl Default for NodeConfig {
@@ -80,6 +85,7 @@ impl Default for NodeConfig {
             raft: RaftOptions::default(),
             limits: LimitOptions::default(),
             collections: vec![default_collection()],
+            captures: BTreeMap::new(),
         }
     }
 }
@@ -88,6 +94,68 @@ impl NodeConfig {
     /// Returns the effective configuration as YAML.
     pub fn to_yaml(&self) -> String {
         serde_yaml::to_string(self).expect("the tree has only string keys and plain values")
+    }
+
+    /// Returns a configured collection with its captures.
+    pub(crate) fn description(&self, spec: &CollectionSpec) -> CollectionDescription {
+        let capture = self.captures.get(&spec.name).cloned().unwrap_or_default();
+        CollectionDescription { spec: spec.clone(), capture }
+    }
+
+    /// Returns all configured collections with their captures.
+    pub(crate) fn descriptions(&self) -> Vec<CollectionDescription> {
+        self.collections.iter().map(|spec| self.description(spec)).collect()
+    }
+}
+
+/// A [`NodeConfig`] as it is written, with the captures inside their collections.
+#[derive(Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename = "NodeConfig")]
+struct Written {
+    node: NodeOptions,
+    cluster: ClusterOptions,
+    zenoh: ZenohOptions,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
+    access: Option<AccessOptions>,
+    http: HttpOptions,
+    storage: StorageOptions,
+    raft: RaftOptions,
+    limits: LimitOptions,
+    collections: Vec<CollectionDescription>,
+}
+
+impl Default for Written {
+    fn default() -> Self {
+        NodeConfig::default().into()
+    }
+}
+
+impl From<NodeConfig> for Written {
+    fn from(config: NodeConfig) -> Self {
+        let collections = config.descriptions();
+        let NodeConfig {
+            node,
+            cluster,
+            zenoh,
+            access,
+            http,
+            storage,
+            raft,
+            limits,
+            collections: _,
+            captures: _,
+        } = config;
+        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections }
+    }
+}
+
+impl From<Written> for NodeConfig {
+    fn from(written: Written) -> Self {
+        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections } = written;
+        let capturing = collections.iter().filter(|it| !it.capture.is_empty());
+        let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
+        let collections = collections.into_iter().map(|it| it.spec).collect();
+        NodeConfig { node, cluster, zenoh, access, http, storage, raft, limits, collections, captures }
     }
 }
 

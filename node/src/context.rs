@@ -22,7 +22,7 @@ use odgm_shard::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
 use odgm_shard::replication::volume::VolumeGuard;
 use odgm_shard::replication::{Role, ShardFactory, ShardState};
 use odgm_shard::runtime::CoreRuntime;
-use odgm_shard::shard::{Budget, Limits, Quota};
+use odgm_shard::shard::{Budget, CaptureRouter, Limits, Quota};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::link::Links;
@@ -83,6 +83,7 @@ pub(crate) struct NodeContext {
     /// Written by the tick in every round. The tick runs more often while there is a receiver.
     pub(crate) readiness: watch::Sender<Readiness>,
     pub(crate) shards: Shards,
+    pub(crate) captures: CaptureRouter,
     pub(crate) consistency: Consistency,
     pub(crate) budget: Arc<Budget>,
     /// Cancelled when the node stops.
@@ -120,6 +121,7 @@ impl NodeContext {
             links,
             stores,
             client_reach: ClientReach::open(&client, &config.cluster.root)?,
+            captures: CaptureRouter::new(client.clone(), config.limits.inflight_bytes.bytes()),
             client,
             clients,
             access: AccessStatus::default(),

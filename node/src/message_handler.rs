@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::cluster::program::Program;
 use odgm_shard::cluster::transaction::{self, renew_incarnation};
-use odgm_shard::cluster::{ClusterMap, CollectionSpec, ReplicaRecord, moves};
+use odgm_shard::cluster::{ClusterMap, ReplicaRecord, moves};
 use odgm_shard::object::NodeId;
 use odgm_shard::replication::ShardState;
 use odgm_shard::replication::mst::MST_MESSAGE;
@@ -172,16 +173,17 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
 async fn create_missing(
     context: &NodeContext,
     system: &SystemShard,
-    specs: &[CollectionSpec],
+    descriptions: &[CollectionDescription],
 ) -> Result<(), ChangeError> {
-    for spec in specs {
+    for description in descriptions {
+        let spec = &description.spec;
         let incarnation = *Uuid::new_v4().as_bytes();
         let per_node = context.config.limits.replicas_per_node as usize;
         let created = system.change_if(|map| {
             if map.lacking(std::slice::from_ref(spec)).next().is_none() {
                 return Ok((None, false));
             }
-            Ok((Some(transaction::create_collection(map, spec, incarnation, per_node)?), true))
+            Ok((Some(transaction::create_described(map, description, incarnation, per_node)?), true))
         });
         if created.await? {
             tracing::info!(collection = spec.name, "created");

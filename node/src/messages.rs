@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::cluster::program::Program;
 use odgm_shard::cluster::votes::Votes;
-use odgm_shard::cluster::{ClusterMap, CollectionSpec, NodeRecord};
+use odgm_shard::cluster::{ClusterMap, NodeRecord};
 use odgm_shard::object::{GroupId, NodeId, ReplicaId};
 use odgm_shard::replication::raft::RaftShard;
 use odgm_shard::runtime::CoreRuntime;
@@ -51,7 +52,7 @@ pub(crate) enum NodeRequest {
     #[serde(rename = "ensure")]
     CreateCollections {
         /// The collections in the sender's configuration.
-        collections: Vec<CollectionSpec>,
+        collections: Vec<CollectionDescription>,
     },
     /// Asks whether this replica was permanently removed from its group. Sent to the node that serves the
     /// group.

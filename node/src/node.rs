@@ -120,7 +120,7 @@ impl Node {
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
         let dialing = discovery::dial_peers(context.clone(), port.clone());
         tasks.spawn(context.stop.clone().run_until_cancelled_owned(dialing));
-        tasks.spawn(join_cluster(context.clone(), tasks.clone(), is_announced));
+        tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced));
         Ok(Node { context, cluster, port, tasks })
     }
 
@@ -292,7 +292,12 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
 }
 
 /// The second half of startup: from cluster membership to running shards.
-async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks, is_announced: Arc<AtomicBool>) {
+async fn join_cluster(
+    context: Arc<NodeContext>,
+    port: Arc<ClientPort>,
+    tasks: Tasks,
+    is_announced: Arc<AtomicBool>,
+) {
     let joining = context.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
         None => return,
@@ -308,6 +313,10 @@ async fn join_cluster(context: Arc<NodeContext>, tasks: Tasks, is_announced: Arc
         context.stop.clone(),
     ));
     tasks.spawn(restore::watch_for_fork(context.clone(), system.raft.clone(), context.stop.clone()));
+    let (node, records) = (context.clone(), system.map());
+    tasks.spawn(
+        async move { node.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await },
+    );
 
     tracing::info!("checking for other clusters with the same root on the client network");
     let announced = other_clusters::announce(&context, membership.cluster).await;

@@ -1,5 +1,6 @@
 //! Runs exactly the replicas that the cluster records assign to this node.
 
+mod captures;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
 pub(crate) mod reconfigure;
@@ -36,7 +37,9 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         let present = map.borrow_and_update().clone();
         let complete = if system.raft.is_quarantined() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
-            start_missing(&context, wanted(&context, &present)).await;
+            let wanted = wanted(&context, &present);
+            captures::subscribe(&context, &present, &wanted).await;
+            start_missing(&context, wanted).await;
             false
         } else {
             if !disk_is_known {
@@ -62,6 +65,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
 async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
     let wanted = wanted(context, map);
     let mut complete = stop_unwanted(context, map, &wanted).await;
+    complete &= captures::subscribe(context, map, &wanted).await;
     // A node that was removed from the cluster deletes nothing, because its data may still be useful.
     if map.nodes.contains_key(&context.node) {
         complete &= stop::delete_unwanted(context).await;

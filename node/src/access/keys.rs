@@ -4,6 +4,7 @@
 //! may query `odgm/users/**`, but not `odgm/**`. No wildcard matches a chunk that starts with `@`, so each
 //! plane needs its own keys.
 
+use super::captured::CapturedKeys;
 use crate::config::access::ALL;
 use crate::config::{Grant, Permission};
 
@@ -25,12 +26,26 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    pub(super) fn of(root: &str, grant: &Grant) -> Self {
+    pub(super) fn of(root: &str, captured: &CapturedKeys, grant: &Grant) -> Self {
         let mut keys = Keys::default();
         for collection in &grant.collections {
             keys.add(root, collection, grant);
+            keys.add_captured(captured, collection, grant);
         }
         keys
+    }
+
+    fn add_captured(&mut self, captured: &CapturedKeys, collection: &str, grant: &Grant) {
+        for permission in &grant.allow {
+            let granted = match permission {
+                Permission::Read => &mut self.asked,
+                Permission::Write => &mut self.put,
+                Permission::Events => &mut self.watched,
+                Permission::Admin => continue,
+            };
+            granted.extend(captured.keys(collection, &grant.objects));
+            self.served.extend(captured.keys(collection, &[]));
+        }
     }
 
     fn add(&mut self, root: &str, collection: &str, grant: &Grant) {
@@ -91,8 +106,8 @@ impl Keys {
     }
 }
 
-/// Returns all keys under the root that nodes and clients use.
-pub(super) fn of_nodes(root: &str) -> Vec<String> {
+/// Returns all keys that nodes and clients use.
+pub(super) fn of_nodes(root: &str, captured: &CapturedKeys) -> Vec<String> {
     let planes = [
         "**",
         "@cmd/**",
@@ -104,7 +119,7 @@ pub(super) fn of_nodes(root: &str) -> Vec<String> {
         "@admin/**",
         "@cluster/**",
     ];
-    planes.iter().map(|keys| format!("{root}/{keys}")).collect()
+    planes.iter().map(|keys| format!("{root}/{keys}")).chain(captured.keys(ALL, &[])).collect()
 }
 
 #[cfg(test)]
@@ -115,7 +130,11 @@ mod tests {
 
     fn keys(collection: &str, objects: &[&str], allow: &[Permission]) -> Keys {
         let objects = objects.iter().map(|prefix| (*prefix).to_owned()).collect();
-        Keys::of("odgm", &Grant { collections: vec![collection.into()], objects, allow: allow.into() })
+        Keys::of(
+            "odgm",
+            &CapturedKeys::default(),
+            &Grant { collections: vec![collection.into()], objects, allow: allow.into() },
+        )
     }
 
     fn includes(keys: &[String], key: &str) -> bool {

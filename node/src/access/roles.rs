@@ -13,6 +13,7 @@ use odgm_transport::{KeyExpr, Session};
 use serde_json::json;
 use tokio::sync::mpsc;
 
+use super::captured::CapturedKeys;
 use super::keys;
 use crate::config::AccessOptions;
 
@@ -25,6 +26,7 @@ const SENDERS: usize = 8;
 pub(super) fn serve(
     session: &dyn Session,
     keys: &Keys,
+    captured: &CapturedKeys,
     options: &AccessOptions,
 ) -> odgm_transport::Result<Box<dyn Declaration>> {
     let sample = |key: KeyExpr<'static>, body: serde_json::Value| Sample {
@@ -36,7 +38,8 @@ pub(super) fn serve(
     };
     let of_users = options.users.values().map(|user| &user.roles);
     let names: BTreeSet<&String> = of_users.chain(options.certificates.values()).flatten().collect();
-    let role = |name: &String| Some(sample(keys.role(name)?, json!(describe(keys.root(), options, name))));
+    let role =
+        |name: &String| Some(sample(keys.role(name)?, json!(describe(keys.root(), captured, options, name))));
     let mut replies: Vec<Sample> = names.into_iter().filter_map(role).collect();
     replies.push(sample(keys.end_of_roles(), json!({})));
     let replies: Arc<[Sample]> = replies.into();
@@ -63,10 +66,10 @@ async fn answer(mut queries: mpsc::Receiver<Query>, replies: Arc<[Sample]>) {
         .await;
 }
 
-fn describe(root: &str, options: &AccessOptions, name: &str) -> Role {
+fn describe(root: &str, captured: &CapturedKeys, options: &AccessOptions, name: &str) -> Role {
     let mut role = Role::default();
     for grant in options.grants(name) {
-        let keys = keys::Keys::of(root, &grant);
+        let keys = keys::Keys::of(root, captured, &grant);
         role.query.extend(keys.asked);
         role.subscribe.extend(keys.watched);
         role.grants.push(json!(grant));

@@ -19,6 +19,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::aliases::Classes;
+use super::captured::CapturedKeys;
 use super::keys::{self, Keys};
 use crate::config::AccessOptions;
 
@@ -70,13 +71,19 @@ impl Rule {
 }
 
 /// Returns the rules for one grant of a role.
-pub(super) fn of_grant(root: &str, role: &str, number: usize, grant: &crate::config::Grant) -> Vec<Rule> {
+pub(super) fn of_grant(
+    root: &str,
+    captured: &CapturedKeys,
+    role: &str,
+    number: usize,
+    grant: &crate::config::Grant,
+) -> Vec<Rule> {
     use Flow::{Egress, Ingress};
     use Message::{
         DeclareLivelinessSubscriber, DeclareQueryable, DeclareSubscriber, Delete, LivelinessQuery,
         LivelinessToken, Put, Query, Reply,
     };
-    let Keys { asked, put, watched, seen, served } = Keys::of(root, grant);
+    let Keys { asked, put, watched, seen, served } = Keys::of(root, captured, grant);
     let parts = [
         (Ingress, vec![Query], asked.clone()),
         (Egress, vec![Reply], asked),
@@ -98,8 +105,8 @@ pub(super) fn of_grant(root: &str, role: &str, number: usize, grant: &crate::con
     .collect()
 }
 
-/// Nodes may do everything under the root.
-fn of_nodes(root: &str) -> Rule {
+/// Nodes may do everything under the root and on captured keys.
+fn of_nodes(root: &str, captured: &CapturedKeys) -> Rule {
     use Message::{
         DeclareLivelinessSubscriber, DeclareQueryable, DeclareSubscriber, Delete, LivelinessQuery,
         LivelinessToken, Put, Query, Reply,
@@ -119,7 +126,7 @@ fn of_nodes(root: &str) -> Rule {
             DeclareLivelinessSubscriber,
             LivelinessQuery,
         ],
-        keys: keys::of_nodes(root),
+        keys: keys::of_nodes(root, captured),
     }
 }
 
@@ -148,6 +155,7 @@ fn of_access_plane(root: &str, role: Option<&str>) -> Vec<Rule> {
 /// Returns zenoh's `access_control` configuration. `nodes` are the user names with which nodes log in.
 pub(super) fn access_control(
     root: &str,
+    captured: &CapturedKeys,
     options: &AccessOptions,
     nodes: &[&str],
     classes: &Classes<'_>,
@@ -164,12 +172,12 @@ pub(super) fn access_control(
         for role in roles {
             own.extend(of_access_plane(root, Some(role)));
             let grants = options.grants(role).into_iter().enumerate();
-            own.extend(grants.flat_map(|(number, grant)| of_grant(root, role, number, &grant)));
+            own.extend(grants.flat_map(|(number, grant)| of_grant(root, captured, role, number, &grant)));
         }
         own
     };
     let names = nodes.iter().flat_map(|node| classes.names_of(node)).collect();
-    allow("nodes".to_owned(), "usernames", names, vec![of_nodes(root)]);
+    allow("nodes".to_owned(), "usernames", names, vec![of_nodes(root, captured)]);
     for (name, user) in &options.users {
         allow(format!("user {name}"), "usernames", classes.names_of(name), of_roles(&mut user.roles.iter()));
     }
@@ -225,7 +233,13 @@ mod tests {
         let mut session = SessionOptions::default();
         session.set(
             "access_control",
-            access_control("site/odgm", &options, &["odgm-node-1"], &Classes::of(&options)),
+            access_control(
+                "site/odgm",
+                &CapturedKeys::default(),
+                &options,
+                &["odgm-node-1"],
+                &Classes::of(&options),
+            ),
         );
         assert_eq!(session.validate(), Ok(()));
     }

@@ -2,6 +2,7 @@
 
 use odgm_transport::KeyExpr;
 
+use super::captured::CapturedKeys;
 use super::rules::{self, Flow, Message};
 use crate::config::{AccessOptions, Permission};
 
@@ -51,7 +52,7 @@ pub(crate) fn judge(
     let roles: Vec<String> = user.into_iter().chain(certificate).flatten().cloned().collect();
     for role in &roles {
         for (number, grant) in options.grants(role).iter().enumerate() {
-            let rules = rules::of_grant(root, role, number, grant);
+            let rules = rules::of_grant(root, &CapturedKeys::default(), role, number, grant);
             if let Some(keys) = rules.iter().find_map(|rule| rule.allows(Flow::Ingress, message, &key)) {
                 let verdict = Verdict::Allowed { role: role.clone(), grant: number, keys: keys.to_owned() };
                 return Ok((key, verdict));

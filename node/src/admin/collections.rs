@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odgm_shard::cluster::collection::CollectionUpdate;
+use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::cluster::transaction;
-use odgm_shard::cluster::{ClusterMap, CollectionRecord, CollectionSpec};
+use odgm_shard::cluster::{ClusterMap, CollectionRecord};
 use odgm_shard::object::{CollectionName, GroupId};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_shard::replication::ShardState;
@@ -13,14 +14,16 @@ use serde_json::{Value, json};
 use uuid::Uuid;
 
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
-use crate::admin::meta;
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::request::AdminRequest;
+use crate::admin::{captures, meta};
 use crate::context::NodeContext;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
 /// How long a reply waits for the nodes to apply a change of the records.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for the other nodes to subscribe to newly captured keys, which they do not report.
+const SUBSCRIBE_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn list(context: &NodeContext, map: &ClusterMap) -> Value {
     map.collections.iter().map(|(name, collection)| summary(context, map, name, &collection.record)).collect()
@@ -41,6 +44,9 @@ fn summary(
     if let Some(tombstones) = collection.spec.tombstones() {
         described["tombstones"] = json!(tombstones);
     }
+    if !collection.capture.is_empty() {
+        described["capture"] = json!(collection.capture);
+    }
     described
 }
 
@@ -58,7 +64,8 @@ pub(super) async fn create(
     name: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
-    let spec: CollectionSpec = request.body_named(name)?;
+    let description: CollectionDescription = request.body_named(name)?;
+    captures::check(context, name, &description.capture)?;
     // A deleted collection of this name may still accept writes, which would be lost.
     if !settled(context, || !has_deleted_shards(context, system)).await {
         return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served"));
@@ -67,8 +74,8 @@ pub(super) async fn create(
     let per_node = context.config.limits.replicas_per_node as usize;
     let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
     let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
-        let operation = transaction::create_collection(map, &spec, *incarnation.as_bytes(), per_node)?;
-        Ok((operation, stored_reply(&spec, &incarnation.simple().to_string())))
+        let operation = transaction::create_described(map, &description, *incarnation.as_bytes(), per_node)?;
+        Ok((operation, stored_reply(&description, &incarnation.simple().to_string())))
     });
     let created = created.await?;
     // Wait so that the client can write to the new collection immediately.
@@ -77,9 +84,9 @@ pub(super) async fn create(
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
-fn stored_reply(spec: &CollectionSpec, incarnation: &str) -> Value {
-    let mut described = json!(spec);
-    described["collection"] = json!(spec.name);
+fn stored_reply(description: &CollectionDescription, incarnation: &str) -> Value {
+    let mut described = json!(description);
+    described["collection"] = json!(description.spec.name);
     described["hash"] = json!("crc32");
     described["incarnation"] = json!(incarnation);
     described
@@ -136,18 +143,25 @@ pub(super) async fn update(
 ) -> Result<Value, Refusal> {
     let parsed = collection_name(name)?;
     let update: CollectionUpdate = request.body_named(name)?;
+    captures::check(context, name, update.capture.as_deref().unwrap_or_default())?;
     let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
     let survey = ReplicaSurvey::take(context).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let operation =
             transaction::update_collection(map, &parsed, update.clone(), &survey.placement_limits())?;
         let first = map.collections.get(&parsed).and_then(|collection| {
-            let after = update.clone().apply(&collection.record.spec).ok()?;
-            Some(stored_reply(&after, &collection.record.incarnation))
+            let spec = update.clone().apply(&collection.record.spec).ok()?;
+            let capture = update.capture.as_ref().unwrap_or(&collection.record.capture).clone();
+            Some(stored_reply(&CollectionDescription { spec, capture }, &collection.record.incarnation))
         });
         Ok((operation, first.unwrap_or_default()))
     });
     let changed = changed.await?;
+    if update.capture.is_some() {
+        let revision = system.map().borrow().revision;
+        settled(context, || context.shards.reconciled() >= revision).await;
+        tokio::time::sleep(SUBSCRIBE_DELAY).await;
+    }
     reply(context, system, name, changed)
 }
 

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard::cluster::{ClusterMap, CollectionSpec};
+use odgm_shard::cluster::description::CollectionDescription;
+use odgm_shard::cluster::{ClusterMap, CollectionSpec, capture};
 
 use crate::context::NodeContext;
 use crate::message_handler::ask_system_shard;
@@ -14,9 +15,9 @@ use crate::messages::NodeRequest;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Describes the differences between the configuration and the existing collections.
-fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
+fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<String> {
     let mut found = Vec::new();
-    for spec in specs {
+    for CollectionDescription { spec, capture } in configured {
         let Some(present) = map.collections.values().find(|present| present.record.spec.name == spec.name)
         else {
             found.push(format!(
@@ -25,7 +26,7 @@ fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
             ));
             continue;
         };
-        let present = &present.record.spec;
+        let (present, captured) = (&present.record.spec, &present.record.capture);
         let mut differ = |what: &str, configured: String, exists: String| {
             if configured != exists {
                 found.push(format!(
@@ -44,6 +45,10 @@ fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
         differ("events.retain", retain(spec), retain(present));
         let kept = |spec: &CollectionSpec| spec.tombstones().unwrap_or_default().retain.to_string();
         differ("tombstones.retain", kept(spec), kept(present));
+        let capture = capture::resolve(capture, captured).unwrap_or_else(|_| capture.clone());
+        let [capture, captured] =
+            [&capture, captured].map(|it| serde_json::to_string(it).unwrap_or_default());
+        differ("capture", capture, captured);
     }
     found
 }
@@ -51,15 +56,16 @@ fn differences(map: &ClusterMap, specs: &[CollectionSpec]) -> Vec<String> {
 /// Asks the node that serves the system shard to create the missing collections, until all exist.
 pub(crate) async fn create(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
-    let specs = context.config.collection_specs();
+    let config = &context.config;
     let mut last_logged = String::new();
     let mut records = system.map();
     loop {
         let map = records.borrow_and_update().clone();
         if map.counters.is_some() {
-            let collections: Vec<_> = map.lacking(&specs).cloned().collect();
+            let collections: Vec<_> =
+                map.lacking(&config.collections).map(|spec| config.description(spec)).collect();
             if collections.is_empty() {
-                for difference in differences(&map, &specs) {
+                for difference in differences(&map, &config.descriptions()) {
                     tracing::warn!("{difference}; the configuration is not applied to a running cluster");
                 }
                 return;

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use odgm_shard::client::{ClientError, CollectionMeta, GridClient};
-use odgm_shard::cluster::CollectionSpec;
+use odgm_shard::cluster::capture::CaptureSpec;
 use odgm_shard::cluster::collection::CollectionUpdate;
+use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::object::CollectionName;
 use odgm_shard::protocol::{Code, Refusal};
 use serde_json::{Value, json};
@@ -51,18 +52,23 @@ pub(super) async fn collection(
     command: Collection,
 ) -> Result<(), Failure> {
     let mut done = match command {
-        Collection::Create { name, file, partitions, replicas, replication, rid } => {
+        Collection::Create { name, file, partitions, replicas, replication, capture, index, rid } => {
             let body = match file {
-                Some(path) => description::settings::<CollectionSpec>(&name, Some(&path), &read(&path)?)?,
+                Some(path) => {
+                    description::settings::<CollectionDescription>(&name, Some(&path), &read(&path)?)?
+                }
                 None => {
+                    let capture: Vec<_> = capture.into_iter().map(CaptureSpec::new).collect();
                     let given = [
                         ("partitions", partitions.map(|n| json!(n))),
                         ("replicas", replicas.map(|n| json!(n))),
                         ("replication", replication.map(|kind| json!(kind))),
+                        ("capture", (!capture.is_empty()).then(|| json!(capture))),
+                        ("indexes", (!index.is_empty()).then(|| json!(index))),
                     ];
                     let given = given.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
                     let given = Value::Object(given.collect()).to_string();
-                    description::settings::<CollectionSpec>(&name, None, given.as_bytes())?
+                    description::settings::<CollectionDescription>(&name, None, given.as_bytes())?
                 }
             };
             change_collection(client, &name, "create", rid, Some(body)).await?

@@ -24,6 +24,7 @@ pub(super) const ORDER: &[&str] = &[
     "indexes",
     "tombstones",
     "limits",
+    "capture",
 ];
 
 /// Returns the settings of a description as a request body, without the status fields that `describe` adds.

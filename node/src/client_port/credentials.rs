@@ -3,6 +3,8 @@
 //! A reload applies every valid entry. An invalid entry grants nothing, so a mistake in one entry never
 //! delays the revocation of another.
 
+use std::collections::BTreeSet;
+
 use odgm_transport::relay::ServerTls;
 
 use crate::access::Access;
@@ -15,6 +17,11 @@ pub(super) struct Credentials {
 }
 
 impl Credentials {
+    /// Returns the collections on which a role has `admin` by name.
+    pub(super) fn delegated_collections(&self) -> BTreeSet<String> {
+        self.access.as_ref().map(|access| access.options().delegated_collections()).unwrap_or_default()
+    }
+
     /// Returns the reloaded credentials and any problems with them. `config` is the startup configuration.
     /// Blocks on disk I/O.
     pub(super) fn reload(&self, loaded: ReloadedAccess, config: &NodeConfig) -> (Credentials, Vec<String>) {

@@ -1,6 +1,6 @@
 //! `access`: access control on the client port. `crate::access` translates it into zenoh rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use odgm_shard::object::{CollectionName, ObjectId};
@@ -91,6 +91,12 @@ impl AccessOptions {
             "admin" => everywhere(&[Read, Write, Events, Admin]),
             own => self.roles.get(own).cloned().unwrap_or_default(),
         }
+    }
+
+    /// Returns the collections on which a role has `admin` by name.
+    pub(crate) fn delegated_collections(&self) -> BTreeSet<String> {
+        let grants = self.roles.values().flatten().filter(|grant| grant.allow.contains(&Permission::Admin));
+        grants.flat_map(|grant| &grant.collections).filter(|name| *name != ALL).cloned().collect()
     }
 
     /// Returns all invalid values.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use figment::Figment;
 use figment::providers::Serialized;
+use odgm_shard::cluster::capture;
 use odgm_shard::object::ObjectId;
 use odgm_shard::protocol::Keys;
 use odgm_transport::node_identity::NodeIdentity;
@@ -91,6 +92,7 @@ impl NodeConfig {
         self.check_storage(&mut faults);
         self.check_limits(&mut faults);
         self.check_collections(&mut faults);
+        self.check_captures(&mut faults);
         faults.0.extend(self.access.iter().flat_map(|access| access.check(self)));
         faults.0
     }
@@ -307,6 +309,31 @@ impl NodeConfig {
                 let problem = format!("must not exceed cluster.expected_nodes ({nodes})");
                 faults.add(&format!("collections.{n}.replicas"), problem);
             }
+        }
+    }
+
+    fn check_captures(&self, faults: &mut Faults) {
+        let all = self.descriptions();
+        for (n, own) in all.iter().enumerate() {
+            let mut pairs =
+                own.capture.iter().flat_map(|spec| all[..n].iter().map(move |other| (spec, other)));
+            let checked = capture::resolve(&own.capture, &[])
+                .and_then(|_| capture::check_root(&own.capture, &self.cluster.root))
+                .and_then(|()| {
+                    pairs.try_for_each(|(spec, other)| {
+                        capture::check_disjoint(
+                            spec,
+                            &other.capture,
+                            &format!("collection {}", other.spec.name),
+                        )
+                    })
+                });
+            if let Err(error) = checked {
+                faults.add(&format!("collections.{n}.capture"), error.to_string());
+            }
+        }
+        for name in self.captures.keys().filter(|name| all.iter().all(|it| it.spec.name != **name)) {
+            faults.add("collections", format!("must contain {name:?}, which has captures"));
         }
     }
 }

@@ -101,6 +101,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
         spec: serde_json::from_str(r#"{"name": "x", "partitions": 1}"#).unwrap(),
         incarnation: String::new(),
         shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],
+        capture: Vec::new(),
     };
     ClusterMap {
         counters: Some(Revised { revision: 1, record: Counters::after_bootstrap(MEMBERS.len()) }),

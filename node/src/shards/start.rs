@@ -63,7 +63,8 @@ pub(super) async fn start(
         wanted.shard.founders.clear();
     }
     let events = EventManager::new(wanted.settings.history.is_some());
-    let (stores, sink) = (context.stores.clone(), events.sink());
+    let inbox = context.captures.inbox(group, &wanted.collection);
+    let (stores, sink) = (context.stores.clone(), inbox.sink(events.sink()));
     let replica = wanted.record.replica;
     let opening =
         move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
@@ -111,6 +112,7 @@ pub(super) async fn start(
         tasks: Mutex::default(),
     });
     let mut tasks = vec![tokio::spawn(admin::shards::serve(context.clone(), running.clone(), stop.clone()))];
+    tasks.push(tokio::spawn(odgm_shard::start::capture(&running.object, inbox, stop.clone())));
     if let Some(raft) = running.replica.raft.clone() {
         if incomplete {
             let incarnation = running.incarnation.clone();

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
+use odgm_shard::cluster::collection::IndexRecord;
 use odgm_shard::object::CollectionName;
 
 use super::keys::{ShardArgument, collection};
@@ -16,7 +17,7 @@ pub enum Collection {
         #[arg(value_parser = collection)]
         name: CollectionName,
         /// File with the full description, in JSON or YAML; - reads stdin.
-        #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication"])]
+        #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication", "capture", "index"])]
         file: Option<PathBuf>,
         /// Number of partitions. Cannot be changed later.
         #[arg(long)]
@@ -27,6 +28,12 @@ pub enum Collection {
         /// Replication kind: raft, mst, eventual or none.
         #[arg(long)]
         replication: Option<String>,
+        /// Store the puts and deletes on these existing zenoh keys, such as 'fleet/**'. May be repeated.
+        #[arg(long, value_name = "KEYS")]
+        capture: Vec<String>,
+        /// Index a JSON field of the values, such as battery=/battery. May be repeated.
+        #[arg(long, value_name = "NAME=/POINTER", value_parser = index)]
+        index: Vec<IndexRecord>,
         /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
@@ -63,6 +70,11 @@ pub enum Collection {
         #[arg(long)]
         rid: Option<String>,
     },
+}
+
+fn index(text: &str) -> Result<IndexRecord, String> {
+    let (name, path) = text.split_once('=').ok_or("expected NAME=/POINTER, such as battery=/battery")?;
+    Ok(IndexRecord { name: name.to_owned(), path: Some(path.to_owned()), entry: None })
 }
 
 /// `odgm cluster`.
