@@ -9,10 +9,11 @@ use odgm_node::config::NodeConfig;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
     "node/src/config.rs",
     "node/src/config/storage.rs",
     "node/src/config/access.rs",
+    "shard/src/cluster/capture/spec.rs",
     "shard/src/cluster/collection.rs",
     "shard/src/cluster/limits.rs",
     "shard/src/cluster/replication.rs",
@@ -123,6 +124,10 @@ fn the_configuration_page_matches_the_doc_comments() {
     for source in SOURCES {
         types_of(&std::fs::read_to_string(root.join(source)).unwrap(), &mut types);
     }
+    // Captures are written inside their collections.
+    types.get_mut("NodeConfig").unwrap().retain(|section| section.name != "captures");
+    let capture = Part { name: "capture".into(), kind: "Vec<CaptureSpec>".into(), says: String::new() };
+    types.get_mut("CollectionSpec").unwrap().push(capture);
     let mut defaults = serde_json::to_value(NodeConfig::default()).unwrap();
     let any = "collections=[{name: any}]".parse().unwrap();
     let given = NodeConfig::load(None, [], &[any]).unwrap().config;

@@ -1,0 +1,91 @@
+//! Captured samples while the serving replica changes.
+
+use std::time::Duration;
+
+use odgm_harness::{Cluster, Setup, eventually};
+use tokio::task::block_in_place;
+use zenoh::Session;
+
+use super::{await_capture, history, put, values};
+use crate::zenoh_client::{ask, session};
+
+fn start(kind: &str) -> Cluster {
+    let fleet = format!("{{name: fleet, partitions: 1, replication: {kind}, capture: [{{keys: fleet/**}}]}}");
+    let settings = vec![format!("collections=[{fleet}]")];
+    block_in_place(|| Cluster::start(&Setup { settings, ..Setup::default() }))
+}
+
+/// Publishes numbers on one key, and each on a key of its own, while `fault` runs. Returns the numbers.
+async fn publish_during(client: &Session, prefix: &str, fault: impl FnOnce()) -> Vec<String> {
+    let (client, prefix) = (client.clone(), prefix.to_owned());
+    let (started, has_started) = tokio::sync::oneshot::channel();
+    let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
+    let publishing = tokio::spawn(async move {
+        let (mut sent, mut started) = (Vec::new(), Some(started));
+        let mut pace = tokio::time::interval(Duration::from_millis(5));
+        let mut left = 40;
+        while left > 0 {
+            pace.tick().await;
+            let number = sent.len().to_string();
+            put(&client, &format!("{prefix}/counter"), &number).await;
+            put(&client, &format!("{prefix}/each/{number}"), &number).await;
+            sent.push(number);
+            started.take_if(|_| sent.len() == 20).map(|started| started.send(()));
+            left -= usize::from(stopped.try_recv() == Err(tokio::sync::oneshot::error::TryRecvError::Closed));
+        }
+        sent
+    });
+    has_started.await.unwrap();
+    block_in_place(fault);
+    drop(stop);
+    publishing.await.unwrap()
+}
+
+async fn await_all(client: &Session, prefix: &str, sent: &[String]) {
+    let (each, counter) = (format!("{prefix}/each/*"), format!("{prefix}/counter"));
+    eventually("all samples are stored", async || {
+        let last = ask(client, &counter, None).await.samples.first().map(super::text);
+        ask(client, &each, None).await.samples.len() == sent.len() && last.as_ref() == sent.last()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_sample_is_stored_once_and_in_order_across_a_transfer_and_a_crash_of_the_leader() {
+    let mut cluster = start("raft");
+    let at = (cluster.await_serving("fleet") + 1) % 3;
+    let client = session(cluster[at].endpoint()).await;
+    await_capture(&client, "fleet").await;
+    // A new leader must not write this sample again, over the command that followed it.
+    put(&client, "fleet/mode", "older").await;
+    assert_eq!(values(&client, "fleet/mode").await["fleet/mode"], "older");
+    cluster[at].done(&["put", "fleet/mode", "newer"]);
+
+    let to = format!("odgm-{}", (at + 1) % 3);
+    let transfer = || drop(cluster[at].done(&["shard", "transfer", "fleet/0", "--to", &to]));
+    let sent = publish_during(&client, "fleet/transfer", transfer).await;
+    await_all(&client, "fleet/transfer", &sent).await;
+    assert_eq!(history(&client, "fleet/transfer/counter").await, sent);
+
+    let leader = cluster.await_serving("fleet");
+    let client = session(cluster[(leader + 1) % 3].endpoint()).await;
+    let sent = publish_during(&client, "fleet/crash", || cluster[leader].kill()).await;
+    await_all(&client, "fleet/crash", &sent).await;
+    assert_eq!(history(&client, "fleet/crash/counter").await, sent);
+    assert_eq!(history(&client, "fleet/mode").await, ["older", "newer"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_divergent_collection_loses_no_sample_when_its_serving_node_crashes_and_returns() {
+    let mut cluster = start("mst");
+    let serving = cluster.await_serving("fleet");
+    let client = session(cluster[(serving + 1) % 3].endpoint()).await;
+    await_capture(&client, "fleet").await;
+    let crash = || {
+        cluster[serving].kill();
+        cluster.await_serving("fleet");
+        cluster[serving].restart();
+    };
+    let sent = publish_during(&client, "fleet/crash", crash).await;
+    await_all(&client, "fleet/crash", &sent).await;
+}
