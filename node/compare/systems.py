@@ -119,7 +119,11 @@ class Servers:
 
 
 class Odgm(Servers):
-    def __init__(self, program, directory, nodes, kind, wires=None):
+    def __init__(self, program, directory, nodes, kind, wires=None, capture=False):
+        """With `capture`, the collection `grid` stores `grid/**`, as the storage of `Zenohd` does."""
+        self.capture = capture
+        layout = f"partitions: 1, replicas: {nodes}, replication: {kind}"
+        grid = f", {{name: grid, {layout}, capture: [{{keys: grid/**}}]}}" if capture else ""
         self.ports, self.processes = [free_ports(3) for _ in range(nodes)], []
         lead = wires.lead if wires else lambda port: port
         for number, (client, cluster, http) in enumerate(self.ports):
@@ -133,7 +137,7 @@ class Odgm(Servers):
                 "cluster.expected_nodes": nodes, "cluster.bootstrap": "odgm-0",
                 "zenoh.listen": endpoints([client]), "zenoh.connect": endpoints([lead(other[0]) for other in others]),
                 "http.listen": f"127.0.0.1:{http}",
-                "collections": f"[{{name: default, partitions: 1, replicas: {nodes}, replication: {kind}}}]",
+                "collections": f"[{{name: default, {layout}}}{grid}]",
             }
             if wires:  # gossip would tell of a way around them
                 settings["zenoh.config"] = "{scouting: {gossip: {enabled: false}}}"
@@ -149,13 +153,16 @@ class Odgm(Servers):
             with urllib.request.urlopen(f"http://127.0.0.1:{self.ports[number][2]}/readyz", timeout=2):
                 with connect(self.endpoint(number)) as session:
                     OdgmClient(session).command(f"probe-{number}", "put", "x", attempts=1)
-                    return True
+                    if not self.capture:
+                        return True
+                    session.put(f"grid/probe-{number}", "x", congestion_control=BLOCK)
+                    return any(reply.ok for reply in session.get(f"grid/probe-{number}"))
 
-    def serving(self):
+    def serving(self, collection="default"):
         """The node that serves the partition."""
         with connect(self.endpoint(0)) as session:
             (name,) = {json.loads(reply.ok.payload.to_bytes())["shards"][0]["serving"]
-                       for reply in session.get("odgm/@meta/default") if reply.ok}
+                       for reply in session.get(f"odgm/@meta/{collection}") if reply.ok}
             return int(name.removeprefix("odgm-"))
 
     def client(self, number=0):
@@ -270,7 +277,7 @@ class Zenohd(Servers):
             session.put(probe, "x", congestion_control=BLOCK)
             return bool(ask_one(session, probe, self.ids[number]))
 
-    def serving(self):
+    def serving(self, collection=None):
         return 0
 
     def client(self, number=0):

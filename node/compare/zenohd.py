@@ -1,8 +1,9 @@
 """odgm beside zenohd with its storage manager: what was seen on each side, as one table.
 
-Five scenarios, each on fresh processes of this machine, by the same client (eclipse-zenoh for Python): an acknowledged
+Scenarios, each on fresh processes of this machine, by the same client (eclipse-zenoh for Python): an acknowledged
 write and SIGKILL, a delete and restarts, an attachment, a slow reader of many objects, and two replicas that were cut
-from each other. docs/zenohd.md has what was seen.
+from each other. "original keys" and "failover" compare a storage with a capture, on the same keys. "capture rate"
+compares captured samples with plain puts, and needs no zenohd. docs/zenohd.md has what was seen.
 
     node/compare/build-zenohd.sh /var/tmp/zenohd      # zenohd 1.10.2, its storage manager, RocksDB and files behind it;
                                                       # needs libclang, and says how to use the system's RocksDB
@@ -18,10 +19,11 @@ import argparse, functools, importlib.metadata, itertools, json, os, pathlib, pl
 import tempfile, time, zenoh
 
 sys.dont_write_bytecode = True
-import scenarios
+import original_keys, scenarios
 from systems import Odgm, Zenohd
 
-SCENARIOS = ["acknowledged write", "delete", "attachment", "slow reader", "convergence"]
+SCENARIOS = ["acknowledged write", "delete", "attachment", "slow reader", "convergence", "original keys", "failover",
+             "capture rate"]
 
 
 def arguments():
@@ -57,11 +59,19 @@ def runs(args, place):
             scenarios.slow_reader, start=start, rounds=rounds, elsewhere=True)
         yield "convergence", "odgm mst", bind(
             scenarios.convergence, start=bind(odgm, "mst", 2), rounds=rounds)
+        for kind, nodes in (("raft", 3), ("mst", 2), ("none", 1)):
+            start = lambda kind=kind, nodes=nodes: Odgm(args.odgm, place(), nodes, kind, capture=True)
+            yield "original keys", f"odgm {kind}", bind(original_keys.behavior, start=start, rounds=rounds)
+            if nodes > 1:
+                yield "failover", f"odgm {kind}", bind(original_keys.failover, start=start, rounds=rounds)
+            yield "capture rate", f"odgm {kind}", bind(original_keys.rate, start=start, rounds=rounds)
     if args.zenohd:
         for volume, name in (("rocksdb", "zenohd RocksDB"), ("fs", "zenohd files"), ("memory", "zenohd memory")):
             one = bind(zenohd, volume, 1)
             yield "acknowledged write", name, bind(scenarios.acknowledged, system="zenohd", start=one, rounds=rounds)
+            yield "original keys", name, bind(original_keys.behavior, start=one, rounds=rounds)
             if volume == "rocksdb":
+                yield "failover", name, bind(original_keys.failover, start=bind(zenohd, volume, 2), rounds=rounds)
                 yield "delete", name, bind(
                     scenarios.deletes, start=one, replicated=bind(zenohd, volume, 2), rounds=rounds)
             if volume != "memory":
