@@ -33,6 +33,7 @@ const EXAMPLES: &[&str] = &[
     "meta users",
     "collection create users --partitions 8 --replicas 3",
     "collection create users --file users.yaml",
+    "collection create fleet --capture 'fleet/**' --index battery=/battery",
     "collection update users --file users.yaml",
     "collection list",
     "collection describe users > users.yaml",
