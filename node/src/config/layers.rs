@@ -289,9 +289,11 @@ fn value_like(default: Option<&Value>, text: &str) -> Value {
 }
 
 /// A key without a value is treated as unset, except in zenoh's own configuration. In `access` it is
-/// rejected, because a setting intended to restrict a port must not leave it open.
+/// rejected, because a setting intended to restrict a port must not leave it open. So is `{key:value}`,
+/// which YAML reads as one key without a value.
 fn without_nulls(value: Value, path: &mut Vec<String>) -> Option<Value> {
     match value {
+        Value::Empty(..) if path.last().is_some_and(|key| key.contains(':')) => Some(value),
         Value::Empty(..) if path.first().is_none_or(|section| section != "access") => None,
         Value::Dict(tag, dict) if *path != ["zenoh", "config"] => {
             let mut kept = Dict::new();

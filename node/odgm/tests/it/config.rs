@@ -208,6 +208,12 @@ fn ineffective_zenoh_keys_are_rejected_by_name() {
 }
 
 #[test]
+fn a_missing_space_after_a_colon_does_not_silently_drop_the_setting() {
+    let errors = load("http: {token_file:/etc/token}", &[], &[]).unwrap_err().to_string();
+    assert!(errors.contains("http.token_file:") && errors.contains("unknown key"), "{errors}");
+}
+
+#[test]
 fn an_empty_section_keeps_its_defaults() {
     assert_eq!(load("node:\nzenoh:\n  connect:\n", &[], &[]).unwrap().config, NodeConfig::default());
 }
