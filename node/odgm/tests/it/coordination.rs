@@ -9,7 +9,7 @@ use odgm_harness::{Cluster, DEADLINE, Node, Setup, eventually};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::zenoh_client::{ask, session};
+use crate::zenoh_client::{ask, send, session};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -157,7 +157,7 @@ async fn concurrent_merges_lose_no_field_and_bad_requests_name_their_cause() {
         ("loose/0?op=claim;ttl=1s", "", "UNSUPPORTED", "claim"),
         ("loose/0/a?op=touch;ttl=1s;if_created=1", "", "UNSUPPORTED", "condition"),
     ] {
-        let answers = ask(&session, &format!("odgm/@cmd/{selector}"), Some(payload.as_bytes())).await;
+        let answers = send(&session, &format!("odgm/@cmd/{selector}"), payload).await;
         assert_eq!(answers.codes(), [code], "{selector}");
         assert!(answers.errors[0]["message"].as_str().unwrap().contains(cause), "{:?}", answers.errors);
     }

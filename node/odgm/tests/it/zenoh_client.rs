@@ -5,7 +5,8 @@ use std::time::Instant;
 use odgm_harness::DEADLINE;
 use serde_json::Value;
 use zenoh::Session;
-use zenoh::query::ConsolidationMode;
+use zenoh::handlers::FifoChannelHandler;
+use zenoh::query::{ConsolidationMode, Reply};
 use zenoh::sample::Sample;
 
 /// The replies to a query, each kind in order of arrival.
@@ -77,7 +78,15 @@ pub(crate) async fn ask(session: &Session, selector: &str, payload: Option<&[u8]
     if let Some(payload) = payload {
         get = get.payload(payload.to_vec()).encoding("text/plain;charset").attachment("mine");
     }
-    let replies = get.await.unwrap();
+    collect(selector, get.await.unwrap()).await
+}
+
+/// Sends a single query with a payload, but without an encoding or an attachment.
+pub(crate) async fn send(session: &Session, selector: &str, payload: &str) -> Answers {
+    collect(selector, session.get(selector).payload(payload).timeout(DEADLINE).await.unwrap()).await
+}
+
+async fn collect(selector: &str, replies: FifoChannelHandler<Reply>) -> Answers {
     let mut answers = Answers::default();
     while let Ok(reply) = replies.recv_async().await {
         answers.ended = reply.result().is_err();
