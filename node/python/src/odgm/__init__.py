@@ -1,0 +1,59 @@
+"""Client of odgm, a replicated object store for zenoh networks.
+
+    with odgm.connect("localhost:7447") as grid:
+        robots = grid.collection("default")
+        robots.put("r7", {"battery": 80})
+        with grid.lock("default/dock"):
+            robots.merge("r7", {"docked": True})
+
+Calls block, and are retried until their outcome is known or the grid's timeout has passed. Durations are seconds or
+`timedelta` values.
+"""
+
+from ._cache import Cache
+from ._claim import Claim
+from ._collection import Collection, WriteOptions
+from ._errors import (
+    Busy,
+    Closed,
+    Compacted,
+    Conflict,
+    ConnectError,
+    Error,
+    Exists,
+    Forbidden,
+    Internal,
+    InvalidKey,
+    InvalidParameter,
+    Locked,
+    LockLost,
+    NoCollection,
+    NotFound,
+    NotLeader,
+    OutcomeUnknown,
+    Quota,
+    ReadOnly,
+    Refused,
+    Timeout,
+    TooLarge,
+    Unavailable,
+    Unsupported,
+    WrongPartition,
+)
+from ._grid import Grid, connect
+from ._listing import Selection, Totals, Where
+from ._lock import Lock
+from ._transaction import Check, Delete, Increment, Merge, Put, Step, StepResult, Touch, TransactionResult
+from ._values import Duration, Event, Item, Json, Value, Written
+from ._watch import Watch
+
+__version__ = "0.2.0"
+
+__all__ = [
+    "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "Delete",
+    "Duration", "Error", "Event", "Exists", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
+    "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound", "NotLeader",
+    "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout", "TooLarge",
+    "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where", "WriteOptions",
+    "Written", "WrongPartition", "connect",
+]  # fmt: skip

@@ -1,0 +1,88 @@
+"""One attempt of a request: a zenoh query and the interpretation of its replies."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+import zenoh
+
+from . import _decode, _encode
+from ._channel import Channel
+from ._errors import Error, NotLeader, OutcomeUnknown, from_refusal
+from ._values import Event
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request without its key. With the parameter `end`, it asks for a page; with `rid`, it changes something."""
+
+    parameters: Mapping[str, object] = field(default_factory=dict)
+    payload: bytes | None = None
+    encoding: str | None = None
+    attachment: bytes | None = None
+
+    @property
+    def rid(self) -> str | None:
+        rid = self.parameters.get("rid")
+        return None if rid is None else str(rid)
+
+
+class Attempt:
+    """A query in flight. When it has ended without `succeeded` or a `refusal`, its outcome is unknown."""
+
+    def __init__(self, channel: Channel, key: str, request: Request, timeout: float, root_chunks: int) -> None:
+        self.key, self.request = key, request
+        self.succeeded = False
+        self.samples: list[zenoh.Sample] = []
+        self.changes: list[Event] = []
+        """The contents of the samples, if they are packs."""
+        self.end: dict[str, Any] = {}
+        self.refusal: Error | None = None
+        self._channel, self._root_chunks = channel, root_chunks
+        parameters = _encode.parameters(request.parameters)
+        selector = f"{key}?{parameters}" if parameters else key
+        self._replies = channel.get(selector, timeout, request.payload, request.encoding, request.attachment)
+
+    def wait(self) -> "Attempt":
+        """Blocks until the attempt has ended."""
+        with self._channel.call():
+            for reply in self._replies:
+                if self._take(reply):
+                    return self
+        self._channel.check_open()
+        return self
+
+    def poll(self) -> bool:
+        """Returns whether the attempt has ended, without blocking."""
+        with self._channel.call():
+            try:
+                while (reply := self._replies.try_recv()) is not None:
+                    if self._take(reply):
+                        return True
+            except zenoh.ZError:  # The query has ended.
+                return True
+        return False
+
+    def _take(self, reply: zenoh.Reply) -> bool:
+        """Returns whether the reply decides the outcome. A refusal does not, because a sample may follow."""
+        parameters = self.request.parameters
+        if (sample := reply.ok) is not None:
+            if parameters.get("pack"):
+                self.changes += _decode.pack(sample, self._root_chunks + 2)
+            else:
+                self.samples.append(sample)
+            self.succeeded = not parameters.get("end")
+        elif reply.err is not None and (body := _decode.error_body(reply.err)) is not None:
+            if body["code"] == "END":
+                is_complete = parameters.get("count") or body["count"] == len(self.samples) + len(self.changes)
+                self.end, self.succeeded = body, bool(parameters.get("end") and is_complete)
+            elif _decode.answers(body, self.request.rid):
+                refusal = from_refusal(body)
+                if self.refusal is None or _weight(refusal) > _weight(self.refusal):
+                    self.refusal = refusal
+        return self.succeeded
+
+
+def _weight(refusal: Error) -> tuple[bool, bool, bool]:
+    """Ranks the refusals of several replicas: a final one decides, then one with an unknown outcome."""
+    return not refusal.retry, isinstance(refusal, OutcomeUnknown), not isinstance(refusal, NotLeader)

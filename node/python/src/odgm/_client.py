@@ -1,0 +1,165 @@
+"""Routes a request to its partition, and retries it until its outcome is known."""
+
+import json
+import time
+import uuid
+from collections.abc import Callable
+from dataclasses import replace
+
+import zenoh
+
+from . import _encode
+from ._attempt import Attempt, Request
+from ._channel import Channel
+from ._errors import Error, Forbidden, Locked, NoCollection, OutcomeUnknown, Quota, ReadOnly, WrongPartition
+from ._permissions import Permissions
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.4
+_REPEATS = 3
+"""Number of retries after which a refusal counts as final, although it might end later."""
+_LOOKUP_TIMEOUT = 1.0
+MAX_TIMEOUT = 3600.0
+"""The longest timeout that nodes accept."""
+CLEANUP_TIMEOUT = 2.0
+"""Timeout for giving back a lock or a claim while the program is unwinding. After a failure, either expires."""
+
+
+class Client:
+    """The state that the collections of a grid share. Safe to use from several threads."""
+
+    def __init__(self, channel: Channel, root: str, timeout: float, attempt_timeout: float) -> None:
+        self.channel, self.root = channel, root
+        self.timeout, self.attempt_timeout = timeout, attempt_timeout
+        self.root_chunks = root.count("/") + 1
+        self.permissions = Permissions(channel, root)
+        self._partitions: dict[str, int] = {}
+        self._rid_window = 60.0
+
+    def start(self, key: str, request: Request, timeout: float) -> Attempt:
+        return Attempt(self.channel, key, request, timeout, self.root_chunks)
+
+    def partitions(self, collection: str) -> int:
+        """Returns the cached number of partitions."""
+        return self._partitions.get(collection) or self.fetch_partitions(collection)
+
+    def fetch_partitions(self, collection: str) -> int:
+        return self._remember(collection, self.ask(lambda: f"{self.root}/@meta/{collection}", Request()))
+
+    def refresh(self, collection: str, timeout: float = _LOOKUP_TIMEOUT) -> None:
+        """Makes one attempt to update the number of partitions. Raises `NoCollection`."""
+        attempt = self.start(f"{self.root}/@meta/{collection}", Request(), min(timeout, _LOOKUP_TIMEOUT)).wait()
+        if attempt.succeeded:
+            self._remember(collection, attempt)
+        elif isinstance(attempt.refusal, NoCollection):
+            raise attempt.refusal
+
+    def forget(self, collection: str) -> None:
+        self._partitions.pop(collection, None)
+
+    def _remember(self, collection: str, attempt: Attempt) -> int:
+        meta = json.loads(attempt.samples[0].payload.to_bytes())
+        self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
+        partitions = self._partitions[collection] = int(meta["partitions"])
+        return partitions
+
+    def key(self, plane: str, collection: str, target: str | int, path: str = "") -> str:
+        """Returns a key in the partition `target`, or in the partition of the object `target`."""
+        partition = target if isinstance(target, int) else _encode.partition_of(target, self.partitions(collection))
+        return "/".join(chunk for chunk in (self.root, plane, collection, str(partition), path) if chunk)
+
+    def command(
+        self,
+        collection: str,
+        target: str | int,
+        path: str,
+        request: Request,
+        *,
+        wait: float = 0,
+        timeout: float | None = None,
+    ) -> zenoh.Sample:
+        """Sends a command with one request id for all attempts. `wait` is how long the node may hold it."""
+        timeout = self.timeout if timeout is None else timeout
+        attempt = max(min(self.attempt_timeout, timeout), 0.001)
+        rid = uuid.uuid4().hex if request.rid is None else _encode.rid(request.rid)
+        # With `timeout`, a busy node skips an attempt that the client no longer waits for.
+        request = replace(request, parameters={**request.parameters, "rid": rid, "timeout": _encode.millis(attempt)})
+        return self.ask(
+            lambda: self.key("@cmd", collection, target, path),
+            request,
+            collection,
+            timeout=timeout + wait,
+            attempt_timeout=attempt + wait,
+        ).samples[0]
+
+    def ask(
+        self,
+        locate: Callable[[], str],
+        request: Request,
+        collection: str | None = None,
+        *,
+        timeout: float | None = None,
+        attempt_timeout: float | None = None,
+    ) -> Attempt:
+        """Returns the attempt that succeeded. `locate` returns the key, which changes with the number of partitions."""
+        key, started = locate(), time.monotonic()
+        self.permissions.check("query", key)
+        timeout = self.timeout if timeout is None else timeout
+        if request.rid is not None:
+            # A retry that arrives after the window would run again.
+            timeout = min(timeout, self._rid_window * 0.75)
+        deadline, pause, repeats, is_unknown = started + timeout, _FIRST_PAUSE, 0, False
+        while True:
+            left = deadline - time.monotonic()
+            attempt = self.start(key, request, min(attempt_timeout or self.attempt_timeout, left)).wait()
+            if attempt.succeeded:
+                return attempt
+            refusal = attempt.refusal
+            is_unknown |= refusal is None or isinstance(refusal, OutcomeUnknown)
+            if refusal is None:
+                refusal = self._explain_silence(key, collection, deadline)
+                if isinstance(refusal, Forbidden) and request.rid is not None:
+                    break  # The write may have been applied just before the permission was revoked.
+            if isinstance(refusal, WrongPartition) and collection is not None:
+                self.refresh(collection)
+                if locate() == key:
+                    raise refusal
+            elif isinstance(refusal, NoCollection | ReadOnly | Quota):
+                repeats += 1
+                if repeats > _REPEATS:
+                    if isinstance(refusal, NoCollection):
+                        self.forget(collection or "")
+                        raise refusal
+                    break
+            elif isinstance(refusal, OutcomeUnknown) and not refusal.retry:
+                break
+            elif refusal is not None and (not refusal.retry or isinstance(refusal, Locked)):
+                raise refusal
+            if time.monotonic() + pause >= deadline:
+                break
+            self.channel.sleep(pause)
+            key, pause = locate(), min(pause * 2, _LONGEST_PAUSE)
+        if refusal is not None and not is_unknown:
+            raise refusal
+        raise _unknown(key, request.rid, time.monotonic() - started, refusal)
+
+    def _explain_silence(self, key: str, collection: str | None, deadline: float) -> Error | None:
+        """Returns the reason why a request got no reply, if it is forbidden or its collection is gone."""
+        try:
+            if deadline > time.monotonic():
+                self.permissions.recheck("query", key, deadline - time.monotonic())
+            if collection is not None and deadline > time.monotonic():
+                self.refresh(collection, deadline - time.monotonic())
+        except (Forbidden, NoCollection) as refusal:
+            return refusal
+        return None
+
+
+def _unknown(key: str, rid: str | None, waited: float, last: Error | None) -> OutcomeUnknown:
+    cause = last or "no node replied; the nodes are unreachable, have another root, or do not serve the partition now"
+    message = f"no decisive reply to {key} after {waited:.1f} s: {cause}"
+    error = OutcomeUnknown(message)
+    if isinstance(last, OutcomeUnknown):
+        error = type(last)(message, last.details)
+        error.code, error.retry = last.code, last.retry
+    error.rid = rid
+    return error

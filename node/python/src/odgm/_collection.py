@@ -1,0 +1,209 @@
+"""The operations on the objects of a collection."""
+
+import builtins
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from typing import TypedDict, Unpack
+
+import zenoh
+
+from . import _decode, _encode, _transaction, _watch
+from ._attempt import Request
+from ._cache import Cache
+from ._claim import Claim, Queue
+from ._client import Client
+from ._errors import NotFound
+from ._listing import PAGE, Listing, Selection, Totals
+from ._lock import Lock
+from ._transaction import Check, Step, TransactionResult
+from ._values import Duration, Event, Item, Json, Value, Written
+from ._watch import Watch
+
+
+class WriteOptions(TypedDict, total=False):
+    """The keyword arguments of all writes. A write takes at most one condition."""
+
+    if_revision: int
+    """Raises `Conflict` unless the object has this revision, 0 if it does not exist."""
+    if_created: int
+    """Raises `Conflict` unless the object has this first revision, 0 if it does not exist."""
+    if_absent: bool
+    """Raises `Exists` if the key has a value. Not for `delete` and `touch`."""
+    if_present: bool
+    """Raises `NotFound` if the key has no value."""
+    incarnation: str
+    """Raises `Compacted` if revisions have restarted since the read that returned this incarnation."""
+    rid: str | None
+    """The request id. By default a random one is used for all retries of the call."""
+
+
+class Collection:
+    """A collection of a `Grid`. A key is `object` or `object/entry`. Any thread may use it."""
+
+    def __init__(self, client: Client, name: str) -> None:
+        self._client = client
+        self.name = _encode.collection_name(name)
+
+    def __repr__(self) -> str:
+        return f"<odgm.Collection {self.name}>"
+
+    def partition(self, key: str) -> int:
+        """Returns the partition of a key. The keys of a transaction must share one."""
+        return _encode.partition_of(_encode.split_key(key)[0], self._client.partitions(self.name))
+
+    def get(self, key: str, *, local: bool = False) -> Item | None:
+        """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
+        client, (name, _) = self._client, _encode.split_key(key)
+        request = Request({"cons": "local" if local else None})
+        try:
+            reply = client.ask(lambda: client.key("", self.name, name, key), request, self.name)
+        except NotFound:
+            return None
+        return _decode.item(reply.samples[0], client.root_chunks + 1)
+
+    def put(
+        self,
+        key: str,
+        value: Value,
+        *,
+        ttl: Duration | None = None,
+        encoding: str | None = None,
+        attachment: bytes | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> Written:
+        """Sets a value durably: bytes as they are, a string as text, and anything else as JSON."""
+        parameters = {"op": "put", "ttl": _encode.ttl(ttl)}
+        return _decode.written(self._write(key, options, parameters, *_encode.payload(value, encoding), attachment))
+
+    def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
+        """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""
+        return _decode.written(self._write(key, options, {"op": "delete"}))
+
+    def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
+        """Adds to a 64-bit integer, and returns the new value. An absent value counts as 0."""
+        return int(self._write(key, options, {"op": "increment", "by": str(by)}).payload.to_bytes())
+
+    def touch(self, key: str, ttl: Duration | None, **options: Unpack[WriteOptions]) -> Written:
+        """Sets a new time to live, or removes it with `None`. Raises `NotFound` if the key has no value."""
+        return _decode.written(self._write(key, options, {"op": "touch", "ttl": _encode.ttl(ttl) or "none"}))
+
+    def merge(self, key: str, patch: Json, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]) -> Written:
+        """Changes fields of a JSON value atomically (RFC 7396). `None` removes a field. An absent key is created."""
+        parameters = {"op": "merge", "ttl": _encode.ttl(ttl)}
+        return _decode.written(self._write(key, options, parameters, _encode.to_json(patch).encode()))
+
+    def _write(
+        self,
+        key: str,
+        options: WriteOptions,
+        parameters: Mapping[str, str | None],
+        payload: bytes | None = None,
+        encoding: str | None = None,
+        attachment: bytes | None = None,
+    ) -> zenoh.Sample:
+        if unknown := options.keys() - WriteOptions.__annotations__.keys():
+            raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
+        for condition in "if_revision", "if_created":
+            # Ignoring `None` would turn a conditional write into an unconditional one.
+            if type(revision := options.get(condition, 0)) in (bool, type(None)):
+                raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")
+        request = Request({**parameters, **options}, payload, encoding, attachment)
+        return self._client.command(self.name, _encode.split_key(key)[0], key, request)
+
+    def transaction(
+        self,
+        *,
+        when: Iterable[Check] = (),
+        then: Iterable[Step] = (),
+        otherwise: Iterable[Step] = (),
+        rid: str | None = None,
+    ) -> TransactionResult:
+        """Atomically runs `then` if all checks in `when` hold, or else `otherwise`. All keys must share a partition."""
+        return _transaction.run(self._client, self.name, when, then, otherwise, rid=rid)
+
+    def list(
+        self,
+        pattern: str = "*",
+        *,
+        limit: int | None = None,
+        keys_only: bool = False,
+        page_size: int = PAGE,
+        **selection: Unpack[Selection],
+    ) -> Iterator[Item]:
+        """Iterates over the keys that match a pattern: `*` for objects, `**` with entries, `r$*` for a prefix.
+
+        With `index`, the order is that of the index across all partitions. Otherwise each partition is listed in turn,
+        in key order. Pages are fetched as needed, and each is a separate consistent view.
+        """
+        return Listing(self._client, self.name, pattern, selection).items(limit, page_size, keys_only=keys_only)
+
+    def aggregate(
+        self,
+        pattern: str = "*",
+        *,
+        sum: str | None = None,
+        min: str | None = None,
+        max: str | None = None,
+        **selection: Unpack[Selection],
+    ) -> Totals:
+        """Counts keys and aggregates the numbers at JSON pointers such as `/load`, in one scan on the nodes."""
+        return Listing(self._client, self.name, pattern, selection).totals({"sum": sum, "min": min, "max": max})
+
+    def count(self, pattern: str = "*", **selection: Unpack[Selection]) -> int:
+        """Returns the number of keys that `list` would return."""
+        return self.aggregate(pattern, **selection).count
+
+    def sum(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float:
+        """Returns the sum of the numbers at a JSON pointer."""
+        return self.aggregate(pattern, sum=pointer, **selection).sum
+
+    def min(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float | None:
+        """Returns the smallest number at a JSON pointer, or `None` if there is none."""
+        return self.aggregate(pattern, min=pointer, **selection).min
+
+    def max(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float | None:
+        """Returns the largest number at a JSON pointer, or `None` if there is none."""
+        return self.aggregate(pattern, max=pointer, **selection).max
+
+    def history(self, key: str) -> builtins.list[Event]:
+        """Returns the retained changes of a key, oldest first."""
+        _encode.split_key(key)
+        return Listing(self._client, self.name, key, {}).history()
+
+    def watch(self, pattern: str = "**", *, initial: bool = False, after: str | None = None) -> Watch:
+        """Watches the changes after this call, or after the `position` of an earlier watch.
+
+        With `initial` and no position, the current values come first. If changes are no longer retained, such a watch
+        lists again and returns the differences, for which it remembers every matching key. Any other watch then raises
+        `Compacted`.
+        """
+        return Watch(self._client, self.name, pattern, initial=initial, after=after)
+
+    def cache(self, pattern: str = "**") -> Cache:
+        """Loads the matching keys into a local mapping that follows their changes. Returns when it is complete."""
+        return Cache(self._client, self.name, pattern)
+
+    def lock(self, name: str, *, ttl: Duration = 10, holder: Value = "", wait: Duration | None = None) -> Lock:
+        """Returns a lock, which a `with` block or `acquire` waits for, by default without a limit.
+
+        The lock is renewed in the background, and expires after `ttl` if this program dies. `holder` is its value
+        meanwhile. A `with` block raises `LockLost` at its end if the lock was lost.
+        """
+        return Lock(self._client, self.name, name, ttl, holder, wait)
+
+    def leaders(self, name: str) -> Generator[Item | None, None, None]:
+        """Observes an election: yields the holder of a lock now and after each change, or `None` while it is free.
+
+        The value of an item is the `holder` argument, and its `created_revision` is the fencing token.
+        """
+        return _watch.leaders(self._client, self.name, _encode.name(name))
+
+    def claim(self, *, ttl: Duration = 30, wait: Duration | None = 0, worker: Value = "") -> Claim | None:
+        """Claims the oldest unclaimed object of a partition, or returns `None` if there is none within `wait`.
+
+        Unless the claim is finished or renewed within `ttl`, another caller gets the object.
+        """
+        return Queue(self._client, self.name, self.get, ttl, worker).claim(_encode.limit(wait, "wait"))
+
+    def claims(self, *, ttl: Duration = 30, wait: Duration | None = None, worker: Value = "") -> Iterator[Claim]:
+        """Claims one object after another. Ends when none arrives within `wait`, by default never."""
+        return iter(lambda: self.claim(ttl=ttl, wait=wait, worker=worker), None)

@@ -1,0 +1,146 @@
+"""Validates arguments and converts them to the syntax of the protocol."""
+
+import json
+import math
+import re
+import zlib
+from collections.abc import Mapping
+from datetime import timedelta
+from urllib.parse import quote
+
+import zenoh
+
+from ._errors import InvalidKey, InvalidParameter
+from ._values import Duration, Value
+
+_COLLECTION = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
+_RESERVED = re.compile(r"^@|[/*$?#\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+_MAX_NAME_BYTES = 255
+_MAX_PATTERN_BYTES = 1024
+_MAX_ENCODING_BYTES = 255
+_MAX_RID_BYTES = 64
+
+
+def collection_name(name: str) -> str:
+    if not _COLLECTION.fullmatch(name):
+        raise InvalidKey(f"invalid collection name {name!r:.80}: must match {_COLLECTION.pattern}")
+    return name
+
+
+def name(text: str) -> str:
+    """Checks an object id or an entry name."""
+    if _RESERVED.search(text) or not 1 <= len(text.encode()) <= _MAX_NAME_BYTES:
+        raise InvalidKey(
+            f"invalid name {text!r:.80}: must be 1 to {_MAX_NAME_BYTES} bytes of UTF-8, must not start with @, "
+            "and must not contain / * $ ? # or control characters"
+        )
+    return text
+
+
+def split_key(key: str) -> tuple[str, str | None]:
+    """Checks a key, and returns its object id and entry name."""
+    if not isinstance(key, str):
+        raise TypeError(f"a key must be a str, not {type(key).__name__}")
+    first, *rest = key.split("/")
+    if len(rest) > 1:
+        raise InvalidKey(f"invalid key {key!r:.80}: must be OBJECT or OBJECT/ENTRY")
+    return name(first), name(rest[0]) if rest else None
+
+
+def key_expression(text: str, what: str) -> str:
+    """Checks a zenoh key expression, and returns its canonical form."""
+    try:
+        if len(text.encode()) <= _MAX_PATTERN_BYTES:
+            return str(zenoh.KeyExpr.autocanonize(text))
+    except (zenoh.ZError, UnicodeError):
+        pass
+    raise InvalidKey(
+        f"invalid {what} {text!r:.80}: must be a zenoh key expression of at most {_MAX_PATTERN_BYTES} bytes"
+    )
+
+
+def pattern(text: str) -> str:
+    """Checks a pattern of keys, such as `*`, `r$*` or `alice/**`."""
+    canonical = key_expression(text, "pattern")
+    chunks = [chunk for chunk in canonical.split("/") if chunk != "**"]
+    if len(chunks) > 2:
+        raise InvalidKey(f"invalid pattern {text!r:.80}: a key has at most two parts, OBJECT/ENTRY")
+    for chunk in chunks:
+        if "*" not in chunk:
+            name(chunk)
+    return canonical
+
+
+def partition_of(object_id: str, partitions: int) -> int:
+    return zlib.crc32(object_id.encode()) % partitions
+
+
+def partitions_of(pattern: str, partitions: int) -> list[int]:
+    """Returns the partitions that can have keys that match a pattern."""
+    first = pattern.partition("/")[0]
+    return list(range(partitions)) if "*" in first else [partition_of(first, partitions)]
+
+
+def seconds(duration: Duration, what: str) -> float:
+    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if not isinstance(value, int | float):
+        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {type(value).__name__}")
+    if not value >= 0:
+        raise InvalidParameter(f"{what} must be 0 or more seconds, not {value}")
+    return value
+
+
+def limit(duration: Duration | None, what: str) -> float:
+    """Returns the seconds of a wait, where `None` means no limit."""
+    return math.inf if duration is None else seconds(duration, what)
+
+
+def positive(duration: Duration, what: str) -> float:
+    value = seconds(duration, what)
+    if not 0.001 <= value < math.inf:
+        raise InvalidParameter(f"{what} must be finite and at least 0.001 seconds, not {value}")
+    return value
+
+
+def millis(seconds: float) -> str:
+    return f"{round(seconds * 1000)}ms"
+
+
+def ttl(duration: Duration | None) -> str | None:
+    return None if duration is None else millis(positive(duration, "ttl"))
+
+
+def rid(text: str) -> str:
+    if not 1 <= len(text.encode()) <= _MAX_RID_BYTES:
+        raise InvalidParameter(f"rid must be 1 to {_MAX_RID_BYTES} bytes")
+    return text
+
+
+def to_json(value: object) -> str:
+    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain)
+
+
+def _plain(value: object) -> object:
+    if isinstance(value, Mapping):
+        return dict(value)
+    raise TypeError(f"a value of type {type(value).__name__} cannot be stored as JSON")
+
+
+def payload(value: Value, encoding: str | None = None) -> tuple[bytes, str]:
+    """Returns the bytes of a value, and the given encoding or else that of its type."""
+    if encoding is not None and len(encoding.encode()) > _MAX_ENCODING_BYTES:
+        raise InvalidParameter(f"encoding must be at most {_MAX_ENCODING_BYTES} bytes")
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value), encoding or "zenoh/bytes"
+    if isinstance(value, str):
+        return value.encode(), encoding or "text/plain"
+    return to_json(value).encode(), encoding or "application/json"
+
+
+def parameters(given: Mapping[str, object]) -> str:
+    """Joins parameters. `None` and `False` are omitted."""
+    return ";".join(
+        f"{key}={quote('1' if value is True else str(value), safe='')}"
+        for key, value in given.items()
+        if value is not None and value is not False
+    )

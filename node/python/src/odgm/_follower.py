@@ -1,0 +1,232 @@
+"""Follows the changes of all partitions with one subscription, and with lists and replays that run concurrently."""
+
+import contextlib
+import math
+import time
+from collections import deque
+from collections.abc import Mapping
+
+from . import _decode, _encode
+from ._attempt import Attempt, Request
+from ._channel import MAX_EVENTS, Subscription
+from ._client import Client
+from ._errors import Closed, Compacted, Error, InvalidParameter, NoCollection, OutcomeUnknown
+from ._track import Mark, Phase, Place, Ready, Track
+from ._values import Event
+
+_MAX_REQUESTS = 8
+_RETRY_PAUSE = 0.2
+_POLL = 0.001, 0.02
+"""Bounds of the interval at which requests in flight are polled."""
+
+
+class Follower:
+    """The engine of watches and caches. It works only inside `step`, which one thread calls at a time."""
+
+    def __init__(self, client: Client, collection: str, pattern: str, *, lists: bool, interval: float) -> None:
+        """With `lists`, it starts with a list, and lists again if changes are lost. Call `start` next."""
+        self._client, self._collection, self._pattern = client, collection, _encode.pattern(pattern)
+        self._lists, self._interval = lists, interval
+        self.partitions = client.fetch_partitions(collection)
+        self._events_key = f"{client.root}/@ev/{collection}/*/{self._pattern}"
+        self._ready: Ready = deque()
+        self._tracks: dict[int, Track] = {}
+        self._requests: dict[int, tuple[float, Attempt]] = {}
+        self.places: dict[int, Place | None] = {}
+        """The positions after the events that were returned."""
+        self._synced: dict[int, float | None] = {}
+        self._is_starting = lists
+        """Whether the first list is incomplete. No change is returned before all of its values."""
+        self._has_progress = self._is_check_wanted = False
+        self._lost: Compacted | None = None
+        self._has_from_now = True
+        self._explained = -math.inf
+        self._missing = 0
+        client.permissions.check("subscribe", self._events_key)
+        if lists:
+            first = _encode.partitions_of(self._pattern, self.partitions)[0]
+            client.permissions.check("query", client.key("", collection, first, self._pattern))
+        # Subscribe first, so that the changes that a list or replay misses arrive as events.
+        self._subscription = Subscription(client.channel, self._events_key)
+
+    def start(self, places: Mapping[int, Place] | None = None) -> None:
+        partitions = _encode.partitions_of(self._pattern, self.partitions)
+        if places is not None and sorted(places) != partitions:
+            raise InvalidParameter("the position belongs to a watch with another pattern")
+        self.places = {partition: places[partition] if places else None for partition in partitions}
+        self._synced, self._requests = dict.fromkeys(partitions), {}
+        capacity = max(MAX_EVENTS // len(partitions), 16)
+        self._tracks = {number: Track(number, self._ready, capacity, place) for number, place in self.places.items()}
+        if self._lists:
+            for track in self._tracks.values():
+                track.start_list()
+
+    def wait_until_placed(self) -> None:
+        """Fixes the position of a watch from now in every partition, without consuming an event."""
+        while any(track.phase is Phase.UNPLACED for track in self._tracks.values()):
+            self._poll(math.inf)
+            if self._lost is not None:
+                raise self._lost
+        for mark in reversed(self._ready):
+            if isinstance(mark, Mark) and mark.place is not None:
+                self.places[mark.partition] = mark.place
+
+    @property
+    def synced(self) -> float | None:
+        """All changes that were acknowledged before this time have been returned."""
+        times = [synced for synced in self._synced.values() if synced is not None]
+        return min(times) if len(times) == len(self._synced) else None
+
+    @property
+    def closed(self) -> bool:
+        return self._subscription.closed
+
+    def check_now(self) -> None:
+        """Checks all partitions for missed events without waiting for the interval. Any thread may call this."""
+        self._is_check_wanted = True
+        self._subscription.wake()
+
+    def close(self) -> None:
+        self._subscription.close()
+
+    def step(self, deadline: float = math.inf) -> Event | None:
+        """Returns the next event. Returns `None` at the deadline, and when `synced` or `places` may have changed.
+
+        Can be called again after an error. Raises `OutcomeUnknown` if a partition fails for the client's timeout.
+        """
+        has_polled = False
+        while True:
+            if self.closed:
+                self._client.channel.check_open()
+                raise Closed("the watch is closed")
+            self._apply_marks()
+            if self._ready and isinstance(event := self._ready[0], Event):
+                self._ready.popleft()
+                if self.places.get(event.partition) is not None and event.source != "listed":
+                    self.places[event.partition] = Place(event.revision + 1, event.incarnation)
+                self._apply_marks()
+                return event
+            if self._lost is not None:
+                raise Compacted(str(self._lost), self._lost.details)
+            if self._has_progress or (has_polled and time.monotonic() >= deadline):
+                self._has_progress = False
+                return None
+            self._poll(deadline)
+            has_polled = True
+
+    def _apply_marks(self) -> None:
+        while self._ready and isinstance(mark := self._ready[0], Mark):
+            self._ready.popleft()
+            if mark.partition in self.places:
+                self.places[mark.partition], self._synced[mark.partition] = mark.place, mark.synced
+                self._has_progress = True
+
+    def _poll(self, deadline: float) -> None:
+        wake = min(self._send_due_requests(), deadline)
+        for sample in self._subscription.take(wake - time.monotonic()):
+            event = _decode.event(sample, self._client.root_chunks + 2, "live")
+            if self._lost is None and (track := self._tracks.get(event.partition)):
+                if track.went_back(event):
+                    self._recover(track, Compacted(f"partition {track.partition} went back to an earlier revision"))
+                else:
+                    track.receive(event, time.monotonic())
+        for partition in list(self._requests):
+            if self._lost is None and (request := self._requests.get(partition)) and request[1].poll():
+                del self._requests[partition]
+                self._finish(self._tracks[partition], request[1])
+
+    def _send_due_requests(self) -> float:
+        """Sends the most overdue requests, and returns when to poll again."""
+        now, tracks = time.monotonic(), self._tracks.values()
+        if self._is_check_wanted:
+            self._is_check_wanted = False
+            for track in tracks:
+                track.due = min(track.due, now)
+        self._is_starting = self._is_starting and any(track.phase is Phase.LISTING for track in tracks)
+        idle = [track for track in tracks if track.partition not in self._requests]
+        idle = [track for track in idle if not (self._is_starting and track.phase is Phase.LISTED)]
+        wake = now + self._interval
+        for track in sorted(idle, key=Track.next_request)[: _MAX_REQUESTS - len(self._requests)]:
+            if track.next_request() > now:
+                wake = track.next_request()
+                break
+            self._requests[track.partition] = now, self._send(track, now)
+        if self._requests:
+            age = now - max(sent for sent, _ in self._requests.values())
+            wake = min(wake, now + min(max(age / 4, _POLL[0]), _POLL[1]))
+        return wake
+
+    def _send(self, track: Track, now: float) -> Attempt:
+        parameters = track.request(now, self._interval)
+        if track.phase is Phase.UNPLACED and not self._has_from_now:
+            parameters = {"limit": 1}
+        plane = "" if track.phase is Phase.LISTING else "@ev"
+        key = self._client.key(plane, self._collection, track.partition, self._pattern)
+        return self._client.start(key, Request(parameters | {"end": True}), self._client.timeout)
+
+    def _finish(self, track: Track, attempt: Attempt) -> None:
+        if attempt.succeeded and attempt.end["partitions"] == self.partitions:
+            self._missing = 0
+            samples = attempt.samples if track.phase is Phase.LISTING else []
+            listed = [_decode.event(sample, self._client.root_chunks + 1, "listed") for sample in samples]
+            track.replied(listed or attempt.changes, attempt.end)
+        elif attempt.succeeded:
+            self._recreated(attempt.end["partitions"])
+        elif isinstance(attempt.refusal, Compacted):
+            self._recover(track, attempt.refusal)
+        elif isinstance(attempt.refusal, InvalidParameter) and attempt.request.parameters.get("from") == "now":
+            # Nodes of version 0.2.0 report their revision only at the end of a real replay.
+            self._has_from_now, track.due = False, -math.inf
+        else:
+            track.failed(time.monotonic() + _RETRY_PAUSE)
+            try:
+                self._check_failure(track, attempt)
+            except Error:
+                track.lose_sync()
+                raise
+
+    def _check_failure(self, track: Track, attempt: Attempt) -> None:
+        """Raises the cause of a failed request, unless the failure is temporary and recent."""
+        refusal, now = attempt.refusal, time.monotonic()
+        is_final = refusal is not None and not refusal.retry
+        if is_final or (refusal is None and now >= self._explained + _RETRY_PAUSE):
+            self._explain_silence(attempt.key)
+            self._explained = time.monotonic()
+            if (partitions := self._client.partitions(self._collection)) != self.partitions:
+                return self._recreated(partitions)
+        if refusal is not None and is_final:
+            raise refusal
+        if track.failing_since is not None and now - track.failing_since >= self._client.timeout:
+            waited, track.failing_since = now - track.failing_since, now
+            raise OutcomeUnknown(f"no complete reply to {attempt.key} after {waited:.1f} s: {refusal or 'no reply'}")
+        return None
+
+    def _explain_silence(self, key: str) -> None:
+        self._client.permissions.recheck("query", key)
+        try:
+            self._client.refresh(self._collection)
+        except NoCollection:
+            # A node may not know a new collection yet.
+            self._missing += 1
+            if self._missing > 1:
+                raise
+
+    def _recover(self, track: Track, loss: Compacted) -> None:
+        self._requests.pop(track.partition, None)
+        if self._lists:
+            track.start_list()
+        else:
+            self._lost = loss
+
+    def _recreated(self, partitions: int) -> None:
+        """Starts again in a new collection of the same name, in which keys belong to other partitions."""
+        if not self._lists:
+            self._lost = Compacted(f"collection {self._collection} was deleted and created again")
+            return
+        for track in self._tracks.values():
+            track.start_list()
+            track.delete_unlisted(0)
+        self.partitions = partitions
+        with contextlib.suppress(NoCollection):
+            self._client.refresh(self._collection)
+        self.start()

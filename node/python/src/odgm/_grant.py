@@ -1,0 +1,94 @@
+"""Keeps a granted lock by renewals.
+
+A node starts the time to live after it receives a request. The client counts from when it sent the request, and gives
+up a tenth earlier, so it never believes that it holds a lock that has expired.
+"""
+
+import threading
+import time
+from dataclasses import dataclass
+
+import zenoh
+
+from . import _decode, _encode
+from ._attempt import Request
+from ._client import CLEANUP_TIMEOUT, Client
+from ._errors import Compacted, Conflict, Error
+
+RETRY_PAUSE = 0.05
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A lock, and the client that requests it."""
+
+    client: Client
+    collection: str
+    name: str
+    ttl: float
+
+    def send(self, request: Request, *, wait: float = 0, timeout: float | None = None) -> zenoh.Sample:
+        return self.client.command(self.collection, self.name, self.name, request, wait=wait, timeout=timeout)
+
+
+class Grant:
+    """One period during which a lock is held."""
+
+    def __init__(self, target: Target, reply: zenoh.Sample, sent: float) -> None:
+        self._target, self._sent = target, sent
+        self.token, self.incarnation = int(reply.payload.to_bytes()), _decode.written(reply).incarnation
+        self._ended = threading.Event()
+        self.is_released = False
+        self._is_lost = False
+
+    def _held_until(self) -> float:
+        return self._sent + self._target.ttl * 0.9
+
+    @property
+    def is_lost(self) -> bool:
+        """Once true, this stays true, even if a late renewal succeeds."""
+        if not self.is_released and (self._ended.is_set() or time.monotonic() >= self._held_until()):
+            self._is_lost = True
+        return self._is_lost
+
+    def wait_until_ended(self, deadline: float) -> None:
+        while not (self.is_lost or self.is_released) and (now := time.monotonic()) < deadline:
+            self._ended.wait(min(deadline, self._held_until()) - now)
+
+    def keep(self) -> None:
+        """Renews the lock after each third of its time to live, until it is released or may be lost."""
+        ttl = self._target.ttl
+        try:
+            due = self._sent + ttl / 3
+            while not self._ended.wait(due - time.monotonic()) and not self.is_lost:
+                sent = time.monotonic()
+                # A request to a stalled node must leave time for another.
+                timeout = min(self._target.client.attempt_timeout, ttl / 4, self._held_until() - sent)
+                try:
+                    self._send({"op": "touch", "ttl": _encode.millis(ttl)}, timeout)
+                except Error as error:
+                    if not error.retry:
+                        return
+                    due = time.monotonic() + RETRY_PAUSE
+                else:
+                    if not self.is_lost:
+                        self._sent, due = sent, sent + ttl / 3
+        finally:
+            self._ended.set()
+
+    def release(self, timeout: float | None) -> None:
+        self._is_lost, self.is_released = self.is_lost, True
+        self._ended.set()
+        try:
+            self._send({"op": "delete"}, timeout)
+        except (Conflict, Compacted):
+            self._is_lost = True
+
+    def abandon(self) -> None:
+        """Releases the lock because the grid is closing, which its holder sees as a loss."""
+        self._is_lost = True
+        self.release(CLEANUP_TIMEOUT)
+
+    def _send(self, parameters: dict[str, object], timeout: float | None) -> None:
+        condition = {"if_created": self.token, "incarnation": self.incarnation}
+        self._target.send(Request(parameters | condition), timeout=timeout)

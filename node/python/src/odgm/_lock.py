@@ -1,0 +1,157 @@
+"""Acquires a lock in turn."""
+
+import contextlib
+import logging
+import threading
+import time
+import uuid
+from typing import Self
+
+from . import _encode
+from ._attempt import Request
+from ._client import CLEANUP_TIMEOUT, Client
+from ._errors import Closed, Conflict, Error, InvalidParameter, Locked, LockLost, Refused
+from ._grant import RETRY_PAUSE, Grant, Target
+from ._values import Duration, Value
+
+_WAITS = 0.25, 5.0
+"""Bounds of the time that one request waits in the queue. A caller that dies keeps its place that much longer."""
+_MAX_LATE_GRANTS = 5
+"""Number of consecutive grants that arrive too late to be used, before the time to live is reported as too short."""
+_MAX_TTL = 365 * 86_400
+
+_log = logging.getLogger("odgm")
+
+
+class _Contender:
+    """A caller that wants a lock."""
+
+    def __init__(self, target: Target, holder: tuple[bytes, str]) -> None:
+        self._target, self._holder, self._rid = target, holder, uuid.uuid4().hex
+        self._has_left = False
+
+    def acquire(self, deadline: float) -> Grant:
+        ttl, is_queued, late_grants = self._target.ttl, False, 0
+        while not self._has_left:
+            sent = time.monotonic()
+            # The last request does not wait, which gives up the place.
+            wait = round(max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3)
+            try:
+                grant = self._request(wait, None)
+            except Conflict:  # The lock was granted and has expired, but the reply was lost.
+                self._rid = uuid.uuid4().hex
+            except Error as error:
+                if wait == 0 or not (isinstance(error, Locked) or (is_queued and error.retry)):
+                    raise
+                is_queued, late_grants = True, 0
+                if not isinstance(error, Locked):
+                    self._target.client.channel.sleep(RETRY_PAUSE)
+            else:
+                if (took := time.monotonic() - sent) < ttl / 2:
+                    return grant
+                # The time of the grant is unknown. A repeat renews the lock.
+                late_grants += 1
+                if late_grants > _MAX_LATE_GRANTS:
+                    self.leave()
+                    raise InvalidParameter(f"a ttl of {ttl} s is too short: the request took {took:.3f} s")
+        raise Closed("the grid is closed")
+
+    def leave(self) -> None:
+        """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
+        self._has_left = True
+        with contextlib.suppress(Error):
+            self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
+
+    def _request(self, wait: float, timeout: float | None) -> Grant:
+        ttl, sent = _encode.millis(self._target.ttl), time.monotonic()
+        request = Request({"op": "lock", "ttl": ttl, "wait": _encode.millis(wait), "rid": self._rid}, *self._holder)
+        return Grant(self._target, self._target.send(request, wait=wait, timeout=timeout), sent)
+
+
+class Lock:
+    """A lock that callers get in the order of their requests. See `Collection.lock`.
+
+    It is not reentrant. Each thread needs its own `Lock` object.
+    """
+
+    def __init__(
+        self, client: Client, collection: str, name: str, ttl: Duration, holder: Value, wait: Duration | None
+    ) -> None:
+        self._target = Target(client, collection, _encode.name(name), _encode.positive(ttl, "ttl"))
+        if self._target.ttl > _MAX_TTL:
+            raise InvalidParameter("the ttl of a lock must be at most 365 days")
+        self._holder, self._wait = _encode.payload(holder), _encode.limit(wait, "wait")
+        self._grant: Grant | None = None
+        self._in_use = threading.Lock()
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is greater than that of every earlier holder in the same incarnation."""
+        return self._granted().token
+
+    @property
+    def incarnation(self) -> str:
+        """The incarnation of the collection that the token belongs to."""
+        return self._granted().incarnation
+
+    @property
+    def held(self) -> bool:
+        """Whether the lock is certainly still held, unless a client has deleted it since the last renewal."""
+        return self._grant is not None and not self._grant.is_released and not self._grant.is_lost
+
+    @property
+    def lost(self) -> bool:
+        """Whether a renewal was refused, or none succeeded in time. In the second case, a tenth of the ttl remains."""
+        return self._grant is not None and self._grant.is_lost
+
+    def wait_lost(self, timeout: Duration | None = None) -> bool:
+        """Waits until the lock is lost or released, or until `timeout` has passed. Returns `lost`."""
+        self._granted().wait_until_ended(time.monotonic() + _encode.limit(timeout, "timeout"))
+        return self.lost
+
+    def acquire(self) -> Self:
+        """Waits for the lock, and starts renewing it. Raises `Locked` after `wait`."""
+        if not self._in_use.acquire(blocking=False):
+            raise RuntimeError("this Lock object is already in use; release it first, or create another")
+        channel, contender = self._target.client.channel, _Contender(self._target, self._holder)
+        try:
+            channel.cleanups.add(contender.leave)
+            self._grant = grant = contender.acquire(time.monotonic() + self._wait)
+            channel.cleanups.add(grant.abandon)
+            channel.spawn("lock", grant.keep)
+        except BaseException as error:
+            self._grant = None
+            self._in_use.release()
+            if not isinstance(error, Refused):  # A refusal is final, so there is no place to give up.
+                contender.leave()
+            raise
+        finally:
+            channel.cleanups.discard(contender.leave)
+        return self
+
+    def release(self) -> None:
+        """Releases the lock. Succeeds if it was lost or released before. After an error, the lock expires."""
+        self._release(None)
+
+    def _release(self, timeout: float | None) -> None:
+        if (grant := self._grant) is not None and not grant.is_released:
+            self._target.client.channel.cleanups.discard(grant.abandon)
+            self._in_use.release()
+            grant.release(timeout)
+
+    def _granted(self) -> Grant:
+        if self._grant is None:
+            raise RuntimeError("the lock has not been acquired")
+        return self._grant
+
+    def __enter__(self) -> Self:
+        return self.acquire()
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        name = f"{self._target.collection}/{self._target.name}"
+        try:
+            self._release(CLEANUP_TIMEOUT if kind is not None or self.lost else None)
+        except Error as error:
+            _log.warning("failed to release lock %s, which expires by itself: %s", name, error)
+        if kind is None and self.lost:
+            raise LockLost(f"lock {name} was lost before the block ended")

@@ -1,0 +1,110 @@
+"""Opens a zenoh session in client mode."""
+
+import json
+import os
+import re
+import socket
+import threading
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, TypeAlias
+
+import zenoh
+
+from ._errors import ConnectError, InvalidParameter
+
+File: TypeAlias = str | os.PathLike[str]
+
+
+def endpoints(given: str | Iterable[str]) -> list[str]:
+    """Splits at commas, and adds the default protocol and port."""
+    parts = [part.strip() for text in ([given] if isinstance(given, str) else given) for part in text.split(",")]
+    if not any(parts):
+        raise InvalidParameter("at least one endpoint is required")
+    return [_endpoint(part) for part in parts if part]
+
+
+def _endpoint(text: str) -> str:
+    if "/" in text:
+        return text
+    return f"tcp/{text}" if re.search(r":\d+$", text) else f"tcp/{text}:7447"
+
+
+def login(
+    user: str | None, password: str | None, cacert: File | None, cert: File | None, key: File | None
+) -> dict[str, Any]:
+    """Returns the zenoh settings for credentials. An omitted one is taken from the command line's variable."""
+    user = user or os.environ.get("ODGM_USER")
+    if user and password is None and (file := os.environ.get("ODGM_PASSWORD_FILE")):
+        password = Path(file).read_text().rstrip("\r\n")
+    cacert, cert, key = _file(cacert, "ODGM_CACERT"), _file(cert, "ODGM_CERT"), _file(key, "ODGM_KEY")
+    if bool(user) != (password is not None):
+        raise InvalidParameter("user and password must be given together")
+    if bool(cert) != bool(key):
+        raise InvalidParameter("cert and key must be given together")
+    settings: dict[str, Any] = {}
+    if cert and not user:
+        user = password = "certificate"  # Nodes take the roles of this user from the certificate.
+    if user:
+        settings["transport/auth/usrpwd"] = {"user": user, "password": password}
+    if cacert:
+        settings["transport/link/tls/root_ca_certificate"] = cacert
+    if cert:
+        settings["transport/link/tls/enable_mtls"] = True
+        settings["transport/link/tls/connect_certificate"] = cert
+        settings["transport/link/tls/connect_private_key"] = key
+    return settings
+
+
+def _file(given: File | None, variable: str) -> str | None:
+    path = given or os.environ.get(variable)
+    if not path:
+        return None
+    # zenoh would report an unreadable file as a failed connection. It reads the file again when it reconnects.
+    with open(path, "rb"):
+        return os.path.abspath(path)
+
+
+def open_session(endpoints: list[str], settings: Mapping[str, Any], timeout: float) -> zenoh.Session:
+    """Connects to the first endpoint that accepts the session within `timeout`."""
+    config = zenoh.Config()
+    defaults = {
+        "mode": "client",
+        "connect/endpoints": endpoints,
+        "connect/retry": {"period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2},
+        "scouting/multicast/enabled": False,
+        "transport/unicast/open_timeout": round(timeout * 1000),
+    }
+    for name, value in {**defaults, **settings}.items():
+        try:
+            config.insert_json5(name, json.dumps(value))
+        except zenoh.ZError as error:
+            raise InvalidParameter(f"invalid zenoh setting {name}: {error}") from None
+    opened: Future[zenoh.Session] = Future()
+
+    def run() -> None:
+        try:
+            opened.set_result(zenoh.open(config))
+        except zenoh.ZError as error:
+            opened.set_exception(error)
+
+    # `zenoh.open` does not return on Ctrl-C. A session that opens after the caller has left is dropped, and closes.
+    threading.Thread(target=run, name="odgm-connect", daemon=True).start()
+    try:
+        return opened.result()
+    except zenoh.ZError as error:
+        causes = "; ".join(f"{endpoint}: {_diagnose(endpoint)}" for endpoint in endpoints)
+        raise ConnectError(f"failed to connect to {causes}") from error
+
+
+def _diagnose(endpoint: str) -> str:
+    """Tells an unreachable node from a rejected session, for which zenoh reports the same error."""
+    address = re.match(r"(?:tcp|tls)/\[?([^\]?#]+)\]?:(\d+)", endpoint)
+    if not address:
+        return "no session was established; endpoints have the form tcp/HOST:PORT, tls/HOST:PORT or quic/HOST:PORT"
+    try:
+        socket.create_connection((address[1], int(address[2])), timeout=1).close()
+    except (OSError, OverflowError, UnicodeError) as error:
+        return str(error)
+    return "the port is open, but no session was established; check the user, password, protocol and certificates"

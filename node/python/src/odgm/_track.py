@@ -1,0 +1,201 @@
+"""The state of a watch in one partition: which events it returns, and which request it needs next.
+
+Sends nothing and reads no clock.
+"""
+
+import bisect
+from collections import deque
+from dataclasses import dataclass, replace
+from datetime import datetime
+from enum import Enum, auto
+from typing import Any, NamedTuple, TypeAlias
+
+from ._listing import PAGE
+from ._values import Event, key_order
+
+_PAGE_BYTES = 4 << 20
+"""Target size of a page, estimated from the previous one."""
+_GAP_PAUSE = 0.05
+"""Minimum time between the replays that gaps cause. A watch of some keys sees a gap before most events."""
+
+
+class Place(NamedTuple):
+    """A position in a partition."""
+
+    next: int
+    incarnation: str
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """The state of a partition once the events before this mark have been returned."""
+
+    partition: int
+    place: Place | None
+    """`None` until a list and the replay after it are complete."""
+    synced: float | None
+    """All changes that were acknowledged before this time have been returned."""
+
+
+Ready: TypeAlias = deque[Event | Mark]
+
+
+class Phase(Enum):
+    UNPLACED = auto()
+    """The current revision is needed."""
+    LISTING = auto()
+    LISTED = auto()
+    """The changes since the first page of the list are being replayed."""
+    FOLLOWING = auto()
+
+
+class Track:
+    """Appends the changes of a partition to `ready`, each once and in order."""
+
+    def __init__(self, partition: int, ready: Ready, capacity: int, place: Place | None = None) -> None:
+        self.partition, self._ready = partition, ready
+        self.phase = Phase.UNPLACED if place is None else Phase.FOLLOWING
+        self._next, self._incarnation = place or (0, "")
+        self._cursor: str | None = None
+        self._pending: deque[tuple[float, Event]] = deque(maxlen=capacity)
+        """Events that follow a gap, with their arrival times."""
+        self._last_live: Event | None = None
+        self._page_ends: list[tuple[str, str]] = []
+        self._page_revisions: list[int] = []
+        """The revision of each page of the list. Later pages already reflect some of the replayed changes."""
+        self._known: dict[str, tuple[str, datetime | None, int]] | None = None
+        """The versions of the keys that were returned, if the watch lists."""
+        self._unconfirmed: set[str] = set()
+        """The known keys that the list in progress has not returned yet."""
+        self._limit = PAGE // 4
+        self._asked = self.due = float("-inf")
+        self.failing_since: float | None = None
+
+    def request(self, now: float, interval: float) -> dict[str, object]:
+        """Returns the parameters of the request to send now. Unless something happens, the next is due later."""
+        self._asked, self.due = now, now + interval
+        if self.phase is Phase.UNPLACED:
+            return {"from": "now"}
+        if self.phase is Phase.LISTING:
+            return {"limit": self._limit, "cursor": self._cursor}
+        return {"from": self._next, "incarnation": self._incarnation, "limit": self._limit, "pack": True}
+
+    def next_request(self) -> float:
+        has_gap = self._pending and self.failing_since is None
+        return min(self.due, self._asked + _GAP_PAUSE) if has_gap else self.due
+
+    def went_back(self, event: Event) -> bool:
+        """Returns whether a live event reuses a revision. A republished event keeps its commit time."""
+        last = self._last_live
+        if last is None or last.incarnation != event.incarnation or event.revision > last.revision:
+            self._last_live = event
+            return False
+        return event.time is not None and last.time is not None and event.time > last.time
+
+    def receive(self, event: Event, now: float) -> None:
+        """Takes a live event."""
+        self._pending.append((now, event))
+        self._drain()
+
+    def replied(self, events: list[Event], end: dict[str, Any]) -> None:
+        """Takes the complete reply to the last request."""
+        self.failing_since = None
+        size = sum(len(event.value) + len(event.attachment) for event in events)
+        self._limit = max(1, min(PAGE, _PAGE_BYTES * len(events) // size)) if size else PAGE
+        if self.phase is Phase.LISTING:
+            return self._take_page(events, end)
+        if self.phase is Phase.UNPLACED:
+            self._next, self._incarnation = end["revision"] + 1, end["incarnation"]
+        else:
+            for event in events:
+                self._accept(event)
+            self._next = max(self._next, int(end["next"]))
+            if int(end["next"]) <= end["revision"]:
+                self.due = self._asked
+                return None
+        self.phase, self._page_ends, self._page_revisions = Phase.FOLLOWING, [], []
+        # The reply covers everything that was published before it was requested.
+        while self._pending and self._pending[0][0] < self._asked:
+            self._pending.popleft()
+        self._mark(self._asked)
+        return self._drain()
+
+    def failed(self, retry_at: float) -> None:
+        """Notes that the last request got no complete reply, perhaps because its page was too large."""
+        self.due, self._limit = retry_at, max(1, self._limit // 4)
+        if self.failing_since is None:
+            self.failing_since = self._asked
+
+    def lose_sync(self) -> None:
+        self._mark(None)
+
+    def start_list(self) -> None:
+        """Starts again with a list, and returns only its differences from the known keys."""
+        self.phase, self._next, self._incarnation, self._cursor = Phase.LISTING, 0, "", None
+        self._page_ends, self._page_revisions, self._last_live = [], [], None
+        self._known = self._known or {}
+        self._unconfirmed = set(self._known)
+        self._pending.clear()
+        self.due = self._asked + _GAP_PAUSE
+        self._mark(None)
+
+    def delete_unlisted(self, revision: int) -> None:
+        """Returns a delete for each known key that the list lacks."""
+        blank = Event(
+            key="", value=b"", encoding="zenoh/bytes", attachment=b"", revision=revision, created_revision=0, version=0,
+            expires=None, incarnation=self._incarnation, partition=self.partition, time=None, deleted=True,
+            source="listed",
+        )  # fmt: skip
+        for key in sorted(self._unconfirmed):
+            self._emit(replace(blank, key=key))
+
+    def _take_page(self, events: list[Event], end: dict[str, Any]) -> None:
+        if not self._incarnation:
+            self._next, self._incarnation = end["revision"] + 1, end["incarnation"]
+        elif self._incarnation != end["incarnation"]:
+            return self.start_list()
+        self._cursor, self.due = end.get("next"), self._asked
+        for event in events:
+            if event.has_value:
+                self._emit(event)
+        if self._cursor is None:
+            self._page_revisions.append(end["revision"])
+            self.delete_unlisted(end["revision"])
+            self.phase = Phase.LISTED
+        elif events:
+            self._page_revisions.append(end["revision"])
+            self._page_ends.append(key_order(events[-1]))
+        return None
+
+    def _drain(self) -> None:
+        """Returns the pending events up to the first gap."""
+        while self._pending and self.phase is Phase.FOLLOWING:
+            event = self._pending[0][1]
+            if event.incarnation != self._incarnation or event.revision > self._next:
+                return
+            self._accept(self._pending.popleft()[1])
+
+    def _accept(self, event: Event) -> None:
+        """Returns a change that follows no gap, unless it was already returned or listed."""
+        if event.revision < self._next:
+            return
+        self._next = event.revision + 1
+        revisions = self._page_revisions
+        if not revisions or event.revision > revisions[bisect.bisect_left(self._page_ends, key_order(event))]:
+            self._emit(event)
+
+    def _emit(self, event: Event) -> None:
+        if self._known is not None:
+            self._unconfirmed.discard(event.key)
+            if event.deleted:
+                self._known.pop(event.key, None)
+            else:
+                version = event.incarnation, event.time, hash((event.value, event.attachment, event.expires))
+                if event.source == "listed" and self._known.get(event.key) == version:
+                    return
+                self._known[event.key] = version
+        self._ready.append(event)
+
+    def _mark(self, synced: float | None) -> None:
+        place = Place(self._next, self._incarnation) if self.phase is Phase.FOLLOWING else None
+        self._ready.append(Mark(self.partition, place, synced))

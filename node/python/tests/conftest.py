@@ -1,0 +1,58 @@
+"""One node serves most tests, each of which has collections of its own."""
+
+import contextlib
+import os
+import uuid
+from collections.abc import Iterator
+
+import odgm
+import pytest
+from nodes import Node, Proxy, release_ports, until
+
+for variable in [name for name in os.environ if name.startswith("ODGM_")]:
+    del os.environ[variable]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def ports() -> Iterator[None]:
+    yield
+    release_ports()
+
+
+@pytest.fixture(scope="session")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    with Node(tmp_path_factory.mktemp("node")) as node:
+        until(node.is_ready)
+        yield node
+
+
+@pytest.fixture
+def grid(node: Node) -> Iterator[odgm.Grid]:
+    with odgm.connect(node.endpoint, timeout=30) as grid:
+        yield grid
+
+
+@pytest.fixture
+def name(grid: odgm.Grid) -> Iterator[str]:
+    """The name for a collection that is deleted after the test."""
+    name = f"test-{uuid.uuid4().hex[:8]}"
+    yield name
+    grid.delete_collection(name, missing_ok=True)
+
+
+@pytest.fixture
+def things(grid: odgm.Grid, name: str) -> odgm.Collection:
+    return grid.create_collection(name, partitions=3)
+
+
+@pytest.fixture
+def proxy(node: Node) -> Iterator[Proxy]:
+    with contextlib.closing(Proxy(node)) as proxy:
+        yield proxy
+
+
+@pytest.fixture
+def remote(proxy: Proxy) -> Iterator[odgm.Grid]:
+    """A grid that is connected through the proxy."""
+    with odgm.connect(proxy.endpoint, timeout=30) as grid:
+        yield grid

@@ -1,0 +1,153 @@
+"""Real nodes, and a proxy that breaks connections. The variable ODGM names the program."""
+
+import contextlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Self
+
+PACKAGE = Path(__file__).resolve().parents[1]
+REPOSITORY = PACKAGE.parents[1]
+PROGRAM = Path(os.environ.get("ODGM", REPOSITORY / "target/debug/odgm")).resolve()
+DEADLINE = 60
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + DEADLINE
+    while not condition():
+        assert time.monotonic() < deadline, "the condition did not hold in time"
+        time.sleep(0.02)
+
+
+_reserved: list[socket.socket] = []
+
+
+def free_port() -> int:
+    """Returns a port that stays reserved for listeners with SO_REUSEADDR, as those of a node are."""
+    reservation = socket.socket()
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    reservation.bind(("127.0.0.1", 0))
+    _reserved.append(reservation)
+    return int(reservation.getsockname()[1])
+
+
+def release_ports() -> None:
+    while _reserved:
+        _reserved.pop().close()
+
+
+@contextlib.contextmanager
+def python(endpoint: str, *arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
+    """Runs a Python program that finds the package and the node."""
+    environment = os.environ | {"ODGM_CONNECT": endpoint, "PYTHONPATH": str(PACKAGE / "src")}
+    with subprocess.Popen(
+        [sys.executable, "-u", *arguments], env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+class Node:
+    """A node that runs inside a `with` block."""
+
+    def __init__(self, directory: Path, name: str = "odgm-0") -> None:
+        self.name, self.directory = name, directory / name
+        self.port, self._http = free_port(), free_port()
+        self.endpoint, self.peer = f"tcp/127.0.0.1:{self.port}", f"tcp/127.0.0.1:{free_port()}"
+        self.config: dict[str, Any] = {
+            "node": {"name": name, "data_dir": str(self.directory / "data")},
+            "cluster": {"listen": [self.peer]},
+            "zenoh": {"listen": [self.endpoint]},
+            "http": {"listen": f"127.0.0.1:{self._http}"},
+        }
+
+    def __enter__(self) -> Self:
+        self.directory.mkdir()
+        (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
+        with open(self.directory / "log", "wb") as log:
+            command = [str(PROGRAM), "start", "--config", "odgm.yaml"]
+            self._process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    def kill(self) -> None:
+        self._process.kill()
+        self._process.wait()
+
+    def is_ready(self) -> bool:
+        assert self._process.poll() is None, (self.directory / "log").read_text()
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        try:
+            opener.open(f"http://127.0.0.1:{self._http}/readyz", timeout=2).close()
+        except OSError:
+            return False
+        return True
+
+
+class Proxy:
+    """Forwards TCP connections to a node."""
+
+    def __init__(self, node: Node) -> None:
+        self._port = node.port
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.endpoint = f"tcp/127.0.0.1:{self._listener.getsockname()[1]}"
+        self._sockets: list[socket.socket] = []
+        self._lock = threading.Lock()
+        self._is_cut = False
+        self.lose_reply_with: bytes | None = None
+        """Closes the connection once, instead of forwarding data from the node that contains these bytes."""
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    @contextlib.contextmanager
+    def cut(self) -> Iterator[None]:
+        self._is_cut = True
+        self._disconnect()
+        try:
+            yield
+        finally:
+            self._is_cut = False
+
+    def close(self) -> None:
+        self._is_cut = True
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._listener.close()
+        self._disconnect()
+
+    def _disconnect(self) -> None:
+        with self._lock:
+            while self._sockets:
+                with self._sockets.pop() as connection, contextlib.suppress(OSError):
+                    connection.shutdown(socket.SHUT_RDWR)
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                client, _ = self._listener.accept()
+                with self._lock:
+                    if self._is_cut:
+                        client.close()
+                        continue
+                    node = socket.create_connection(("127.0.0.1", self._port))
+                    self._sockets += client, node
+                for direction in (client, node, False), (node, client, True):
+                    threading.Thread(target=self._copy, args=direction, daemon=True).start()
+
+    def _copy(self, source: socket.socket, sink: socket.socket, is_reply: bool) -> None:
+        with contextlib.suppress(OSError):
+            while data := source.recv(1 << 16):
+                if is_reply and self.lose_reply_with is not None and self.lose_reply_with in data:
+                    self.lose_reply_with = None
+                    self._disconnect()
+                    return
+                sink.sendall(data)

@@ -1,0 +1,61 @@
+"""Runs the manual, the example and the installation as their readers would."""
+
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tomllib
+from pathlib import Path
+
+import odgm
+from nodes import DEADLINE, PACKAGE, REPOSITORY, Node, python
+
+
+def output(node: Node, *arguments: str | Path) -> str:
+    with python(node.endpoint, *arguments) as process:
+        printed, errors = process.communicate(timeout=DEADLINE)
+    assert (process.returncode, errors) == (0, "")
+    return printed
+
+
+def test_the_manual_runs_and_prints_what_its_comments_say(node: Node) -> None:
+    manual = (REPOSITORY / "docs/python.md").read_text()
+    blocks = re.findall(r"^```python\n(.*?)^```$", manual, re.MULTILINE | re.DOTALL)
+    assert max(len(block.splitlines()) for block in blocks) <= 10
+    program = "\n".join(blocks)
+    expected = [line for comment in re.findall(r"print\(.*\)  # (.*)", program) for line in comment.split(", then ")]
+    assert output(node, "-c", program).splitlines() == expected
+
+
+def test_the_fleet_delivers_every_order(node: Node) -> None:
+    for _ in range(2):
+        assert output(node, REPOSITORY / "examples/fleet/fleet.py").splitlines()[-4:] == [
+            "orders left: 0",
+            "pallets delivered by idle robots: 21",
+            "robots in the cache: r1, r2, r3",
+            "captured: fleet/site1/r1/battery, fleet/site1/r2/battery, fleet/site1/r3/battery",
+        ]
+
+
+def test_pip_installs_the_package_from_a_repository(tmp_path: Path) -> None:
+    def run(*command: str | Path, directory: Path = tmp_path) -> str:
+        return subprocess.run(command, cwd=directory, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+    clone, venv = tmp_path / "repository", tmp_path / "venv"
+    shutil.copytree(PACKAGE, clone / "node/python", ignore=shutil.ignore_patterns(".*", "__pycache__"))
+    identity = "-c", "user.name=test", "-c", "user.email=test@example.org"
+    for command in ("init", "--quiet"), ("add", "."), (*identity, "commit", "--quiet", "--message", "package"):
+        run("git", *command, directory=clone)
+    run(sys.executable, "-m", "venv", "--without-pip", venv)
+    [packages] = venv.glob("lib/*/site-packages")
+    for installed in Path(sysconfig.get_path("platlib")).glob("*zenoh*"):
+        (packages / installed.name).symlink_to(installed)
+    url = f"git+{clone.as_uri()}#subdirectory=node/python"
+    run(sys.executable, "-m", "pip", "--python", venv / "bin/python", "install", "--disable-pip-version-check", url)
+    location = Path(run(venv / "bin/python", "-I", "-c", "import odgm; print(odgm.__file__)").strip())
+    assert location.is_relative_to(packages) and location.with_name("py.typed").exists()
+
+
+def test_the_package_has_the_version_of_the_nodes() -> None:
+    assert odgm.__version__ == tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
