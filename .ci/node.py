@@ -6,11 +6,11 @@ import json, os, pathlib, re, signal, subprocess, sys, tempfile, time, urllib.re
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 PROGRAM = pathlib.Path(sys.argv[1]).resolve()
-README = (ROOT / "README.md").read_text()
+os.environ["PYTHONPATH"] = str(ROOT / "node/python/src")  # the package odgm, for the programs that this one starts
 
 
-def blocks(language):
-    return re.findall(rf"^```{language}\n(.*?)^```$", README, re.M | re.S)
+def blocks(language, page="README.md"):
+    return re.findall(rf"^```{language}\n(.*?)^```$", (ROOT / page).read_text(), re.M | re.S)
 
 
 def until(what, condition, seconds=60):
@@ -52,7 +52,7 @@ def one_node(directory):
     node = subprocess.Popen([PROGRAM, "start"], cwd=directory, stderr=log, stdout=log)
     try:
         until("the node is ready", lambda: node.poll() is not None or answers("http://127.0.0.1:8090/readyz"))
-        for script in blocks("python"):
+        for script in blocks("python") + blocks("python", "docs/first-steps.md"):
             run(sys.executable, "-c", script, directory=directory)
         printed = run(sys.executable, ROOT / "examples/python/client.py", directory=directory)
         for line in ("put alice, version 2", "put alice on an old revision: CONFLICT", "get alice: hello again"):

@@ -20,8 +20,8 @@ def robot(name: str) -> None:
         robots, battery, delivered = grid.collection("fleet-robots"), 100, 0
 
         def publish_battery() -> None:
-            # An ordinary zenoh put, as existing firmware sends it. The collection `fleet` captures it.
-            key = f"fleet/site1/{name}/battery"
+            # An ordinary zenoh put, as existing firmware sends it. The collection `fleet-telemetry` captures it.
+            key = f"depot/{name}/battery"
             grid.session.put(key, str(battery), congestion_control=zenoh.CongestionControl.BLOCK)
 
         publish_battery()
@@ -38,7 +38,7 @@ def robot(name: str) -> None:
 
 def dispatcher() -> None:
     with odgm.connect(ENDPOINTS) as grid:
-        grid.create_collection("fleet", capture="fleet/**", exist_ok=True)
+        grid.create_collection("fleet-telemetry", capture="depot/**", exist_ok=True)
         grid.create_collection("fleet-locks", partitions=1, exist_ok=True)
         orders = grid.create_collection("fleet-orders", partitions=1, exist_ok=True)
         robots = grid.create_collection("fleet-robots", exist_ok=True)
@@ -55,7 +55,7 @@ def dispatcher() -> None:
         print("pallets delivered by idle robots:", robots.sum("/delivered", where=[("/status", "==", "idle")]))
         cache.sync()
         print("robots in the cache:", ", ".join(sorted(cache)))
-        replies = grid.session.get("fleet/site1/*/battery")
+        replies = grid.session.get("depot/*/battery")
         print("captured:", ", ".join(sorted(str(reply.ok.key_expr) for reply in replies if reply.ok)))
 
 

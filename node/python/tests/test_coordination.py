@@ -1,3 +1,4 @@
+import json
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
@@ -6,11 +7,11 @@ import pytest
 from nodes import DEADLINE, Node, Proxy, python, until
 
 
-def waiters(things: odgm.Collection) -> int:
-    """Returns the number of callers that wait for the lock `dock`."""
-    with pytest.raises(odgm.Locked) as locked:
-        things.lock("dock", wait=0).acquire()
-    return int(locked.value.details["position"]) - 1
+def waiters(grid: odgm.Grid, things: odgm.Collection) -> int:
+    """Returns the number of callers that wait for the lock `dock`. A request without a `rid` keeps no place."""
+    [reply] = grid.session.get(f"odgm/@cmd/{things.name}/*/dock?op=lock;ttl=1s;wait=1ms")
+    assert reply.err is not None
+    return int(json.loads(reply.err.payload.to_bytes())["position"]) - 1
 
 
 def test_threads_hold_a_lock_in_turn_with_growing_tokens(things: odgm.Collection) -> None:
@@ -37,14 +38,16 @@ def test_renewals_keep_a_lock_beyond_its_ttl(things: odgm.Collection) -> None:
     assert not lock.held and not lock.lost
 
 
-def test_a_waiter_that_times_out_or_is_interrupted_leaves_the_queue(node: Node, things: odgm.Collection) -> None:
+def test_a_waiter_that_times_out_or_is_interrupted_leaves_the_queue(
+    node: Node, grid: odgm.Grid, things: odgm.Collection
+) -> None:
     with things.lock("dock", ttl=600):
         with pytest.raises(odgm.Locked):
             things.lock("dock", ttl=600, wait=0.1).acquire()
-        assert waiters(things) == 0
+        assert waiters(grid, things) == 0
         program = f"import odgm; odgm.connect().lock('{things.name}/dock', ttl=600).acquire()"
         with python(node.endpoint, "-c", program) as waiter:
-            until(lambda: waiters(things) == 1)
+            until(lambda: waiters(grid, things) == 1)
             waiter.send_signal(signal.SIGINT)
             assert waiter.wait(DEADLINE) == -signal.SIGINT
     assert things.get("dock") is None

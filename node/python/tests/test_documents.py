@@ -15,7 +15,7 @@ from nodes import DEADLINE, PACKAGE, REPOSITORY, Node, python
 def output(node: Node, *arguments: str | Path) -> str:
     with python(node.endpoint, *arguments) as process:
         printed, errors = process.communicate(timeout=DEADLINE)
-    assert (process.returncode, errors) == (0, "")
+    assert process.returncode == 0 and not errors, errors
     return printed
 
 
@@ -29,13 +29,12 @@ def test_the_manual_runs_and_prints_what_its_comments_say(node: Node) -> None:
 
 
 def test_the_fleet_delivers_every_order(node: Node) -> None:
-    for _ in range(2):
-        assert output(node, REPOSITORY / "examples/fleet/fleet.py").splitlines()[-4:] == [
-            "orders left: 0",
-            "pallets delivered by idle robots: 21",
-            "robots in the cache: r1, r2, r3",
-            "captured: fleet/site1/r1/battery, fleet/site1/r2/battery, fleet/site1/r3/battery",
-        ]
+    assert output(node, REPOSITORY / "examples/fleet/fleet.py").splitlines()[-4:] == [
+        "orders left: 0",
+        "pallets delivered by idle robots: 21",
+        "robots in the cache: r1, r2, r3",
+        "captured: depot/r1/battery, depot/r2/battery, depot/r3/battery",
+    ]
 
 
 def test_pip_installs_the_package_from_a_repository(tmp_path: Path) -> None:

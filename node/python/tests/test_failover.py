@@ -25,8 +25,8 @@ def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(tmp_path: Pat
         things = grid.collection("things")
         watch, cache = things.watch("counter"), things.cache()
 
-        with things.lock("dock", ttl=15) as lock:
-            waiter = pool.submit(things.lock("dock", ttl=15).acquire)
+        with things.lock("dock", ttl=12) as lock:
+            waiter = pool.submit(things.lock("dock", ttl=12).acquire)
             counted = pool.submit(lambda: [things.increment("counter") for _ in range(100)])
             until(lambda: "counter" in cache)
             nodes[0].kill()

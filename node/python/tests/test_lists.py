@@ -17,7 +17,7 @@ def test_pages_return_each_matching_key_once(things: odgm.Collection) -> None:
     robots = {f"r{number}": number for number in range(50)}
     load(things, {**robots, "dock/power": "on"})
     assert sorted(item.key for item in things.list("r$*", page_size=7)) == sorted(robots)
-    assert [(item.key, item.has_value) for item in things.list("dock")] in ([], [("dock", False)])
+    assert [(item.key, item.has_value) for item in things.list("d$*")] == [("dock", False)]
     assert [item.text for item in things.list("dock/**")] == ["on"]
     assert {item.value for item in things.list(keys_only=True, limit=20, local=True)} == {b""}
     assert [len(list(things.list(limit=limit))) for limit in (0, 20, None)] == [0, 20, 51]

@@ -9,6 +9,7 @@ import atexit
 import contextlib
 import os
 import threading
+import weakref
 from collections import deque
 from collections.abc import Callable, Iterator
 
@@ -154,7 +155,8 @@ class Subscription:
             self._subscribers.pop().undeclare()  # type: ignore[no-untyped-call]
 
 
-_open: set[Channel] = set()
+_open: weakref.WeakSet[Channel] = weakref.WeakSet()
+"""A channel that nothing refers to is collected, and zenoh then closes its session."""
 _exiting = threading.Event()
 
 

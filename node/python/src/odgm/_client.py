@@ -108,6 +108,7 @@ class Client:
             # A retry that arrives after the window would run again.
             timeout = min(timeout, self._rid_window * 0.75)
         deadline, pause, repeats, is_unknown = started + timeout, _FIRST_PAUSE, 0, False
+        last: Error | None = None
         while True:
             left = deadline - time.monotonic()
             attempt = self.start(key, request, min(attempt_timeout or self.attempt_timeout, left)).wait()
@@ -117,8 +118,9 @@ class Client:
             is_unknown |= refusal is None or isinstance(refusal, OutcomeUnknown)
             if refusal is None:
                 refusal = self._explain_silence(key, collection, deadline)
-                if isinstance(refusal, Forbidden) and request.rid is not None:
-                    break  # The write may have been applied just before the permission was revoked.
+            last = refusal or last
+            if attempt.refusal is None and isinstance(refusal, Forbidden) and request.rid is not None:
+                break  # The write may have been applied just before the permission was revoked.
             if isinstance(refusal, WrongPartition) and collection is not None:
                 self.refresh(collection)
                 if locate() == key:
@@ -126,10 +128,7 @@ class Client:
             elif isinstance(refusal, NoCollection | ReadOnly | Quota):
                 repeats += 1
                 if repeats > _REPEATS:
-                    if isinstance(refusal, NoCollection):
-                        self.forget(collection or "")
-                        raise refusal
-                    break
+                    raise refusal
             elif isinstance(refusal, OutcomeUnknown) and not refusal.retry:
                 break
             elif refusal is not None and (not refusal.retry or isinstance(refusal, Locked)):
@@ -138,9 +137,9 @@ class Client:
                 break
             self.channel.sleep(pause)
             key, pause = locate(), min(pause * 2, _LONGEST_PAUSE)
-        if refusal is not None and not is_unknown:
-            raise refusal
-        raise _unknown(key, request.rid, time.monotonic() - started, refusal)
+        if last is not None and not is_unknown:
+            raise last
+        raise _unknown(key, request.rid, time.monotonic() - started, last)
 
     def _explain_silence(self, key: str, collection: str | None, deadline: float) -> Error | None:
         """Returns the reason why a request got no reply, if it is forbidden or its collection is gone."""

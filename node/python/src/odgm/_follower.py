@@ -89,8 +89,8 @@ class Follower:
     def close(self) -> None:
         self._subscription.close()
 
-    def step(self, deadline: float = math.inf) -> Event | None:
-        """Returns the next event. Returns `None` at the deadline, and when `synced` or `places` may have changed.
+    def step(self, deadline: float | None = None) -> Event | None:
+        """Returns the next event, or `None` at the deadline; without one, when `synced` or `places` may have changed.
 
         Can be called again after an error. Raises `OutcomeUnknown` if a partition fails for the client's timeout.
         """
@@ -108,10 +108,10 @@ class Follower:
                 return event
             if self._lost is not None:
                 raise Compacted(str(self._lost), self._lost.details)
-            if self._has_progress or (has_polled and time.monotonic() >= deadline):
+            if self._has_progress if deadline is None else has_polled and time.monotonic() >= deadline:
                 self._has_progress = False
                 return None
-            self._poll(deadline)
+            self._poll(math.inf if deadline is None else deadline)
             has_polled = True
 
     def _apply_marks(self) -> None:

@@ -84,7 +84,7 @@ def leaders(client: Client, collection: str, name: str) -> Generator[Item | None
         holder: Item | None = None
         reported: object = ...
         while True:
-            if (event := _step(follower, float("inf"))) is not None:
+            if (event := _step(follower, None)) is not None:
                 holder = None if event.deleted else event
             # A renewal is a put too, but keeps the request id in the attachment.
             grant = holder and (holder.created_revision, holder.attachment, holder.value)
@@ -93,7 +93,7 @@ def leaders(client: Client, collection: str, name: str) -> Generator[Item | None
                 yield holder
 
 
-def _step(follower: Follower, deadline: float) -> Event | None:
+def _step(follower: Follower, deadline: float | None) -> Event | None:
     try:
         return follower.step(deadline)
     except OutcomeUnknown as error:
