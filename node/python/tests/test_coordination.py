@@ -1,5 +1,6 @@
 import json
 import signal
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import odgm
@@ -8,10 +9,11 @@ from nodes import DEADLINE, Node, Proxy, python, until
 
 
 def waiters(grid: odgm.Grid, things: odgm.Collection) -> int:
-    """Returns the number of callers that wait for the lock `dock`. A request without a `rid` keeps no place."""
-    [reply] = grid.session.get(f"odgm/@cmd/{things.name}/*/dock?op=lock;ttl=1s;wait=1ms")
-    assert reply.err is not None
-    return int(json.loads(reply.err.payload.to_bytes())["position"]) - 1
+    """Returns the number of callers that wait for the lock `dock`, by joining and leaving its queue."""
+    selector = f"odgm/@cmd/{things.name}/*/dock?op=lock;ttl=10s;rid={uuid.uuid4().hex}"
+    [joined], _ = (list(grid.session.get(f"{selector};wait={wait}")) for wait in ("50ms", "0"))
+    assert joined.err is not None
+    return int(json.loads(joined.err.payload.to_bytes())["position"]) - 1
 
 
 def test_threads_hold_a_lock_in_turn_with_growing_tokens(things: odgm.Collection) -> None:
