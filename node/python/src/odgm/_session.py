@@ -101,10 +101,10 @@ def open_session(endpoints: list[str], settings: Mapping[str, Any], timeout: flo
 def _diagnose(endpoint: str) -> str:
     """Tells an unreachable node from a rejected session, for which zenoh reports the same error."""
     address = re.match(r"(?:tcp|tls)/\[?([^\]?#]+)\]?:(\d+)", endpoint)
-    if not address:
+    if not address or int(address[2]) > 65535:
         return "no session was established; endpoints have the form tcp/HOST:PORT, tls/HOST:PORT or quic/HOST:PORT"
     try:
         socket.create_connection((address[1], int(address[2])), timeout=1).close()
-    except (OSError, OverflowError, UnicodeError) as error:
+    except (OSError, UnicodeError) as error:
         return str(error)
     return "the port is open, but no session was established; check the user, password, protocol and certificates"
