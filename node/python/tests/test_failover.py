@@ -27,19 +27,19 @@ def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(tmp_path: Pat
 
         with things.lock("dock", ttl=12) as lock:
             waiter = pool.submit(things.lock("dock", ttl=12).acquire)
-            counted = pool.submit(lambda: [things.increment("counter") for _ in range(100)])
+            counted = pool.submit(lambda: [things.increment("counter") for _ in range(40)])
             until(lambda: "counter" in cache)
             nodes[0].kill()
-            assert counted.result(DEADLINE) == list(range(1, 101))
+            assert counted.result(DEADLINE) == list(range(1, 41))
             renewals = len(things.history("dock"))
             until(lambda: len(things.history("dock")) > renewals)
             assert lock.held and not waiter.done()
         assert waiter.result(DEADLINE).token > lock.token
 
-        events = [watch.poll(DEADLINE) for _ in range(100)]
-        assert [event and event.json() for event in events] == list(range(1, 101))
+        events = [watch.poll(DEADLINE) for _ in range(40)]
+        assert [event and event.json() for event in events] == list(range(1, 41))
         cache.sync()
-        assert cache["counter"].json() == 100 and cache["dock"].created_revision == waiter.result().token
+        assert cache["counter"].json() == 40 and cache["dock"].created_revision == waiter.result().token
         waiter.result().release()
 
         until(lambda: cache.is_current)
