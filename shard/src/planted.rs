@@ -37,11 +37,27 @@ pub enum Bug {
     LeaseClockStops,
     /// A node that starts from an older copy of its disk votes as if it had lost nothing.
     TrustRestoredVolume,
+    /// A repeated lock request takes the lock again, although another caller holds it by now.
+    RegrantEndedLock,
+    /// A repeated lock request gets its first outcome, although that lease has partly or wholly passed.
+    RepeatFirstGrant,
+    /// The fencing token is the version of the lock, which restarts with each holder.
+    TokenFromVersion,
+    /// A waiter that repeats its request moves to the end of the queue.
+    RepeatLosesPlace,
+    /// A claimed object stays in the queue of unclaimed objects.
+    ClaimStaysQueued,
+    /// A conditional delete succeeds if the object no longer exists.
+    FinishAbsentItem,
+    /// An object does not return to the queue when its claim ends.
+    ForgetExpiredClaim,
+    /// A merge replaces a nested object instead of merging into it.
+    ShallowMerge,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 16] = [
+    pub const ALL: [Bug; 24] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -58,6 +74,14 @@ impl Bug {
         Bug::ForgetEarlierPromise,
         Bug::LeaseClockStops,
         Bug::TrustRestoredVolume,
+        Bug::RegrantEndedLock,
+        Bug::RepeatFirstGrant,
+        Bug::TokenFromVersion,
+        Bug::RepeatLosesPlace,
+        Bug::ClaimStaysQueued,
+        Bug::FinishAbsentItem,
+        Bug::ForgetExpiredClaim,
+        Bug::ShallowMerge,
     ];
 
     /// Returns the command-line name of the bug.
@@ -79,6 +103,14 @@ impl Bug {
             Bug::ForgetEarlierPromise => "forget-earlier-promise",
             Bug::LeaseClockStops => "lease-clock-stops",
             Bug::TrustRestoredVolume => "trust-restored-volume",
+            Bug::RegrantEndedLock => "regrant-ended-lock",
+            Bug::RepeatFirstGrant => "repeat-first-grant",
+            Bug::TokenFromVersion => "token-from-version",
+            Bug::RepeatLosesPlace => "repeat-loses-place",
+            Bug::ClaimStaysQueued => "claim-stays-queued",
+            Bug::FinishAbsentItem => "finish-absent-item",
+            Bug::ForgetExpiredClaim => "forget-expired-claim",
+            Bug::ShallowMerge => "shallow-merge",
         }
     }
 

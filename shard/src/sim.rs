@@ -8,7 +8,10 @@
 //! `invariant` at every step. The same seed produces the same run, as the run's hash verifies.
 
 mod client;
+mod clock_faults;
 mod cluster;
+pub mod coordination;
+mod coordinator;
 mod data;
 mod disk;
 mod disk_watch;
@@ -42,12 +45,13 @@ use openraft_rt::AsyncRuntime;
 
 pub use fault_kind::Kind;
 pub use oracle::Violation;
-pub use plan::Plan;
+pub use plan::{Plan, Workload};
 pub use report::{Report, Totals};
 pub use runtime::SimulatedRuntime;
 
 use self::client::Client;
 use self::cluster::Cluster;
+use self::coordinator::Coordinator;
 use self::facts::Seen;
 use self::oracle::Oracle;
 use self::replica::Standing;
@@ -65,8 +69,7 @@ const AFTERWARDS: Duration = Duration::from_secs(1);
 pub fn run(plan: &Plan, verbose: bool) -> Report {
     planted::plant(plan.bug);
     let mut runtime = SimulatedRuntime::with_seed(plan.seed);
-    let copies = usize::try_from(plan.nodes).unwrap_or(usize::MAX);
-    let oracle = Arc::new(Oracle::new(copies, verbose));
+    let oracle = Arc::new(Oracle::new(plan, verbose));
     let (seen, wanted) = (oracle.clone(), plan.clone());
     let fired = runtime.block_on(async move { simulate(wanted, seen).await });
     let (trace_hash, steps) = world::trace();
@@ -80,6 +83,7 @@ pub fn run(plan: &Plan, verbose: bool) -> Report {
         steps,
         fired: fired.faults,
         commits: oracle.with_facts(|facts| facts.changes),
+        observations: oracle.with_facts(|facts| coordination::count(facts.observations.values().flatten())),
         trace: oracle.take_trace(),
     }
 }
@@ -102,8 +106,14 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
     cluster.bootstrap().await;
 
     let until = world::now() + cluster.around.plan.unsafe_for;
-    let (mut clients, mut subscriptions) = (Vec::new(), Vec::new());
+    let (mut clients, mut coordinators, mut subscriptions) = (Vec::new(), Vec::new(), Vec::new());
     for group in 1..=cluster.around.plan.shards {
+        if cluster.around.plan.workload == Workload::Coordination {
+            subscriptions.extend(Client::new(cluster.clone(), group, group * 100).watch_events());
+            let run = Coordinator::run_group(cluster.clone(), group, until + AFTERWARDS);
+            coordinators.push(SimulatedRuntime::spawn(run));
+            continue;
+        }
         for number in 1..=cluster.around.plan.clients {
             let client = Client::new(cluster.clone(), group, group * 100 + number);
             if number == 1 {
@@ -129,8 +139,15 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
             back.push(client);
         }
     }
+    let mut auditors = Vec::new();
+    for coordinator in coordinators {
+        auditors.extend(coordinator.await);
+    }
     if oracle.violation().is_none() {
         settle(&cluster).await;
+        for auditor in auditors {
+            auditor.audit().await;
+        }
         // One client per group.
         for client in back.iter_mut().filter(|client| lasts && client.number % 100 == 1) {
             client.check_ttl().await;

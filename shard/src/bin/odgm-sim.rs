@@ -13,7 +13,7 @@ use odgm_shard::cluster::Replication;
 use odgm_shard::planted::Bug;
 use odgm_shard::sim::history::{self, Operation};
 use odgm_shard::sim::linearize::{Verdict, check};
-use odgm_shard::sim::{Plan, Report, Totals, run};
+use odgm_shard::sim::{Plan, Report, Totals, Workload, coordination, run};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 /// Runs simulated clusters from seeds.
@@ -35,6 +35,9 @@ struct Arguments {
     /// Replication kind of the shards: raft, mst, eventual or none.
     #[arg(long, default_value = "raft", value_parser = kind)]
     kind: Replication,
+    /// What the clients do.
+    #[arg(long, value_enum, default_value = "values")]
+    workload: Workload,
     /// Inject the named bug, and stop at the first seed that detects it.
     #[arg(long)]
     bug: Option<String>,
@@ -50,8 +53,8 @@ fn kind(text: &str) -> Result<Replication, String> {
     serde_json::from_value(text.into()).map_err(|_| "expected one of raft, mst, eventual, none".to_owned())
 }
 
-fn plan(kind: Replication, seed: u64, bug: Option<Bug>) -> Plan {
-    Plan { bug, ..Plan::of_kind(kind, seed) }
+fn plan(arguments: &Arguments, seed: u64, bug: Option<Bug>) -> Plan {
+    Plan { bug, workload: arguments.workload, ..Plan::of_kind(arguments.kind, seed) }
 }
 
 thread_local! {
@@ -74,6 +77,11 @@ fn main() -> ExitCode {
     if !arguments.check.is_empty() {
         return check_files(&arguments.check);
     }
+    let diverges = matches!(arguments.kind, Replication::Mst | Replication::Eventual);
+    if diverges && arguments.workload == Workload::Coordination {
+        eprintln!("odgm-sim: --workload coordination needs --kind raft or none");
+        return ExitCode::from(2);
+    }
     let bug = match arguments.bug.as_deref().map(|name| (name, Bug::parse(name))) {
         None => None,
         Some((_, Some(bug))) => Some(bug),
@@ -84,7 +92,7 @@ fn main() -> ExitCode {
         }
     };
     match arguments.seed {
-        Some(seed) => one(&plan(arguments.kind, seed, bug), arguments.trace),
+        Some(seed) => one(&plan(&arguments, seed, bug), arguments.trace),
         None => many(&arguments, bug),
     }
 }
@@ -94,7 +102,7 @@ fn check_files(files: &[PathBuf]) -> ExitCode {
     let mut worst = ExitCode::SUCCESS;
     for file in files {
         let opened = std::fs::File::open(file).map(BufReader::new);
-        let history = match opened.and_then(|mut reader| history::read(&mut reader)) {
+        let history = match opened.and_then(|mut reader| history::read_all(&mut reader)) {
             Ok(history) => history,
             Err(error) => {
                 eprintln!("odgm-sim: {}: {error}", file.display());
@@ -102,7 +110,7 @@ fn check_files(files: &[PathBuf]) -> ExitCode {
             }
         };
         let mut objects: BTreeMap<&str, Vec<Operation>> = BTreeMap::new();
-        for operation in &history {
+        for operation in &history.operations {
             objects.entry(&operation.object).or_default().push(operation.clone());
         }
         for (object, operations) in objects {
@@ -111,6 +119,10 @@ fn check_files(files: &[PathBuf]) -> ExitCode {
             if verdict != Verdict::Linearizable {
                 worst = ExitCode::from(1);
             }
+        }
+        for violation in coordination::check(&history.observations) {
+            println!("{}: {violation}", file.display());
+            worst = ExitCode::from(1);
         }
     }
     worst
@@ -148,14 +160,14 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
                         return;
                     }
                     SEED.set(seed);
-                    let report = run(&plan(arguments.kind, seed, bug), false);
+                    let report = run(&plan(arguments, seed, bug), false);
                     if let Some(violation) = &report.violation {
                         found.fetch_add(1, Ordering::Relaxed);
                         let planted = bug.map(|bug| format!(" --bug {}", bug.name())).unwrap_or_default();
                         let kind = format!("{:?}", arguments.kind).to_lowercase();
-                        println!(
-                            "seed {seed}: {violation}\n  again: odgm-sim --kind {kind} --seed {seed}{planted}"
-                        );
+                        let workload = format!("{:?}", arguments.workload).to_lowercase();
+                        let again = format!("--kind {kind} --workload {workload} --seed {seed}{planted}");
+                        println!("seed {seed}: {violation}\n  again: odgm-sim {again}");
                     }
                     totals.lock().unpoisoned().add(&report);
                 }

@@ -12,7 +12,7 @@ use openraft_rt::AsyncRuntime;
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
-use super::history::{Action, Answer, Operation, Wanted, text_of};
+use super::history::{Action, Answer, Operation, Wanted, nanos, text_of};
 use super::replica::{SERVER_TIMEOUT, partition};
 use super::runtime::SimulatedRuntime;
 use super::world;
@@ -23,9 +23,9 @@ use crate::protocol::{Attachment, Code, Consistency, Effect, Keys, Plane, ReadPa
 use crate::state::{Command, Condition, Operation as Change};
 
 /// Timeout of one attempt. It is longer than the server's timeout.
-const ATTEMPT: Duration = Duration::from_millis(1_100);
+pub(super) const ATTEMPT: Duration = Duration::from_millis(1_100);
 /// How long an operation is retried.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// A client of one group.
 pub(crate) struct Client {
@@ -235,7 +235,6 @@ impl Client {
     }
 
     fn operation(&self, object: &str, action: Action, called: Duration, answer: Answer) -> Operation {
-        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         Operation {
             client: self.number,
             object: object.to_owned(),

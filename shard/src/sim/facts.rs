@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use odgm_storage::log::LogPosition;
 
+use super::clock_faults::ClockFaults;
+use super::coordination::Observation;
 use super::history::{Answer, Operation};
 use crate::replication::raft::Vote;
 use crate::state::Change;
@@ -116,6 +118,29 @@ pub(crate) enum Seen {
         written: Answer,
         read: Answer,
     },
+    /// A client used a lock, a work queue or a merge.
+    Observed(Observation),
+    /// A client is about to send the first request for a lock with this request id.
+    LockRequested {
+        ticket: String,
+    },
+    /// A lock request was refused with a place in the queue, which is promised until `until`.
+    LockQueued {
+        lock: String,
+        ticket: String,
+        sent: Duration,
+        until: Duration,
+    },
+    /// A client is about to give up its place.
+    LockGivenUp {
+        ticket: String,
+    },
+    /// After all faults healed, a client could not acquire a lock, drain a queue or read a document.
+    Stuck {
+        what: String,
+    },
+    /// The wall clock of a node was set.
+    ClockSet,
     /// The process exited although no fault was injected into it.
     Failed {
         reason: String,
@@ -157,17 +182,36 @@ pub(crate) struct Facts {
     pub(crate) ledger: BTreeMap<u64, BTreeMap<u64, Change>>,
     /// Number of changes that were committed, or accepted by divergent replicas.
     pub(crate) changes: u64,
+    /// What the clients of each group observed of locks, work queues and merges.
+    pub(crate) observations: BTreeMap<u64, Vec<Observation>>,
+    pub(crate) clocks: ClockFaults,
 }
 
 impl Facts {
+    /// Returns the changes of an observation that no replica has reported before, and whether changes are missing
+    /// before them. A replica without a log may exit before it reports a durable change.
+    pub(crate) fn new_changes<'a>(&self, at: Spot, seen: &'a Seen) -> (&'a [Change], bool) {
+        let Seen::Changed { changes } = seen else { return (&[], false) };
+        let last = self.ledger.get(&at.group).and_then(|ledger| ledger.keys().next_back().copied());
+        let last = last.unwrap_or(0);
+        let new = &changes[changes.partition_point(|change| change.revision <= last)..];
+        (new, new.first().is_some_and(|first| first.revision != last + 1))
+    }
+
     pub(crate) fn committed_upto(&self, group: u64) -> Option<u64> {
         self.committed.get(&group).and_then(|terms| terms.keys().next_back().copied())
     }
 
     /// Records an observation at a replica.
     pub(super) fn learn(&mut self, at: Spot, seen: Seen) {
+        match &seen {
+            Seen::Started { .. } | Seen::Opened => self.clocks.started(at.node, at.group),
+            Seen::ClockSet => return self.clocks.stepped(),
+            _ => {}
+        }
         let replica = self.replicas.entry(at).or_default();
         match seen {
+            Seen::Observed(observation) => self.observations.entry(at.group).or_default().push(observation),
             Seen::Started { replica: id, vote, purged, entries } => {
                 let durable = entries.iter().map(|(index, entry)| (*index, entry.term)).collect();
                 let purged = purged.map(|at| at.index);

@@ -162,11 +162,8 @@ fn kill_all(cluster: &Arc<Cluster>) {
 fn clock_jump(cluster: &Arc<Cluster>, node: u64) {
     let jump = i64::try_from(world::between(1, 120_000)).unwrap_or(0) * 1_000_000;
     let offset = if world::one_in(2) { jump } else { -jump };
-    let jumped = cluster.with_node(node, |node| {
-        node.wall_offset = offset;
-        node.process.iter().for_each(|process| process.life.set_wall_offset(offset));
-    });
-    if jumped.is_some() {
+    if cluster.with_node(node, |_| ()).is_some() {
+        cluster.set_clock(node, offset);
         cluster.fired(Kind::ClockJump);
     }
 }

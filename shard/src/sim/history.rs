@@ -1,8 +1,11 @@
 //! The oracle's history: client operations on objects and their results, as JSON lines.
 
 use std::io::{BufRead, Write};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+
+use super::coordination::Observation;
 
 /// A client action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,35 +109,59 @@ pub struct Operation {
     pub answer: Answer,
 }
 
-/// Writes a history, one operation per line.
+/// The contents of a history file.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct History {
+    /// The operations on single values.
+    pub operations: Vec<Operation>,
+    /// What clients observed of locks, work queues and merges.
+    pub observations: Vec<Observation>,
+}
+
+/// Writes operations or observations, one per line.
 ///
 /// # Errors
 /// Returns any error of the writer.
-pub fn write(history: &[Operation], into: &mut dyn Write) -> std::io::Result<()> {
-    for operation in history {
-        serde_json::to_writer(&mut *into, operation)?;
+pub fn write(history: &[impl Serialize], into: &mut dyn Write) -> std::io::Result<()> {
+    for line in history {
+        serde_json::to_writer(&mut *into, line)?;
         into.write_all(b"\n")?;
     }
     Ok(())
 }
 
+/// Reads the operations of a history.
+///
+/// # Errors
+/// As [`read_all`].
+pub fn read(from: &mut dyn BufRead) -> std::io::Result<Vec<Operation>> {
+    read_all(from).map(|history| history.operations)
+}
+
 /// Reads a history that [`write()`] wrote; empty lines are skipped.
 ///
 /// # Errors
-/// Returns any error of the reader, or an error with the line number if a line is not a valid operation.
-pub fn read(from: &mut dyn BufRead) -> std::io::Result<Vec<Operation>> {
-    let mut history = Vec::new();
+/// Returns any error of the reader, or an error with the line number if a line is not valid.
+pub fn read_all(from: &mut dyn BufRead) -> std::io::Result<History> {
+    let mut history = History::default();
     for (number, line) in (1..).zip(from.lines()) {
         let line = line?;
         if line.trim().is_empty() {
             continue;
         }
-        let operation = serde_json::from_str(&line).map_err(|error| {
-            std::io::Error::new(std::io::ErrorKind::InvalidData, format!("line {number}: {error}"))
-        })?;
-        history.push(operation);
+        match serde_json::from_str(&line) {
+            Ok(operation) => history.operations.push(operation),
+            Err(error) => history.observations.push(serde_json::from_str(&line).map_err(|_| {
+                std::io::Error::new(std::io::ErrorKind::InvalidData, format!("line {number}: {error}"))
+            })?),
+        }
     }
     Ok(history)
+}
+
+/// Returns a time as it is written in the history.
+pub(crate) fn nanos(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Returns a payload as it is written in the history.

@@ -3,6 +3,7 @@
 mod acknowledged;
 mod availability;
 mod barrier;
+mod claims;
 mod committed;
 mod convergence;
 mod durable;
@@ -11,12 +12,17 @@ mod election_safety;
 mod events;
 mod exactly_once;
 mod failures;
+mod first_come;
 mod last_writer;
 mod leader_append_only;
 mod leader_completeness;
+mod leases;
 mod linearizable;
 mod local_reads;
 mod log_matching;
+mod observed;
+mod one_holder;
+mod progress;
 mod property;
 mod purge;
 mod quorum;
@@ -55,5 +61,14 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::<replica_order::ReplicaOrder>::default(),
         Box::<last_writer::LastWriter>::default(),
         Box::<linearizable::Linearizable>::default(),
+        Box::<one_holder::OneHolder>::default(),
+        Box::new(observed::TOKENS),
+        Box::<leases::Leases>::default(),
+        Box::<first_come::FirstCome>::default(),
+        Box::<claims::Claims>::default(),
+        Box::new(observed::FINISHED_ONCE),
+        Box::new(observed::NONE_LOST),
+        Box::new(observed::MERGES),
+        Box::new(progress::Progress),
     ]
 }

@@ -10,8 +10,10 @@ use std::time::Duration;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::oneshot;
 
+use super::clock_faults::ClockFaults;
 use super::facts::{Facts, Seen, Spot};
 use super::invariant::{self, Invariant};
+use super::plan::Plan;
 use super::world;
 
 /// Maximum number of trace lines kept.
@@ -58,8 +60,9 @@ impl fmt::Debug for Oracle {
 }
 
 impl Oracle {
-    pub(crate) fn new(copies: usize, verbose: bool) -> Self {
-        let facts = Facts { copies, ..Facts::default() };
+    pub(crate) fn new(plan: &Plan, verbose: bool) -> Self {
+        let copies = usize::try_from(plan.nodes).unwrap_or(usize::MAX);
+        let facts = Facts { copies, clocks: ClockFaults::of(plan), ..Facts::default() };
         let invariants = invariant::all();
         let inner = Inner {
             facts,

@@ -10,6 +10,15 @@ use rand::{Rng, SeedableRng};
 
 use super::fault_kind::Kind;
 
+/// What the clients of a run do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Workload {
+    /// Puts, deletes, increments and reads.
+    Values,
+    /// Locks and merges in some groups, a work queue in the others. Only for `raft` and `none`.
+    Coordination,
+}
+
 /// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -27,6 +36,8 @@ pub struct Plan {
     pub faults: Vec<Kind>,
     /// Mean interval between two faults.
     pub pace: Duration,
+    /// What the clients do. The seed does not select it.
+    pub workload: Workload,
     /// Number of clients per group.
     pub clients: u64,
     /// Number of objects per group; there are as many counters in addition.
@@ -102,6 +113,7 @@ impl Plan {
             unsafe_for: Duration::from_millis(random.random_range(2_500..6_000)) + longer,
             faults,
             pace: Duration::from_millis(random.random_range(60..500)),
+            workload: Workload::Values,
             clients: random.random_range(2..=4),
             objects: random.random_range(1..=3),
             data_outlives: random.random_bool(0.5),

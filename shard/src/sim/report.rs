@@ -24,6 +24,8 @@ pub struct Report {
     pub fired: BTreeMap<Kind, u64>,
     /// Number of committed changes.
     pub commits: u64,
+    /// Number of grants, finished items and merged fields.
+    pub observations: BTreeMap<&'static str, u64>,
     /// The last lines of the trace, if requested.
     pub trace: Vec<String>,
 }
@@ -39,6 +41,8 @@ pub struct Totals {
     pub fired: BTreeMap<Kind, u64>,
     /// Number of committed changes.
     pub commits: u64,
+    /// Number of grants, finished items and merged fields.
+    pub observations: BTreeMap<&'static str, u64>,
     /// The seed and violation of each failed run.
     pub failures: Vec<(u64, Violation)>,
 }
@@ -52,6 +56,9 @@ impl Totals {
         for (kind, count) in &report.fired {
             *self.fired.entry(*kind).or_default() += count;
         }
+        for (name, count) in &report.observations {
+            *self.observations.entry(name).or_default() += count;
+        }
         self.failures.extend(report.violation.clone().map(|violation| (report.seed, violation)));
     }
 
@@ -62,6 +69,9 @@ impl Totals {
         self.commits += other.commits;
         for (kind, count) in other.fired {
             *self.fired.entry(kind).or_default() += count;
+        }
+        for (name, count) in other.observations {
+            *self.observations.entry(name).or_default() += count;
         }
         self.failures.extend(other.failures);
     }
@@ -76,6 +86,9 @@ impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.virtual_time.as_secs_f64() / 3600.0;
         writeln!(f, "{} seeds, {hours:.2} virtual hours, {} changes committed", self.seeds, self.commits)?;
+        for (name, count) in &self.observations {
+            writeln!(f, "{count} {name}")?;
+        }
         for kind in Kind::ALL {
             let name = format!("{kind:?}");
             writeln!(f, "  {name:<20} {:>9}", self.fired.get(&kind).copied().unwrap_or(0))?;

@@ -1,7 +1,7 @@
 //! Seeded simulations of clusters with divergent and single-copy shards.
 
 use odgm_shard::cluster::Replication;
-use odgm_shard::sim::{Kind, Plan, Totals, run};
+use odgm_shard::sim::{Kind, Plan, Totals, Workload, run};
 
 /// The faults that these replication kinds can encounter. Each must have been injected.
 const FAULTS: [Kind; 13] = [
@@ -50,6 +50,14 @@ fn eventual_replicas_converge_to_the_last_writes() {
 #[test]
 fn a_single_copy_keeps_acknowledged_writes_and_is_linearizable() {
     run_all(Replication::None, 20);
+}
+
+#[test]
+fn a_single_copy_keeps_locks_queues_and_merges() {
+    for seed in 1..=12 {
+        let plan = Plan { workload: Workload::Coordination, ..Plan::of_kind(Replication::None, seed) };
+        assert_eq!(run(&plan, false).violation, None, "seed {seed}");
+    }
 }
 
 #[test]

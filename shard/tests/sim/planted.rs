@@ -2,7 +2,7 @@
 
 use odgm_shard::cluster::Replication;
 use odgm_shard::planted::Bug;
-use odgm_shard::sim::{Kind, Plan, run};
+use odgm_shard::sim::{Kind, Plan, Workload, run};
 
 /// Number of seeds tried after the recorded one. A change to the simulated code changes what a seed does, and
 /// the rarest bug shows up in one seed out of a hundred.
@@ -40,6 +40,19 @@ fn finds_among(kind: Replication, bug: Bug, seed: u64, invariant: &str, suits: i
     }
     let clean = run(&Plan::of_kind(kind, at), false).violation;
     assert_eq!(clean, None, "seed {at} without the bug");
+}
+
+/// Variant for a bug in locks, work queues or merges, which must violate this invariant before any other.
+#[track_caller]
+fn finds_in_coordination(bug: Bug, seed: u64, invariant: &str) {
+    let plan = |seed, bug| Plan { workload: Workload::Coordination, ..Plan::of(seed, bug) };
+    let violates = |seed: &u64| {
+        run(&plan(*seed, Some(bug)), false).violation.is_some_and(|found| found.invariant == invariant)
+    };
+    let at = (seed..=seed + DRIFT).find(violates);
+    let at = at.unwrap_or_else(|| panic!("{} is not found from seed {seed}", bug.name()));
+    eprintln!("{}: seed {at}", bug.name());
+    assert_eq!(run(&plan(at, None), false).violation, None, "seed {at} without the bug");
 }
 
 #[test]
@@ -120,4 +133,44 @@ fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
     finds_by(Kind::Suspend, Bug::LeaseClockStops, 249);
+}
+
+#[test]
+fn a_lock_that_is_taken_from_its_holder_is_detected() {
+    finds_in_coordination(Bug::RegrantEndedLock, 1, "one holder");
+}
+
+#[test]
+fn a_repeat_that_reports_an_old_lease_is_detected() {
+    finds_in_coordination(Bug::RepeatFirstGrant, 1, "leases");
+}
+
+#[test]
+fn a_token_that_does_not_grow_is_detected() {
+    finds_in_coordination(Bug::TokenFromVersion, 1, "tokens grow");
+}
+
+#[test]
+fn a_waiter_that_is_overtaken_is_detected() {
+    finds_in_coordination(Bug::RepeatLosesPlace, 1, "first come, first served");
+}
+
+#[test]
+fn an_item_that_is_claimed_twice_at_once_is_detected() {
+    finds_in_coordination(Bug::ClaimStaysQueued, 1, "claims");
+}
+
+#[test]
+fn an_item_that_is_finished_twice_is_detected() {
+    finds_in_coordination(Bug::FinishAbsentItem, 1, "finished once");
+}
+
+#[test]
+fn an_item_that_is_never_offered_again_is_detected() {
+    finds_in_coordination(Bug::ForgetExpiredClaim, 1, "no item lost");
+}
+
+#[test]
+fn a_merge_that_loses_a_field_is_detected() {
+    finds_in_coordination(Bug::ShallowMerge, 1, "no merged field lost");
 }

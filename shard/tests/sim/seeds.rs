@@ -8,10 +8,15 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odgm_shard::planted::Bug;
-use odgm_shard::sim::{Plan, Totals, run};
+use odgm_shard::sim::{Plan, Totals, Workload, run};
 
 fn env(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
+}
+
+/// Gives every fourth block of sixteen seeds to locks, queues and merges. A block has every kind of fault.
+fn workload(seed: u64) -> Workload {
+    if seed / 16 % 4 == 3 { Workload::Coordination } else { Workload::Values }
 }
 
 #[test]
@@ -27,14 +32,15 @@ fn every_invariant_holds_for_all_seeds() {
             if seed >= first + count {
                 return;
             }
-            let plan = Plan::of(seed, bug);
+            let plan = Plan { workload: workload(seed), ..Plan::of(seed, bug) };
             let has = |kind: &str| plan.faults.iter().any(|fault| format!("{fault:?}") == kind);
             if !kinds.split(',').filter(|kind| !kind.is_empty()).all(has) {
                 continue;
             }
             let report = run(&plan, false);
             if let Some(violation) = &report.violation {
-                eprintln!("odgm-sim --seed {seed}: {violation}");
+                let workload = format!("{:?}", plan.workload).to_lowercase();
+                eprintln!("odgm-sim --workload {workload} --seed {seed}: {violation}");
             }
             let mut totals = totals.lock().unwrap();
             totals.add(&report);
@@ -50,13 +56,15 @@ fn every_invariant_holds_for_all_seeds() {
     assert_eq!(totals.failures.is_empty(), bug.is_none(), "{} seeds failed", totals.failures.len());
     if count >= 200 && bug.is_none() && kinds.is_empty() {
         assert_eq!(totals.silent_kinds(), [], "kinds of faults that never struck");
+        let used = totals.observations.values().filter(|count| **count > 100).count();
+        assert_eq!(used, 3, "too few locks, items or merges: {:?}", totals.observations);
     }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in [3, 4] {
-        let plan = Plan::of(seed, None);
+    for seed in [3, 4, 50, 51] {
+        let plan = Plan { workload: workload(seed), ..Plan::of(seed, None) };
         let (first, second) = (run(&plan, false), run(&plan, true));
         assert_eq!((first.trace_hash, first.steps), (second.trace_hash, second.steps), "seed {seed}");
     }
