@@ -16,7 +16,6 @@ pub mod codec;
 pub mod error;
 pub mod ntp;
 pub mod object;
-#[cfg(feature = "node")]
 pub mod planted;
 pub mod protocol;
 pub mod quantity;

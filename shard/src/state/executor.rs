@@ -16,6 +16,7 @@ use super::layout::Head;
 use super::overlay::Overlay;
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey, Value};
+use crate::planted::{Bug, planted};
 use crate::state::{Change, Condition, Done, LockRequest, Operation, Outcome, Refusal, Share, Step};
 
 /// Bytes of existing values that merges and touches may rewrite in one log entry, and in one transaction. Such a
@@ -126,6 +127,7 @@ impl Executor<'_, '_> {
             head.map_or((0, 0, 0), |head| (head.revision, head.created_revision, head.entries));
         Ok(match *condition {
             Condition::None => None,
+            Condition::Revision(_) if head.is_none() && planted(Bug::FinishAbsentItem) => None,
             Condition::Revision(wanted) => (revision != wanted).then_some(Refusal::Conflict { revision }),
             Condition::Created(wanted) => {
                 (created_revision != wanted).then_some(Refusal::Recreated { revision, created_revision })

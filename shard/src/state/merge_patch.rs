@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
+use crate::planted::{Bug, planted};
+
 /// Maximum nesting depth of a patch. Each level parses the text below it again.
 pub(crate) const MAX_DEPTH: usize = 32;
 
@@ -50,7 +52,7 @@ fn write(out: &mut Vec<u8>, value: Option<&RawValue>, patch: &RawValue) -> serde
         serde_json::to_writer(&mut *out, &name)?;
         out.push(b':');
         match change {
-            Some(change) => write(out, value, change)?,
+            Some(change) => write(out, value.filter(|_| !planted(Bug::ShallowMerge)), change)?,
             None => out.extend(value.into_iter().flat_map(|value| value.get().as_bytes())),
         }
     }

@@ -21,6 +21,7 @@ use super::executor::Executor;
 use super::layout;
 use super::sequence::{Sequence, SequenceWriter};
 use crate::ntp::ntp64_ms;
+use crate::planted::{Bug, planted};
 use crate::state::{Command, Operation, Outcome, Refusal, Step};
 use crate::{Error, Result, codec};
 
@@ -107,7 +108,7 @@ impl Requests {
         {
             return Ok(match operation {
                 _ if first.operation != fingerprint => Outcome::Refused(Refusal::RidReused),
-                Operation::Lock(request) => {
+                Operation::Lock(request) if !planted(Bug::RepeatFirstGrant) => {
                     executor.repeat_lock(&request)?.map_or_else(Outcome::Refused, Outcome::Done)
                 }
                 _ => first.outcome,

@@ -2,6 +2,7 @@
 
 mod checker;
 mod kinds;
+mod observations;
 mod planted;
 mod regressions;
 mod seeds;

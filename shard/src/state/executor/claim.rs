@@ -6,8 +6,9 @@ use bytes::Bytes;
 use super::{Executor, Tried};
 use crate::Result;
 use crate::object::{ObjectId, Value};
+use crate::planted::{Bug, planted};
 use crate::state::coordination::{self, BUILD_POSITION, Queue, UNCLAIMED_END, claim_key};
-use crate::state::{Refusal, StepDone};
+use crate::state::{ChangeKind, Refusal, StepDone};
 
 /// Maximum number of objects that one claim examines. Changing it requires a new format.
 const STEP_OBJECTS: usize = 1000;
@@ -27,7 +28,11 @@ impl Executor<'_, '_> {
         if self.counters.coordination.queue == Queue::Unused {
             return Ok(());
         }
-        let changed = self.changes[first..].iter();
+        let changed = self.changes[first..].iter().filter(|change| match change.kind {
+            _ if change.key.entry.is_none() => true,
+            ChangeKind::Put(_) => !planted(Bug::ClaimStaysQueued),
+            ChangeKind::Delete => !planted(Bug::ForgetExpiredClaim),
+        });
         let mut changed: Vec<_> =
             changed.map(|change| (change.key.object.clone(), change.created_revision)).collect();
         changed.dedup();

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Executor, Tried};
 use crate::object::{ObjectId, ObjectKey, Value};
+use crate::planted::{Bug, planted};
 use crate::state::coordination::{self, MAX_WAITERS, Waiter};
 use crate::state::usage::key_bytes;
 use crate::state::{ChangeKind, Done, LockRequest, Refusal, Usage, layout};
@@ -32,6 +33,10 @@ impl Executor<'_, '_> {
         let place = match place {
             Some(place) => {
                 self.take_waiter(&object, id)?;
+                if planted(Bug::RepeatLosesPlace) {
+                    queue[place..].rotate_left(1);
+                    self.store_lock_queue(&object, &queue);
+                }
                 place
             }
             None => {
@@ -53,7 +58,11 @@ impl Executor<'_, '_> {
     /// Answers a repeat of a request that was granted. The first outcome would claim a lock that may have
     /// expired, so the lock is renewed instead.
     pub(crate) fn repeat_lock(&mut self, request: &LockRequest) -> Tried<Done> {
-        if self.is_holder(request)? { self.grant(request).map(Ok) } else { Ok(Err(Refusal::LockEnded)) }
+        if self.is_holder(request)? || planted(Bug::RegrantEndedLock) {
+            self.grant(request).map(Ok)
+        } else {
+            Ok(Err(Refusal::LockEnded))
+        }
     }
 
     /// Grants each lock that the changes from `first` on have freed to its first waiter. Returns those grants.
@@ -92,7 +101,8 @@ impl Executor<'_, '_> {
         let LockRequest { object, ticket, payload, encoding, ttl_ms, .. } = request.clone();
         let value = Value { payload, encoding, attachment: Some(ticket) };
         let done = self.put(own_key(&object), value, Some(ttl_ms))?;
-        Ok(Done { value: Some(Bytes::from(done.created_revision.to_string())), ..done })
+        let token = if planted(Bug::TokenFromVersion) { done.version } else { done.created_revision };
+        Ok(Done { value: Some(Bytes::from(token.to_string())), ..done })
     }
 
     /// Rejects a new waiter that does not fit, after removing the waiters that have lost their place.
