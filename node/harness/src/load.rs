@@ -6,6 +6,7 @@
 
 mod audit;
 mod connection;
+mod coordinator;
 mod fill;
 mod record;
 mod versions;
@@ -20,17 +21,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odgm_shard::object::CollectionName;
+use odgm_shard::sim::coordination;
 use odgm_transport::login::Login;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 pub use connection::Connection;
+pub use coordinator::COORDINATION_COLLECTIONS;
 pub use fill::fill;
 pub use record::Record;
 pub use worker::Shared;
 pub use workload::Workload;
 
+use self::coordinator::{Coordinator, ROLES};
 use self::watcher::Sight;
 use self::worker::Worker;
 use crate::eventually;
@@ -64,6 +68,8 @@ pub struct Load {
     login: Login,
     shared: Arc<Shared>,
     workers: JoinSet<()>,
+    /// Whether some of the workers use locks, work queues and merges.
+    coordinates: bool,
     closing: JoinHandle<()>,
     watchers: JoinSet<()>,
     sights: Vec<(u32, Arc<Sight>)>,
@@ -81,6 +87,8 @@ pub struct Summary {
     pub objects: usize,
     /// Number of changes per partition.
     pub revisions: Vec<u64>,
+    /// Number of grants, finished items and merged fields.
+    pub coordination: BTreeMap<&'static str, u64>,
     /// Statistics of the watchers.
     pub events: Events,
 }
@@ -126,7 +134,16 @@ impl Load {
             sights.push((partition, sight));
         }
         let closing = tokio::spawn(audit::close_generations(shared.clone(), connection(0)));
-        Ok(Load { endpoints, login, shared, workers, closing, watchers, sights, end })
+        Ok(Load { endpoints, login, shared, workers, coordinates: false, closing, watchers, sights, end })
+    }
+
+    /// Adds clients that use locks, work queues and merges in the [`COORDINATION_COLLECTIONS`].
+    pub fn coordinate(&mut self, seed: u64) {
+        self.coordinates = true;
+        for (number, role) in ROLES.into_iter().enumerate() {
+            let connection = Connection::new(&self.endpoints, &self.login, number);
+            self.workers.spawn(Coordinator::new(number, connection, self.shared.clone(), seed).run(role));
+        }
     }
 
     /// Returns the state shared by the clients, including their record.
@@ -176,6 +193,9 @@ impl Load {
         }
         let mut summary = self.read_all().await;
         self.compare_events(&mut summary).await;
+        if self.coordinates {
+            self.check_coordination(&mut summary).await;
+        }
         self.end.send_replace(true);
         while self.watchers.join_next().await.is_some() {}
         summary.checked = record.checked();
@@ -210,6 +230,17 @@ impl Load {
             connection.close().await;
         }
         summary
+    }
+
+    async fn check_coordination(&self, summary: &mut Summary) {
+        let (record, connection) = (&self.shared.record, Connection::new(&self.endpoints, &self.login, 0));
+        let auditor = Coordinator::new(ROLES.len(), connection, self.shared.clone(), 0);
+        if tokio::time::timeout(ENDING, auditor.audit()).await.is_err() {
+            record.violated(format!("a lock, queue or document was still unusable after {ENDING:?}"));
+        }
+        let observations = record.observations();
+        coordination::check(&observations).into_iter().for_each(|wrong| record.violated(wrong));
+        summary.coordination = coordination::count(&observations);
     }
 
     async fn compare_events(&self, summary: &mut Summary) {

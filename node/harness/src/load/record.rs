@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use odgm_shard::sim::coordination::Observation;
 use odgm_shard::sim::history::{self, Action, Answer, Operation};
+use serde::Serialize;
 
 use super::versions::Versions;
 
@@ -56,6 +58,7 @@ struct Facts {
     recent: Vec<VecDeque<Instant>>,
     outcomes: BTreeMap<(&'static str, &'static str), u64>,
     closed: BTreeMap<String, Closed>,
+    observations: Vec<Observation>,
     violations: Vec<String>,
     violated: u64,
     checked: (u64, u64),
@@ -91,14 +94,26 @@ impl Record {
 
     /// Records a finished operation and the object version in its reply.
     pub(crate) fn add(&self, partition: u32, operation: Operation, version: Option<u64>) {
-        let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
-        let written = history::write(std::slice::from_ref(&operation), &mut *file);
-        drop(file);
+        self.write(&operation);
         let wrong = self.facts().add(partition, operation, version);
+        wrong.into_iter().for_each(|wrong| self.violated(wrong));
+    }
+
+    /// Records what a client observed of a lock, a work queue or a merge.
+    pub(crate) fn observe(&self, observation: Observation) {
+        self.write(&observation);
+        self.facts().observations.push(observation);
+    }
+
+    pub(crate) fn observations(&self) -> Vec<Observation> {
+        self.facts().observations.clone()
+    }
+
+    fn write(&self, line: &impl Serialize) {
+        let written = history::write(&[line], &mut *self.file.lock().unwrap_or_else(PoisonError::into_inner));
         if let Err(error) = written {
             self.violated(format!("failed to write the history: {error}"));
         }
-        wrong.into_iter().for_each(|wrong| self.violated(wrong));
     }
 
     /// Flushes buffered operations to the file.

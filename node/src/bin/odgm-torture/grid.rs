@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use odgm_harness::clock::WallClocks;
-use odgm_harness::load::Connection;
+use odgm_harness::load::{COORDINATION_COLLECTIONS, Connection};
 use odgm_harness::{Cluster, Plane, Setup, Wires, key};
 use odgm_shard::client::{ClientError, GridClient, Put, PutCondition};
 use odgm_shard::object::{CollectionName, ObjectKey};
@@ -61,11 +61,12 @@ impl Grid {
         disks: Vec<Disk>,
         clocks: Option<WallClocks>,
     ) -> anyhow::Result<Self> {
-        let own = [format!("{{name: {collection}, partitions: {PARTITIONS}, replicas: {NODES}}}")];
+        let own = [(collection.as_str(), PARTITIONS)].into_iter().chain(COORDINATION_COLLECTIONS);
+        let own =
+            own.map(|(name, count)| format!("{{name: {name}, partitions: {count}, replicas: {NODES}}}"));
         let kinds = EXPIRING
             .map(|kind| format!("{{name: {kind}, partitions: 1, replicas: {NODES}, replication: {kind}}}"));
-        let collections =
-            if clocks.is_some() { own.into_iter().chain(kinds).collect() } else { own.to_vec() };
+        let collections: Vec<_> = if clocks.is_some() { own.chain(kinds).collect() } else { own.collect() };
         let collections = format!("collections=[{}]", collections.join(", "));
         let setup = Setup {
             nodes: NODES,

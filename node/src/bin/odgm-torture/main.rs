@@ -24,6 +24,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{Parser, Subcommand};
 use odgm_node::config::Period;
+use odgm_shard::sim::coordination;
 use odgm_shard::sim::history::{self, Operation};
 use odgm_shard::sim::linearize::{Verdict, check};
 
@@ -98,17 +99,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns whether the history of every object is linearizable.
+/// Returns whether the history of every object is linearizable, and locks, queues and merges kept their promises.
 #[expect(clippy::print_stdout, reason = "the results of a program")]
 fn check_files(files: &[PathBuf]) -> anyhow::Result<bool> {
     let mut good = true;
     for file in files {
         let opened = std::fs::File::open(file).with_context(|| file.display().to_string())?;
         let history =
-            history::read(&mut BufReader::new(opened)).with_context(|| file.display().to_string())?;
-        let operations = history.len();
+            history::read_all(&mut BufReader::new(opened)).with_context(|| file.display().to_string())?;
+        let operations = history.operations.len();
         let mut objects: BTreeMap<String, Vec<Operation>> = BTreeMap::new();
-        for operation in history {
+        for operation in history.operations {
             objects.entry(operation.object.clone()).or_default().push(operation);
         }
         let mut wrong = 0;
@@ -120,7 +121,14 @@ fn check_files(files: &[PathBuf]) -> anyhow::Result<bool> {
             }
         }
         println!("{}: {} objects, {operations} operations, {wrong} wrong", file.display(), objects.len());
-        good &= wrong == 0;
+        let violations = coordination::check(&history.observations);
+        violations.iter().for_each(|violation| println!("{}: {violation}", file.display()));
+        let counts = coordination::count(&history.observations);
+        let counts: String = counts.iter().map(|(name, count)| format!("{count} {name}, ")).collect();
+        if !history.observations.is_empty() {
+            println!("{}: {counts}{} wrong", file.display(), violations.len());
+        }
+        good &= wrong == 0 && violations.is_empty();
     }
     Ok(good)
 }

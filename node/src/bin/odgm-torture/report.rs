@@ -77,7 +77,7 @@ pub(crate) struct Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { seed, seconds, violations, load, .. } = self;
-        let Summary { operations, checked, objects, revisions, events } = load;
+        let Summary { operations, checked, objects, revisions, coordination, events } = load;
         writeln!(f, "seed {seed}: {seconds:.0} s")?;
         let total: u64 = self.faults.values().sum();
         let each: Vec<_> =
@@ -90,6 +90,9 @@ impl fmt::Display for Report {
         let changes: u64 = revisions.iter().sum();
         writeln!(f, "{} objects with {} operations checked", checked.0, checked.1)?;
         writeln!(f, "{objects} objects remain after {changes} changes")?;
+        for (name, count) in coordination {
+            writeln!(f, "{count} {name}")?;
+        }
         let Events { watchers, live, replayed, resumed } = events;
         writeln!(f, "{watchers} watchers, resumed {resumed} times: {live} events live, {replayed} replayed")?;
         for (kind, gaps) in &self.gaps {

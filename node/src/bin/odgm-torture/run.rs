@@ -89,7 +89,10 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
         login: grid.login.clone(),
         pause: if options.availability.is_some() { QUIET } else { UNDER_FAULTS },
     };
-    let load = Load::start(grid.endpoints(), &dir, load).context("failed to create the history")?;
+    let mut load = Load::start(grid.endpoints(), &dir, load).context("failed to create the history")?;
+    if options.availability.is_none() {
+        load.coordinate(options.seed);
+    }
     let vanishing = options.encrypted.then(|| crate::vanishing::start(grid.endpoints()));
     let shared = load.shared().clone();
     let mut nemesis = Nemesis::new(grid, shared.clone(), options.seed, kinds);

@@ -1,0 +1,73 @@
+//! The clients of work queues. A worker waits, renews, returns and finishes, and sometimes stalls or vanishes.
+
+use std::time::Duration;
+
+use odgm_shard::client::{self, Claim};
+use odgm_shard::sim::coordination::Observation;
+use rand::Rng;
+
+use super::{Coordinator, QUEUES};
+
+/// Bounds of the time to live of a claim, in milliseconds.
+const TTL_MS: std::ops::Range<u64> = 500..2_000;
+
+impl Coordinator {
+    pub(super) async fn produce(&mut self) -> client::Result<()> {
+        let (queue, item) = (self.any_queue(), format!("item{}-{}", self.number, self.count));
+        let put = self.collection(queue).await?.put(&item, "work").await;
+        self.record(item, put, Observation::Produced)
+    }
+
+    pub(super) async fn work(&mut self) -> client::Result<()> {
+        let (queue, ttl, wait) = (self.any_queue(), self.millis(TTL_MS), self.millis(0..400));
+        let pending = self.collection(queue).await?.claim(ttl).worker(self.number.to_string()).wait(wait);
+        let Some(mut claim) = pending.await? else { return Ok(()) };
+        if self.random.random_ratio(1, 20) {
+            // A worker that stalls tries to finish an item that another has claimed since.
+            tokio::time::sleep(ttl + self.millis(0..1_000)).await;
+        } else if self.random.random_ratio(1, 4) {
+            claim.renew().await?;
+        }
+        match self.random.random_range(0..12) {
+            // The worker vanishes.
+            0 => Ok(()),
+            1 => claim.release().await,
+            _ => self.finish(claim).await,
+        }
+    }
+
+    /// Finishes items until the queues are empty. An item that is never offered again prevents that.
+    pub(super) async fn drain(&mut self) -> client::Result<()> {
+        for name in QUEUES {
+            let queue = self.collection(name).await?;
+            loop {
+                match queue.claim(Duration::from_secs(10)).wait(Duration::from_millis(200)).await? {
+                    Some(claim) => self.finish(claim).await?,
+                    None if is_empty(&queue).await? => break,
+                    None => {}
+                }
+            }
+        }
+        self.shared.record.observe(Observation::Drained);
+        Ok(())
+    }
+
+    async fn finish(&self, claim: Claim) -> client::Result<()> {
+        let item = claim.id().to_string();
+        self.record(item, claim.finish().await, Observation::Finished)
+    }
+
+    fn any_queue(&mut self) -> &'static str {
+        QUEUES[self.random.random_range(0..QUEUES.len())]
+    }
+}
+
+async fn is_empty(queue: &client::Collection<'_>) -> client::Result<bool> {
+    let mut lister = queue.list("**");
+    while let Some(page) = lister.next_page().await? {
+        if !page.objects.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
