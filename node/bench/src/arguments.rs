@@ -16,6 +16,8 @@ pub enum Bench {
     Compare(BenchCompare),
     /// Measure events: delivery across a leader change, catch-up, and the overhead of the history.
     Events(BenchEvents),
+    /// Measure merges, the hand-over of a lock and a work queue, compared with puts.
+    Coordination(BenchCoordination),
     /// Measure the storage layers, compared with the disk's fdatasync and sequential writes and reads.
     Storage(BenchStorage),
     /// Measure only the snapshot layer: writes and reads with every codec.
@@ -42,6 +44,7 @@ impl Bench {
             Bench::Kv(BenchKv { json, .. })
             | Bench::Compare(BenchCompare { json, .. })
             | Bench::Events(BenchEvents { json, .. })
+            | Bench::Coordination(BenchCoordination { json, .. })
             | Bench::Storage(BenchStorage { json, .. })
             | Bench::Snapshot(BenchStorage { json, .. }) => *json,
             Bench::EchoServer { .. } => false,
@@ -121,6 +124,38 @@ pub struct BenchCompare {
     /// Number of partitions of the collection.
     #[arg(long, default_value_t = 1)]
     pub partitions: u32,
+    /// Directory for the temporary data of the nodes.
+    #[arg(long, default_value = ".")]
+    pub dir: PathBuf,
+    /// Print JSON.
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// `odgm bench coordination`.
+#[derive(Debug, Clone, Args)]
+pub struct BenchCoordination {
+    /// Number of clients that merge or put.
+    #[arg(long, default_value_t = 64)]
+    pub clients: usize,
+    /// Number of clients that contend for the lock, at least 2.
+    #[arg(long, default_value_t = 4)]
+    pub contenders: usize,
+    /// Number of clients that fill the queue and then drain it.
+    #[arg(long, default_value_t = 8)]
+    pub workers: usize,
+    /// Approximate size of a value in bytes.
+    #[arg(long, default_value_t = 256)]
+    pub size: usize,
+    /// Number of objects that are merged and put.
+    #[arg(long, default_value_t = 10_000)]
+    pub objects: usize,
+    /// Duration of each measurement.
+    #[arg(long, default_value = "3s", value_parser = period)]
+    pub duration: Duration,
+    /// Number of times that each measurement alternates with its puts.
+    #[arg(long, default_value_t = 4)]
+    pub rounds: usize,
     /// Directory for the temporary data of the nodes.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,

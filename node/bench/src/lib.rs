@@ -6,6 +6,7 @@
 
 // The benchmarks.
 mod compare;
+mod coordination;
 mod events;
 mod kv;
 mod storage;
@@ -24,7 +25,7 @@ mod target;
 
 use odgm_transport::login::Login;
 
-pub use arguments::{Bench, BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
+pub use arguments::{Bench, BenchCompare, BenchCoordination, BenchEvents, BenchKv, BenchStorage, EventsPart};
 pub use error::Error;
 pub use report::Results;
 
@@ -37,6 +38,7 @@ pub async fn run(bench: Bench, root: &str, login: &Login) -> Result<Option<Resul
     Ok(Some(match bench {
         Bench::Kv(options) => kv::run(root, login, options).await?,
         Bench::Compare(options) => compare::run(root, options).await?,
+        Bench::Coordination(options) => coordination::run(root, options).await?,
         Bench::Events(options) => events::run(root, options).await?,
         Bench::Storage(options) => storage::run(options, storage::ALL).await?,
         Bench::Snapshot(options) => storage::run(options, storage::SNAPSHOT).await?,

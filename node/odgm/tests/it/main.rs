@@ -8,6 +8,7 @@ mod architecture;
 mod backends;
 mod backup;
 mod bench;
+mod bench_coordination;
 mod cache;
 mod capture;
 mod cli;
