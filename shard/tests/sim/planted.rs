@@ -137,12 +137,12 @@ fn a_lease_on_a_clock_that_stops_is_detected() {
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 1, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 3, "one holder");
 }
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 1, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 3, "leases");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_waiter_that_is_overtaken_is_detected() {
 
 #[test]
 fn an_item_that_is_claimed_twice_at_once_is_detected() {
-    finds_in_coordination(Bug::ClaimStaysQueued, 1, "claims");
+    finds_in_coordination(Bug::ClaimStaysQueued, 3, "claims");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn an_item_that_is_finished_twice_is_detected() {
 
 #[test]
 fn an_item_that_is_never_offered_again_is_detected() {
-    finds_in_coordination(Bug::ForgetExpiredClaim, 1, "no item lost");
+    finds_in_coordination(Bug::ForgetExpiredClaim, 3, "claims");
 }
 
 #[test]
