@@ -31,5 +31,6 @@ pub mod sim;
 pub mod start;
 pub mod state;
 pub mod text;
+mod uptime;
 
 pub use error::{Error, Result};

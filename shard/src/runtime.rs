@@ -69,13 +69,6 @@ pub(crate) fn until_next_second<R: Runtime>() -> Duration {
     Duration::from_secs(1) - Duration::new(0, R::uptime().subsec_nanos())
 }
 
-/// On Linux the monotonic clock stops while the machine is suspended. Other systems have no alternative to
-/// it.
-#[cfg(any(target_os = "linux", target_os = "android"))]
-const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Boottime;
-#[cfg(not(any(target_os = "linux", target_os = "android")))]
-const UPTIME: rustix::time::ClockId = rustix::time::ClockId::Monotonic;
-
 /// Runs everything on the caller's tokio runtime. Nodes use [`CoreRuntime`] instead.
 pub type TokioRuntime = openraft_rt_tokio::TokioRuntime;
 
@@ -88,8 +81,7 @@ impl Runtime for TokioRuntime {
     }
 
     fn uptime() -> Duration {
-        let now = rustix::time::clock_gettime(UPTIME);
-        Duration::new(u64::try_from(now.tv_sec).unwrap_or(0), u32::try_from(now.tv_nsec).unwrap_or(0))
+        crate::uptime::now()
     }
 
     fn random() -> u64 {

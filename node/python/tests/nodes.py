@@ -46,9 +46,16 @@ def release_ports() -> None:
 @contextlib.contextmanager
 def python(endpoint: str, *arguments: str | Path) -> Iterator["subprocess.Popen[str]"]:
     """Runs a Python program that finds the package and the node."""
-    environment = os.environ | {"ODGM_CONNECT": endpoint, "PYTHONPATH": str(PACKAGE / "src")}
+    environment = os.environ | {
+        "ODGM_CONNECT": endpoint,
+        "PYTHONPATH": str(PACKAGE / "src"),
+    }
     with subprocess.Popen(
-        [sys.executable, "-u", *arguments], env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+        [sys.executable, "-u", *arguments],
+        env=environment,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
     ) as process:
         try:
             yield process
@@ -62,7 +69,10 @@ class Node:
     def __init__(self, directory: Path, name: str = "odgm-0") -> None:
         self.name, self.directory = name, directory / name
         self.port, self._http = free_port(), free_port()
-        self.endpoint, self.peer = f"tcp/127.0.0.1:{self.port}", f"tcp/127.0.0.1:{free_port()}"
+        self.endpoint, self.peer = (
+            f"tcp/127.0.0.1:{self.port}",
+            f"tcp/127.0.0.1:{free_port()}",
+        )
         self.config: dict[str, Any] = {
             "node": {"name": name, "data_dir": str(self.directory / "data")},
             "cluster": {"listen": [self.peer]},
@@ -75,7 +85,9 @@ class Node:
         (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
         with open(self.directory / "log", "wb") as log:
             command = [str(PROGRAM), "start", "--config", "odgm.yaml"]
-            self._process = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
+            self._process = subprocess.Popen(
+                command, cwd=self.directory, stdout=log, stderr=log
+            )
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -141,12 +153,18 @@ class Proxy:
                     node = socket.create_connection(("127.0.0.1", self._port))
                     self._sockets += client, node
                 for direction in (client, node, False), (node, client, True):
-                    threading.Thread(target=self._copy, args=direction, daemon=True).start()
+                    threading.Thread(
+                        target=self._copy, args=direction, daemon=True
+                    ).start()
 
     def _copy(self, source: socket.socket, sink: socket.socket, is_reply: bool) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(1 << 16):
-                if is_reply and self.lose_reply_with is not None and self.lose_reply_with in data:
+                if (
+                    is_reply
+                    and self.lose_reply_with is not None
+                    and self.lose_reply_with in data
+                ):
                     self.lose_reply_with = None
                     self._disconnect()
                     return

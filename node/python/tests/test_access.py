@@ -8,32 +8,91 @@ from nodes import Node, until
 
 
 def make_certificates(directory: Path) -> None:
-    new = ["openssl", "req", "-x509", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"]
-    signed = ["-CA", "ca.pem", "-CAkey", "ca.key", "-addext", "basicConstraints=CA:FALSE"]
-    for name, options in ("ca", []), ("node", [*signed, "-addext", "subjectAltName=IP:127.0.0.1"]), ("gate", signed):
-        files = ["-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.pem"]
-        subprocess.run([*new, *files, *options], cwd=directory, check=True, capture_output=True)
+    new = [
+        "openssl",
+        "req",
+        "-x509",
+        "-nodes",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+    ]
+    signed = [
+        "-CA",
+        "ca.pem",
+        "-CAkey",
+        "ca.key",
+        "-addext",
+        "basicConstraints=CA:FALSE",
+    ]
+    for name, options in (
+        ("ca", []),
+        ("node", [*signed, "-addext", "subjectAltName=IP:127.0.0.1"]),
+        ("gate", signed),
+    ):
+        files = [
+            "-subj",
+            f"/CN={name}",
+            "-keyout",
+            f"{name}.key",
+            "-out",
+            f"{name}.pem",
+        ]
+        subprocess.run(
+            [*new, *files, *options], cwd=directory, check=True, capture_output=True
+        )
 
 
-def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(tmp_path: Path) -> None:
+def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(
+    tmp_path: Path,
+) -> None:
     make_certificates(tmp_path)
     (password := tmp_path / "password").write_text("correct horse\n")
     node = Node(tmp_path)
     endpoint = f"tls/127.0.0.1:{node.port}"
-    files = {"root_ca_certificate": "ca.pem", "listen_certificate": "node.pem", "listen_private_key": "node.key"}
-    tls = {"enable_mtls": True, **{setting: str(tmp_path / file) for setting, file in files.items()}}
+    files = {
+        "root_ca_certificate": "ca.pem",
+        "listen_certificate": "node.pem",
+        "listen_private_key": "node.key",
+    }
+    tls = {
+        "enable_mtls": True,
+        **{setting: str(tmp_path / file) for setting, file in files.items()},
+    }
     node.config["cluster"]["root"] = "site/grid"
-    node.config["zenoh"] = {"listen": [endpoint], "config": {"transport": {"link": {"tls": tls}}}}
+    node.config["zenoh"] = {
+        "listen": [endpoint],
+        "config": {"transport": {"link": {"tls": tls}}},
+    }
     node.config["access"] = {
         "users": {"arm": {"password_file": str(password), "roles": ["arms"]}},
-        "roles": {"arms": [{"collections": ["default"], "objects": ["arm-"], "allow": ["read", "write", "events"]}]},
+        "roles": {
+            "arms": [
+                {
+                    "collections": ["default"],
+                    "objects": ["arm-"],
+                    "allow": ["read", "write", "events"],
+                }
+            ]
+        },
         "certificates": {"gate": ["gates"]},
     }
-    node.config["access"]["roles"]["gates"] = [{"collections": ["default"], "objects": ["gate-"], "allow": ["read"]}]
+    node.config["access"]["roles"]["gates"] = [
+        {"collections": ["default"], "objects": ["gate-"], "allow": ["read"]}
+    ]
 
     def connect(user: str | None = None, password: str | None = None) -> odgm.Grid:
         ca, cert, key = (tmp_path / file for file in ("ca.pem", "gate.pem", "gate.key"))
-        return odgm.connect(endpoint, root="site/grid", user=user, password=password, cacert=ca, cert=cert, key=key)
+        return odgm.connect(
+            endpoint,
+            root="site/grid",
+            user=user,
+            password=password,
+            cacert=ca,
+            cert=cert,
+            key=key,
+        )
 
     with node:
         until(node.is_ready)

@@ -22,17 +22,24 @@ def test_a_dead_endpoint_is_skipped_or_named(node: Node) -> None:
 
 
 def test_a_wrong_root_is_named_as_a_possible_cause(node: Node) -> None:
-    with odgm.connect(node.endpoint, root="other", timeout=0.2) as grid, pytest.raises(odgm.Error, match="root"):
+    with (
+        odgm.connect(node.endpoint, root="other", timeout=0.2) as grid,
+        pytest.raises(odgm.Error, match="root"),
+    ):
         grid.collection("default").get("a")
 
 
-def test_a_write_whose_reply_is_lost_runs_once(things: odgm.Collection, remote: odgm.Grid, proxy: Proxy) -> None:
+def test_a_write_whose_reply_is_lost_runs_once(
+    things: odgm.Collection, remote: odgm.Grid, proxy: Proxy
+) -> None:
     proxy.lose_reply_with = b"1234567"
     assert remote.collection(things.name).increment("a", 1234567) == 1234567
     assert proxy.lose_reply_with is None and len(things.history("a")) == 1
 
 
-def test_an_unknown_outcome_has_the_id_for_a_safe_repeat(things: odgm.Collection, proxy: Proxy) -> None:
+def test_an_unknown_outcome_has_the_id_for_a_safe_repeat(
+    things: odgm.Collection, proxy: Proxy
+) -> None:
     with odgm.connect(proxy.endpoint, timeout=1) as grid:
         grid.collection(things.name).partition("a")
         with proxy.cut(), pytest.raises(odgm.OutcomeUnknown) as unknown:
@@ -40,12 +47,20 @@ def test_an_unknown_outcome_has_the_id_for_a_safe_repeat(things: odgm.Collection
     assert [things.increment("a", rid=unknown.value.rid) for _ in range(2)] == [1, 1]
 
 
-def test_refusals_of_other_requests_are_ignored_and_unknown_codes_are_classified(grid: odgm.Grid) -> None:
+def test_refusals_of_other_requests_are_ignored_and_unknown_codes_are_classified(
+    grid: odgm.Grid,
+) -> None:
     def own(code: str, applied: str, retry: bool) -> dict[str, object]:
-        return {"code": code, "applied": applied, "retry": retry, "id": uuid.uuid5(uuid.NAMESPACE_OID, "mine").hex}
+        return {
+            "code": code,
+            "applied": applied,
+            "retry": retry,
+            "id": uuid.uuid5(uuid.NAMESPACE_OID, "mine").hex,
+        }
 
     script = [
-        own("CONFLICT", "no", False) | {"id": uuid.uuid5(uuid.NAMESPACE_OID, "other").hex},
+        own("CONFLICT", "no", False)
+        | {"id": uuid.uuid5(uuid.NAMESPACE_OID, "other").hex},
         own("LATER", "no", True),
         own("NEVER", "no", False),
         own("INTERNAL", "unknown", False) | {"id": uuid.uuid4().hex},
@@ -55,7 +70,9 @@ def test_refusals_of_other_requests_are_ignored_and_unknown_codes_are_classified
     def serve() -> None:
         for refusal in script:
             with mock.recv() as query:
-                query.reply_err(json.dumps(refusal), encoding=zenoh.Encoding.APPLICATION_JSON)
+                query.reply_err(
+                    json.dumps(refusal), encoding=zenoh.Encoding.APPLICATION_JSON
+                )
 
     threading.Thread(target=serve, daemon=True).start()
     with odgm.connect(grid.session, root="mock") as mocked:
@@ -66,17 +83,26 @@ def test_refusals_of_other_requests_are_ignored_and_unknown_codes_are_classified
             mocked.admin("thing", "change", rid="mine")
 
 
-def test_closing_a_grid_ends_the_calls_of_other_threads(grid: odgm.Grid, name: str) -> None:
+def test_closing_a_grid_ends_the_calls_of_other_threads(
+    grid: odgm.Grid, name: str
+) -> None:
     grid.create_collection(name, partitions=1)
     with ThreadPoolExecutor() as pool, odgm.connect(grid.session) as borrowed:
         things = borrowed.collection(name)
-        claim, events = pool.submit(things.claim, wait=None), pool.submit(list, things.watch())
+        claim, events = (
+            pool.submit(things.claim, wait=None),
+            pool.submit(list, things.watch()),
+        )
         things.count()
         borrowed.close()
-        assert events.result(DEADLINE) == [] and isinstance(claim.exception(DEADLINE), odgm.Closed)
+        assert events.result(DEADLINE) == [] and isinstance(
+            claim.exception(DEADLINE), odgm.Closed
+        )
 
 
-def test_a_program_that_closes_nothing_exits_and_releases_its_lock(node: Node, things: odgm.Collection) -> None:
+def test_a_program_that_closes_nothing_exits_and_releases_its_lock(
+    node: Node, things: odgm.Collection
+) -> None:
     program = f"""
 import odgm, threading
 things = odgm.connect().collection("{things.name}")
@@ -86,11 +112,22 @@ for work in things.lock("dock", ttl=600).acquire, lambda: list(things.watch()), 
 things.count()
 """
     with python(node.endpoint, "-c", program) as process:
-        assert (process.communicate(timeout=DEADLINE), process.returncode) == (("", ""), 0)
+        assert (process.communicate(timeout=DEADLINE), process.returncode) == (
+            ("", ""),
+            0,
+        )
     assert things.get("dock") is None
 
 
-@pytest.mark.parametrize("wait", ["list(things.watch())", "things.claim(wait=None)", "lock.wait_lost()", "connect()"])
+@pytest.mark.parametrize(
+    "wait",
+    [
+        "list(things.watch())",
+        "things.claim(wait=None)",
+        "lock.wait_lost()",
+        "connect()",
+    ],
+)
 def test_ctrl_c_ends_a_wait(node: Node, wait: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         program = f"""
@@ -103,4 +140,7 @@ threading.Timer(0.1, os.kill, (os.getpid(), signal.SIGINT)).start()
 """
         with python(node.endpoint, "-c", program) as process:
             _, errors = process.communicate(timeout=DEADLINE)
-    assert (process.returncode, errors.splitlines()[-1]) == (-signal.SIGINT, "KeyboardInterrupt")
+    assert (process.returncode, errors.splitlines()[-1]) == (
+        -signal.SIGINT,
+        "KeyboardInterrupt",
+    )

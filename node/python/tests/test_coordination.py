@@ -11,12 +11,16 @@ from nodes import DEADLINE, Node, Proxy, python, until
 def waiters(grid: odgm.Grid, things: odgm.Collection) -> int:
     """Returns the number of callers that wait for the lock `dock`, by joining and leaving its queue."""
     selector = f"odgm/@cmd/{things.name}/*/dock?op=lock;ttl=10s;rid={uuid.uuid4().hex}"
-    [joined], _ = (list(grid.session.get(f"{selector};wait={wait}")) for wait in ("50ms", "0"))
+    [joined], _ = (
+        list(grid.session.get(f"{selector};wait={wait}")) for wait in ("50ms", "0")
+    )
     assert joined.err is not None
     return int(json.loads(joined.err.payload.to_bytes())["position"]) - 1
 
 
-def test_threads_hold_a_lock_in_turn_with_growing_tokens(things: odgm.Collection) -> None:
+def test_threads_hold_a_lock_in_turn_with_growing_tokens(
+    things: odgm.Collection,
+) -> None:
     log: list[int] = []
 
     def work(_: int) -> None:
@@ -47,7 +51,9 @@ def test_a_waiter_that_times_out_or_is_interrupted_leaves_the_queue(
         with pytest.raises(odgm.Locked):
             things.lock("dock", ttl=600, wait=0.1).acquire()
         assert waiters(grid, things) == 0
-        program = f"import odgm; odgm.connect().lock('{things.name}/dock', ttl=600).acquire()"
+        program = (
+            f"import odgm; odgm.connect().lock('{things.name}/dock', ttl=600).acquire()"
+        )
         with python(node.endpoint, "-c", program) as waiter:
             until(lambda: waiters(grid, things) == 1)
             waiter.send_signal(signal.SIGINT)
@@ -55,7 +61,9 @@ def test_a_waiter_that_times_out_or_is_interrupted_leaves_the_queue(
     assert things.get("dock") is None
 
 
-def test_a_deleted_lock_is_lost_and_its_successor_is_left_alone(things: odgm.Collection) -> None:
+def test_a_deleted_lock_is_lost_and_its_successor_is_left_alone(
+    things: odgm.Collection,
+) -> None:
     successor = things.lock("dock")
     with pytest.raises(odgm.LockLost), things.lock("dock", ttl=2) as lock:
         things.delete("dock")
@@ -80,13 +88,18 @@ def test_observers_see_each_leader_of_an_election(things: odgm.Collection) -> No
     for candidate in "a", "b":
         with things.lock("chief", holder=candidate) as lock:
             for leader in next(leaders), next(things.leaders("chief")):
-                assert leader is not None and (leader.text, leader.created_revision) == (candidate, lock.token)
+                assert leader is not None and (
+                    leader.text,
+                    leader.created_revision,
+                ) == (candidate, lock.token)
             things.touch("chief", 10)
         assert next(leaders) is None
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_waiting_workers_finish_each_object_once(grid: odgm.Grid, name: str, partitions: int) -> None:
+def test_waiting_workers_finish_each_object_once(
+    grid: odgm.Grid, name: str, partitions: int
+) -> None:
     orders = grid.create_collection(name, partitions=partitions)
 
     def work() -> list[str]:
@@ -107,7 +120,9 @@ def test_waiting_workers_finish_each_object_once(grid: odgm.Grid, name: str, par
     assert orders.count("**") == 0 and list(orders.claims(wait=0)) == []
 
 
-def test_a_failed_or_expired_claim_returns_its_object(grid: odgm.Grid, name: str) -> None:
+def test_a_failed_or_expired_claim_returns_its_object(
+    grid: odgm.Grid, name: str
+) -> None:
     orders = grid.create_collection(name, partitions=1)
     orders.put("order", {"pallets": 2})
     with pytest.raises(ZeroDivisionError), next(orders.claims()) as claim:
@@ -119,4 +134,6 @@ def test_a_failed_or_expired_claim_returns_its_object(grid: odgm.Grid, name: str
         with pytest.raises(odgm.Conflict):
             expired.finish(odgm.Increment("totals/done"))
         claim.finish(odgm.Increment("totals/done"))
-    assert [(item.key, item.text) for item in orders.list("**")] == [("totals/done", "1")]
+    assert [(item.key, item.text) for item in orders.list("**")] == [
+        ("totals/done", "1")
+    ]

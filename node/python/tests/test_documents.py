@@ -24,7 +24,11 @@ def test_the_manual_runs_and_prints_what_its_comments_say(node: Node) -> None:
     blocks = re.findall(r"^```python\n(.*?)^```$", manual, re.MULTILINE | re.DOTALL)
     assert max(len(block.splitlines()) for block in blocks) <= 10
     program = "\n".join(blocks)
-    expected = [line for comment in re.findall(r"print\(.*\)  # (.*)", program) for line in comment.split(", then ")]
+    expected = [
+        line
+        for comment in re.findall(r"print\(.*\)  # (.*)", program)
+        for line in comment.split(", then ")
+    ]
     assert output(node, "-c", program).splitlines() == expected
 
 
@@ -39,22 +43,50 @@ def test_the_fleet_delivers_every_order(node: Node) -> None:
 
 def test_pip_installs_the_package_from_a_repository(tmp_path: Path) -> None:
     def run(*command: str | Path, directory: Path = tmp_path) -> str:
-        return subprocess.run(command, cwd=directory, check=True, stdout=subprocess.PIPE, text=True).stdout
+        return subprocess.run(
+            command, cwd=directory, check=True, stdout=subprocess.PIPE, text=True
+        ).stdout
 
     clone, venv = tmp_path / "repository", tmp_path / "venv"
-    shutil.copytree(PACKAGE, clone / "node/python", ignore=shutil.ignore_patterns(".*", "__pycache__"))
+    shutil.copytree(
+        PACKAGE,
+        clone / "node/python",
+        ignore=shutil.ignore_patterns(".*", "__pycache__"),
+    )
     identity = "-c", "user.name=test", "-c", "user.email=test@example.org"
-    for command in ("init", "--quiet"), ("add", "."), (*identity, "commit", "--quiet", "--message", "package"):
+    for command in (
+        ("init", "--quiet"),
+        ("add", "."),
+        (*identity, "commit", "--quiet", "--message", "package"),
+    ):
         run("git", *command, directory=clone)
     run(sys.executable, "-m", "venv", "--without-pip", venv)
     [packages] = venv.glob("lib/*/site-packages")
     for installed in Path(sysconfig.get_path("platlib")).glob("*zenoh*"):
         (packages / installed.name).symlink_to(installed)
     url = f"git+{clone.as_uri()}#subdirectory=node/python"
-    run(sys.executable, "-m", "pip", "--python", venv / "bin/python", "install", "--disable-pip-version-check", url)
-    location = Path(run(venv / "bin/python", "-I", "-c", "import odgm; print(odgm.__file__)").strip())
+    run(
+        sys.executable,
+        "-m",
+        "pip",
+        "--python",
+        venv / "bin/python",
+        "install",
+        "--disable-pip-version-check",
+        url,
+    )
+    location = Path(
+        run(
+            venv / "bin/python", "-I", "-c", "import odgm; print(odgm.__file__)"
+        ).strip()
+    )
     assert location.is_relative_to(packages) and location.with_name("py.typed").exists()
 
 
 def test_the_package_has_the_version_of_the_nodes() -> None:
-    assert odgm.__version__ == tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    assert (
+        odgm.__version__
+        == tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"][
+            "package"
+        ]["version"]
+    )

@@ -6,14 +6,22 @@ import odgm
 from nodes import DEADLINE, Node, until
 
 
-def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(tmp_path: Path) -> None:
+def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(
+    tmp_path: Path,
+) -> None:
     nodes = [Node(tmp_path, f"odgm-{number}") for number in range(3)]
     with contextlib.ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor())
         for node in nodes:
             peers = [other.peer for other in nodes if other is not node]
-            node.config["cluster"] |= {"peers": peers, "expected_nodes": 3, "bootstrap": "odgm-0"}
-            node.config["collections"] = [{"name": "things", "partitions": 1, "replicas": 3}]
+            node.config["cluster"] |= {
+                "peers": peers,
+                "expected_nodes": 3,
+                "bootstrap": "odgm-0",
+            }
+            node.config["collections"] = [
+                {"name": "things", "partitions": 1, "replicas": 3}
+            ]
             stack.enter_context(node)
         until(lambda: all(node.is_ready() for node in nodes))
         with odgm.connect(nodes[0].endpoint, timeout=DEADLINE) as grid:
@@ -21,13 +29,17 @@ def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(tmp_path: Pat
             serving = grid.admin("shards/things/0")["serving"]
         # The client loses its connection together with the leader.
         nodes.sort(key=lambda node: node.name != serving)
-        grid = stack.enter_context(odgm.connect([node.endpoint for node in nodes], timeout=DEADLINE))
+        grid = stack.enter_context(
+            odgm.connect([node.endpoint for node in nodes], timeout=DEADLINE)
+        )
         things = grid.collection("things")
         watch, cache = things.watch("counter"), things.cache()
 
         with things.lock("dock", ttl=12) as lock:
             waiter = pool.submit(things.lock("dock", ttl=12).acquire)
-            counted = pool.submit(lambda: [things.increment("counter") for _ in range(40)])
+            counted = pool.submit(
+                lambda: [things.increment("counter") for _ in range(40)]
+            )
             until(lambda: "counter" in cache)
             nodes[0].kill()
             assert counted.result(DEADLINE) == list(range(1, 41))
@@ -39,7 +51,10 @@ def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(tmp_path: Pat
         events = [watch.poll(DEADLINE) for _ in range(40)]
         assert [event and event.json() for event in events] == list(range(1, 41))
         cache.sync()
-        assert cache["counter"].json() == 40 and cache["dock"].created_revision == waiter.result().token
+        assert (
+            cache["counter"].json() == 40
+            and cache["dock"].created_revision == waiter.result().token
+        )
         waiter.result().release()
 
         until(lambda: cache.is_current)

@@ -8,7 +8,11 @@ from nodes import DEADLINE, Proxy, until
 
 def take(watch: odgm.Watch, count: int) -> list[tuple[str, str | None]]:
     events = [watch.poll(DEADLINE) for _ in range(count)]
-    return [(event.key, None if event.deleted else event.text) for event in events if event is not None]
+    return [
+        (event.key, None if event.deleted else event.text)
+        for event in events
+        if event is not None
+    ]
 
 
 def texts(cache: odgm.Cache) -> dict[str, str]:
@@ -20,14 +24,18 @@ def compact(things: odgm.Collection) -> None:
     things.put("marker", "")
 
     def is_compacted() -> bool:
-        things.transaction(then=[odgm.Put(f"filler/{number}", "") for number in range(50)])
+        things.transaction(
+            then=[odgm.Put(f"filler/{number}", "") for number in range(50)]
+        )
         return not things.history("marker")
 
     until(is_compacted)
     things.transaction(then=[odgm.Delete("filler"), odgm.Delete("marker")])
 
 
-def test_a_watch_returns_only_later_changes_of_its_keys(things: odgm.Collection) -> None:
+def test_a_watch_returns_only_later_changes_of_its_keys(
+    things: odgm.Collection,
+) -> None:
     things.put("a", "before")
     with things.watch("a/**") as watch:
         assert watch.poll() is None
@@ -35,7 +43,10 @@ def test_a_watch_returns_only_later_changes_of_its_keys(things: odgm.Collection)
             things.put(f"other{number}", "")
             things.put("a", str(number))
         things.delete("a")
-        assert take(watch, 6) == [*(("a", str(number)) for number in range(5)), ("a", None)]
+        assert take(watch, 6) == [
+            *(("a", str(number)) for number in range(5)),
+            ("a", None),
+        ]
     assert list(watch) == []
 
 
@@ -66,7 +77,9 @@ def test_a_watch_replays_what_a_lost_connection_dropped(
         assert take(watch, 2) == [("a", "lost"), ("a", "live")]
 
 
-def test_initial_values_and_later_changes_join_without_gap_or_repeat(grid: odgm.Grid, name: str) -> None:
+def test_initial_values_and_later_changes_join_without_gap_or_repeat(
+    grid: odgm.Grid, name: str
+) -> None:
     things = grid.create_collection(name, partitions=1)
     keys = [f"k{number:04}" for number in range(1500)]
     things.transaction(then=[odgm.Put(key, "old") for key in keys])
@@ -76,17 +89,26 @@ def test_initial_values_and_later_changes_join_without_gap_or_repeat(grid: odgm.
         things.put(keys[-1], "overwritten")
         things.put(keys[-1], "new")
         things.put(keys[0], "new")
-        assert take(watch, 1500) == [*((key, "old") for key in keys[1:-1]), (keys[-1], "new"), (keys[0], "new")]
+        assert take(watch, 1500) == [
+            *((key, "old") for key in keys[1:-1]),
+            (keys[-1], "new"),
+            (keys[0], "new"),
+        ]
         assert watch.poll() is None and watch.position is not None
 
 
 def test_compaction_is_reported_or_repaired_by_a_list(
     grid: odgm.Grid, name: str, remote: odgm.Grid, proxy: Proxy
 ) -> None:
-    things = grid.create_collection(name, partitions=1, events={"retain": {"count": 10}})
+    things = grid.create_collection(
+        name, partitions=1, events={"retain": {"count": 10}}
+    )
     for key in "kept", "changed", "deleted":
         things.put(key, "old")
-    plain, listing = remote.collection(name).watch(), remote.collection(name).watch(initial=True)
+    plain, listing = (
+        remote.collection(name).watch(),
+        remote.collection(name).watch(initial=True),
+    )
     assert len(take(listing, 3)) == 3
     with proxy.cut():
         things.put("changed", "new")
@@ -98,14 +120,18 @@ def test_compaction_is_reported_or_repaired_by_a_list(
             plain.poll(DEADLINE)
 
 
-def test_a_collection_without_events_cannot_be_watched(grid: odgm.Grid, name: str) -> None:
+def test_a_collection_without_events_cannot_be_watched(
+    grid: odgm.Grid, name: str
+) -> None:
     things = grid.create_collection(name, partitions=1, events={"enabled": False})
     for start in things.watch, things.cache:
         with pytest.raises(odgm.Unsupported):
             start()
 
 
-def test_a_cache_is_not_current_while_it_is_cut_off(things: odgm.Collection, remote: odgm.Grid, proxy: Proxy) -> None:
+def test_a_cache_is_not_current_while_it_is_cut_off(
+    things: odgm.Collection, remote: odgm.Grid, proxy: Proxy
+) -> None:
     things.put("a", "1")
     things.put("b/entry", "1")
     with remote.collection(things.name).cache() as cache:
@@ -125,7 +151,9 @@ def test_a_cache_is_not_current_while_it_is_cut_off(things: odgm.Collection, rem
         cache.sync()
 
 
-def test_a_cache_follows_a_collection_that_is_created_again(grid: odgm.Grid, things: odgm.Collection) -> None:
+def test_a_cache_follows_a_collection_that_is_created_again(
+    grid: odgm.Grid, things: odgm.Collection
+) -> None:
     things.put("old", "1")
     cache, watch = things.cache(), things.watch()
     grid.delete_collection(things.name)

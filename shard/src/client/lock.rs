@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::time::Instant;
 
 pub use self::held::Lock;
 use self::held::{Grant, RETRY_DELAY, Target, in_background, is_temporary};
@@ -18,12 +17,13 @@ use super::{ClientError, Collection, Result, wire};
 use crate::object::{ObjectId, ObjectKey};
 use crate::protocol::parameters::{duration_text, millis};
 use crate::protocol::{Body, Code};
+use crate::uptime;
 
 /// Bounds of the time that one request waits in the queue. A caller that dies keeps its place that much longer.
 const WAITS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 /// Number of consecutive grants that arrive too late to be used, before the time to live is reported as too short.
 const MAX_LATE_GRANTS: u32 = 5;
-/// Maximum time to live of a lock. It keeps the arithmetic on instants in range.
+/// Maximum time to live of a lock. It keeps the arithmetic on times in range.
 const MAX_TTL: Duration = Duration::from_secs(365 * 86_400);
 
 impl Collection<'_> {
@@ -83,7 +83,7 @@ impl PendingLock {
     /// `LOCKED` after [`PendingLock::wait`]; otherwise as [`GridClient::put`](super::GridClient::put). Once the caller is queued, it
     /// waits through outages.
     pub async fn unless(self, stop: impl Future<Output = ()>) -> Result<Option<Lock>> {
-        let until = self.wait.and_then(|wait| Instant::now().checked_add(wait));
+        let until = self.wait.and_then(|wait| uptime::now().checked_add(wait));
         let contender = Contender { target: self.target?, holder: self.holder, rid: wire::generated_rid() };
         let mut place = Place(Some(contender));
         let contender = place.0.as_mut().expect("it was just set");
@@ -134,21 +134,22 @@ impl Drop for Place {
 }
 
 impl Contender {
-    async fn acquire(&mut self, until: Option<Instant>) -> Result<Lock> {
+    async fn acquire(&mut self, until: Option<Duration>) -> Result<Lock> {
         let (ttl, mut is_queued, mut late_grants) = (self.target.ttl, false, 0);
         loop {
-            let sent = Instant::now();
-            let left = until.map_or(Duration::MAX, |until| until.saturating_duration_since(sent));
+            let sent = uptime::now();
+            let left = until.map_or(Duration::MAX, |until| until.saturating_sub(sent));
             // The last request does not wait, which gives up the place.
             let wait = Duration::from_millis(millis((ttl / 3).clamp(WAITS.0, WAITS.1).min(left)));
-            match self.request(wait).await {
-                Ok(grant) if sent.elapsed() < ttl / 2 => return Ok(grant.keep(sent)),
+            let requested = self.request(wait).await;
+            let took = uptime::now().saturating_sub(sent);
+            match requested {
+                Ok(grant) if took < ttl / 2 => return Ok(grant.keep(sent)),
                 // The time of the grant is unknown. A repeat renews the lock.
                 Ok(_) if late_grants < MAX_LATE_GRANTS => late_grants += 1,
                 Ok(grant) => {
                     drop(grant.release().await);
-                    let message =
-                        format!("a ttl of {ttl:?} is too short: the request took {:?}", sent.elapsed());
+                    let message = format!("a ttl of {ttl:?} is too short: the request took {took:?}");
                     return Err(ClientError::Invalid(message));
                 }
                 // The lock was granted and has expired, but the reply was lost.

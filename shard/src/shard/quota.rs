@@ -14,7 +14,7 @@ use openraft_rt::Instant;
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::protocol::{Code, Refusal};
 use crate::state::usage::key_bytes;
-use crate::state::{Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
+use crate::state::{Condition, Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
 
 /// A put of at least this size is always checked before it is proposed.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
@@ -96,7 +96,8 @@ impl Quota {
         operation: &Operation,
         rate: &WriteRate<I>,
     ) -> Result<(), Refusal> {
-        let Some(limit) = self.writes_per_second.filter(|_| operation.may_add()) else { return Ok(()) };
+        let is_limited = operation.may_add() && !is_renewal(operation);
+        let Some(limit) = self.writes_per_second.filter(|_| is_limited) else { return Ok(()) };
         let share = share_of(limit, partitions);
         if rate.take(writes(operation), share, I::now()) {
             return Ok(());
@@ -129,6 +130,12 @@ impl Quota {
 /// again.
 pub(super) fn is_large_put(operation: &Operation) -> bool {
     matches!(operation, Operation::Put { value, .. } if value.size() >= LARGE_VALUE_BYTES)
+}
+
+/// Returns whether an operation renews a lock. Other writers must not be able to take a lock from its holder
+/// by using up the write rate.
+fn is_renewal(operation: &Operation) -> bool {
+    matches!(operation, Operation::Conditional { step: Step::Touch { .. }, condition: Condition::Created(_) })
 }
 
 /// Returns the maximum number of values that an operation writes.

@@ -162,3 +162,22 @@ async fn concurrent_merges_lose_no_field_and_bad_requests_name_their_cause() {
         assert!(answers.errors[0]["message"].as_str().unwrap().contains(cause), "{:?}", answers.errors);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_write_rate_does_not_refuse_the_renewal_of_a_lock() {
+    let node = Node::start();
+    crate::quota::describe(&node, "create", "slow", "partitions: 1\nlimits: {writes_per_second: 1}\n");
+    let lock = node.client().await.collection("slow").unwrap().lock("dock", LONG).await.unwrap();
+    let session = session(node.endpoint()).await;
+    let renewal = format!("odgm/@cmd/slow/0/dock?op=touch;ttl=10m;if_created={}", lock.token());
+    for _ in 0..50 {
+        assert!(ask(&session, &renewal, None).await.errors.is_empty());
+    }
+    let mut refused = 0;
+    for _ in 0..50 {
+        refused += usize::from(
+            ask(&session, "odgm/@cmd/slow/0/dock?op=touch;ttl=10m", None).await.codes() == ["BUSY"],
+        );
+    }
+    assert!(refused > 0, "other writes are limited");
+}

@@ -43,7 +43,17 @@ from ._errors import (
 from ._grid import Grid, connect
 from ._listing import Selection, Totals, Where
 from ._lock import Lock
-from ._transaction import Check, Delete, Increment, Merge, Put, Step, StepResult, Touch, TransactionResult
+from ._transaction import (
+    Check,
+    Delete,
+    Increment,
+    Merge,
+    Put,
+    Step,
+    StepResult,
+    Touch,
+    TransactionResult,
+)
 from ._values import Duration, Event, Item, Json, Value, Written
 from ._watch import Watch
 

@@ -30,7 +30,14 @@ class Request:
 class Attempt:
     """A query in flight. When it has ended without `succeeded` or a `refusal`, its outcome is unknown."""
 
-    def __init__(self, channel: Channel, key: str, request: Request, timeout: float, root_chunks: int) -> None:
+    def __init__(
+        self,
+        channel: Channel,
+        key: str,
+        request: Request,
+        timeout: float,
+        root_chunks: int,
+    ) -> None:
         self.key, self.request = key, request
         self.succeeded = False
         self.samples: list[zenoh.Sample] = []
@@ -41,7 +48,9 @@ class Attempt:
         self._channel, self._root_chunks = channel, root_chunks
         parameters = _encode.parameters(request.parameters)
         selector = f"{key}?{parameters}" if parameters else key
-        self._replies = channel.get(selector, timeout, request.payload, request.encoding, request.attachment)
+        self._replies = channel.get(
+            selector, timeout, request.payload, request.encoding, request.attachment
+        )
 
     def wait(self) -> "Attempt":
         """Blocks until the attempt has ended."""
@@ -72,10 +81,18 @@ class Attempt:
             else:
                 self.samples.append(sample)
             self.succeeded = not parameters.get("end")
-        elif reply.err is not None and (body := _decode.error_body(reply.err)) is not None:
+        elif (
+            reply.err is not None
+            and (body := _decode.error_body(reply.err)) is not None
+        ):
             if body["code"] == "END":
-                is_complete = parameters.get("count") or body["count"] == len(self.samples) + len(self.changes)
-                self.end, self.succeeded = body, bool(parameters.get("end") and is_complete)
+                is_complete = parameters.get("count") or body["count"] == len(
+                    self.samples
+                ) + len(self.changes)
+                self.end, self.succeeded = (
+                    body,
+                    bool(parameters.get("end") and is_complete),
+                )
             elif _decode.answers(body, self.request.rid):
                 refusal = from_refusal(body)
                 if self.refusal is None or _weight(refusal) > _weight(self.refusal):
@@ -85,4 +102,8 @@ class Attempt:
 
 def _weight(refusal: Error) -> tuple[bool, bool, bool]:
     """Ranks the refusals of several replicas: a final one decides, then one with an unknown outcome."""
-    return not refusal.retry, isinstance(refusal, OutcomeUnknown), not isinstance(refusal, NotLeader)
+    return (
+        not refusal.retry,
+        isinstance(refusal, OutcomeUnknown),
+        not isinstance(refusal, NotLeader),
+    )

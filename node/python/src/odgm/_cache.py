@@ -26,7 +26,9 @@ class Cache(Mapping[str, Item]):
 
     def __init__(self, client: Client, collection: str, pattern: str) -> None:
         started = time.monotonic()
-        self._follower = Follower(client, collection, pattern, lists=True, interval=_CHECK_INTERVAL)
+        self._follower = Follower(
+            client, collection, pattern, lists=True, interval=_CHECK_INTERVAL
+        )
         # The thread does not refer to this object, so it ends when the cache is collected.
         self._copy = _Copy(self._follower)
         weakref.finalize(self, self._follower.close).atexit = False
@@ -51,7 +53,11 @@ class Cache(Mapping[str, Item]):
     def staleness(self) -> float | None:
         """The age in seconds beyond which all writes are in the cache. `None` during a list and after an error."""
         synced = self._copy.synced
-        return None if synced is None or self._follower.closed else time.monotonic() - synced
+        return (
+            None
+            if synced is None or self._follower.closed
+            else time.monotonic() - synced
+        )
 
     @property
     def error(self) -> Error | None:
@@ -133,7 +139,9 @@ class _Copy:
                 self.items[event.key] = event
         return None
 
-    def _report(self, synced: float | None, failure: tuple[float, Error] | None) -> None:
+    def _report(
+        self, synced: float | None, failure: tuple[float, Error] | None
+    ) -> None:
         with self.changed:
             self.synced, self.failure = synced, failure
             self.changed.notify_all()

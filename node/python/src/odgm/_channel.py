@@ -125,7 +125,9 @@ class Subscription:
         self._woken = threading.Event()
         self.closed = False
         with channel.call():
-            subscriber = channel.session.declare_subscriber(key, RingChannel(MAX_EVENTS))
+            subscriber = channel.session.declare_subscriber(
+                key, RingChannel(MAX_EVENTS)
+            )
             self._subscribers = [subscriber]
             handler = subscriber.handler
             channel.cleanups.add(self.close)

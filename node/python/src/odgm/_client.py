@@ -11,7 +11,16 @@ import zenoh
 from . import _encode
 from ._attempt import Attempt, Request
 from ._channel import Channel
-from ._errors import Error, Forbidden, Locked, NoCollection, OutcomeUnknown, Quota, ReadOnly, WrongPartition
+from ._errors import (
+    Error,
+    Forbidden,
+    Locked,
+    NoCollection,
+    OutcomeUnknown,
+    Quota,
+    ReadOnly,
+    WrongPartition,
+)
 from ._permissions import Permissions
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.4
@@ -27,7 +36,9 @@ CLEANUP_TIMEOUT = 2.0
 class Client:
     """The state that the collections of a grid share. Safe to use from several threads."""
 
-    def __init__(self, channel: Channel, root: str, timeout: float, attempt_timeout: float) -> None:
+    def __init__(
+        self, channel: Channel, root: str, timeout: float, attempt_timeout: float
+    ) -> None:
         self.channel, self.root = channel, root
         self.timeout, self.attempt_timeout = timeout, attempt_timeout
         self.root_chunks = root.count("/") + 1
@@ -43,11 +54,15 @@ class Client:
         return self._partitions.get(collection) or self.fetch_partitions(collection)
 
     def fetch_partitions(self, collection: str) -> int:
-        return self._remember(collection, self.ask(lambda: f"{self.root}/@meta/{collection}", Request()))
+        return self._remember(
+            collection, self.ask(lambda: f"{self.root}/@meta/{collection}", Request())
+        )
 
     def refresh(self, collection: str, timeout: float = _LOOKUP_TIMEOUT) -> None:
         """Makes one attempt to update the number of partitions. Raises `NoCollection`."""
-        attempt = self.start(f"{self.root}/@meta/{collection}", Request(), min(timeout, _LOOKUP_TIMEOUT)).wait()
+        attempt = self.start(
+            f"{self.root}/@meta/{collection}", Request(), min(timeout, _LOOKUP_TIMEOUT)
+        ).wait()
         if attempt.succeeded:
             self._remember(collection, attempt)
         elif isinstance(attempt.refusal, NoCollection):
@@ -62,10 +77,20 @@ class Client:
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 
-    def key(self, plane: str, collection: str, target: str | int, path: str = "") -> str:
+    def key(
+        self, plane: str, collection: str, target: str | int, path: str = ""
+    ) -> str:
         """Returns a key in the partition `target`, or in the partition of the object `target`."""
-        partition = target if isinstance(target, int) else _encode.partition_of(target, self.partitions(collection))
-        return "/".join(chunk for chunk in (self.root, plane, collection, str(partition), path) if chunk)
+        partition = (
+            target
+            if isinstance(target, int)
+            else _encode.partition_of(target, self.partitions(collection))
+        )
+        return "/".join(
+            chunk
+            for chunk in (self.root, plane, collection, str(partition), path)
+            if chunk
+        )
 
     def command(
         self,
@@ -82,7 +107,14 @@ class Client:
         attempt = max(min(self.attempt_timeout, timeout), 0.001)
         rid = uuid.uuid4().hex if request.rid is None else _encode.rid(request.rid)
         # With `timeout`, a busy node skips an attempt that the client no longer waits for.
-        request = replace(request, parameters={**request.parameters, "rid": rid, "timeout": _encode.millis(attempt)})
+        request = replace(
+            request,
+            parameters={
+                **request.parameters,
+                "rid": rid,
+                "timeout": _encode.millis(attempt),
+            },
+        )
         return self.ask(
             lambda: self.key("@cmd", collection, target, path),
             request,
@@ -111,7 +143,9 @@ class Client:
         last: Error | None = None
         while True:
             left = deadline - time.monotonic()
-            attempt = self.start(key, request, min(attempt_timeout or self.attempt_timeout, left)).wait()
+            attempt = self.start(
+                key, request, min(attempt_timeout or self.attempt_timeout, left)
+            ).wait()
             if attempt.succeeded:
                 return attempt
             refusal = attempt.refusal
@@ -119,7 +153,11 @@ class Client:
             if refusal is None:
                 refusal = self._explain_silence(key, collection, deadline)
             last = refusal or last
-            if attempt.refusal is None and isinstance(refusal, Forbidden) and request.rid is not None:
+            if (
+                attempt.refusal is None
+                and isinstance(refusal, Forbidden)
+                and request.rid is not None
+            ):
                 break  # The write may have been applied just before the permission was revoked.
             if isinstance(refusal, WrongPartition) and collection is not None:
                 self.refresh(collection)
@@ -131,7 +169,9 @@ class Client:
                     raise refusal
             elif isinstance(refusal, OutcomeUnknown) and not refusal.retry:
                 break
-            elif refusal is not None and (not refusal.retry or isinstance(refusal, Locked)):
+            elif refusal is not None and (
+                not refusal.retry or isinstance(refusal, Locked)
+            ):
                 raise refusal
             if time.monotonic() + pause >= deadline:
                 break
@@ -141,7 +181,9 @@ class Client:
             raise last
         raise _unknown(key, request.rid, time.monotonic() - started, last)
 
-    def _explain_silence(self, key: str, collection: str | None, deadline: float) -> Error | None:
+    def _explain_silence(
+        self, key: str, collection: str | None, deadline: float
+    ) -> Error | None:
         """Returns the reason why a request got no reply, if it is forbidden or its collection is gone."""
         try:
             if deadline > time.monotonic():
@@ -153,8 +195,13 @@ class Client:
         return None
 
 
-def _unknown(key: str, rid: str | None, waited: float, last: Error | None) -> OutcomeUnknown:
-    cause = last or "no node replied; the nodes are unreachable, have another root, or do not serve the partition now"
+def _unknown(
+    key: str, rid: str | None, waited: float, last: Error | None
+) -> OutcomeUnknown:
+    cause = (
+        last
+        or "no node replied; the nodes are unreachable, have another root, or do not serve the partition now"
+    )
     message = f"no decisive reply to {key} after {waited:.1f} s: {cause}"
     error = OutcomeUnknown(message)
     if isinstance(last, OutcomeUnknown):

@@ -48,14 +48,18 @@ class Collection:
 
     def partition(self, key: str) -> int:
         """Returns the partition of a key. The keys of a transaction must share one."""
-        return _encode.partition_of(_encode.split_key(key)[0], self._client.partitions(self.name))
+        return _encode.partition_of(
+            _encode.split_key(key)[0], self._client.partitions(self.name)
+        )
 
     def get(self, key: str, *, local: bool = False) -> Item | None:
         """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
         client, (name, _) = self._client, _encode.split_key(key)
         request = Request({"cons": "local" if local else None})
         try:
-            reply = client.ask(lambda: client.key("", self.name, name, key), request, self.name)
+            reply = client.ask(
+                lambda: client.key("", self.name, name, key), request, self.name
+            )
         except NotFound:
             return None
         return _decode.item(reply.samples[0], client.root_chunks + 1)
@@ -72,7 +76,11 @@ class Collection:
     ) -> Written:
         """Sets a value durably: bytes as they are, a string as text, and anything else as JSON."""
         parameters = {"op": "put", "ttl": _encode.ttl(ttl)}
-        return _decode.written(self._write(key, options, parameters, *_encode.payload(value, encoding), attachment))
+        return _decode.written(
+            self._write(
+                key, options, parameters, *_encode.payload(value, encoding), attachment
+            )
+        )
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""
@@ -80,16 +88,35 @@ class Collection:
 
     def increment(self, key: str, by: int = 1, **options: Unpack[WriteOptions]) -> int:
         """Adds to a 64-bit integer, and returns the new value. An absent value counts as 0."""
-        return int(self._write(key, options, {"op": "increment", "by": str(by)}).payload.to_bytes())
+        return int(
+            self._write(
+                key, options, {"op": "increment", "by": str(by)}
+            ).payload.to_bytes()
+        )
 
-    def touch(self, key: str, ttl: Duration | None, **options: Unpack[WriteOptions]) -> Written:
+    def touch(
+        self, key: str, ttl: Duration | None, **options: Unpack[WriteOptions]
+    ) -> Written:
         """Sets a new time to live, or removes it with `None`. Raises `NotFound` if the key has no value."""
-        return _decode.written(self._write(key, options, {"op": "touch", "ttl": _encode.ttl(ttl) or "none"}))
+        return _decode.written(
+            self._write(
+                key, options, {"op": "touch", "ttl": _encode.ttl(ttl) or "none"}
+            )
+        )
 
-    def merge(self, key: str, patch: Json, *, ttl: Duration | None = None, **options: Unpack[WriteOptions]) -> Written:
+    def merge(
+        self,
+        key: str,
+        patch: Json,
+        *,
+        ttl: Duration | None = None,
+        **options: Unpack[WriteOptions],
+    ) -> Written:
         """Changes fields of a JSON value atomically (RFC 7396). `None` removes a field. An absent key is created."""
         parameters = {"op": "merge", "ttl": _encode.ttl(ttl)}
-        return _decode.written(self._write(key, options, parameters, _encode.to_json(patch).encode()))
+        return _decode.written(
+            self._write(key, options, parameters, _encode.to_json(patch).encode())
+        )
 
     def _write(
         self,
@@ -105,7 +132,9 @@ class Collection:
         for condition in "if_revision", "if_created":
             # Ignoring `None` would turn a conditional write into an unconditional one.
             if type(revision := options.get(condition, 0)) in (bool, type(None)):
-                raise TypeError(f"{condition} must be an int, not {revision}; 0 means that the object does not exist")
+                raise TypeError(
+                    f"{condition} must be an int, not {revision}; 0 means that the object does not exist"
+                )
         request = Request({**parameters, **options}, payload, encoding, attachment)
         return self._client.command(self.name, _encode.split_key(key)[0], key, request)
 
@@ -134,7 +163,9 @@ class Collection:
         With `index`, the order is that of the index across all partitions. Otherwise each partition is listed in turn,
         in key order. Pages are fetched as needed, and each is a separate consistent view.
         """
-        return Listing(self._client, self.name, pattern, selection).items(limit, page_size, keys_only=keys_only)
+        return Listing(self._client, self.name, pattern, selection).items(
+            limit, page_size, keys_only=keys_only
+        )
 
     def aggregate(
         self,
@@ -146,21 +177,29 @@ class Collection:
         **selection: Unpack[Selection],
     ) -> Totals:
         """Counts keys and aggregates the numbers at JSON pointers such as `/load`, in one scan on the nodes."""
-        return Listing(self._client, self.name, pattern, selection).totals({"sum": sum, "min": min, "max": max})
+        return Listing(self._client, self.name, pattern, selection).totals(
+            {"sum": sum, "min": min, "max": max}
+        )
 
     def count(self, pattern: str = "*", **selection: Unpack[Selection]) -> int:
         """Returns the number of keys that `list` would return."""
         return self.aggregate(pattern, **selection).count
 
-    def sum(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float:
+    def sum(
+        self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]
+    ) -> float:
         """Returns the sum of the numbers at a JSON pointer."""
         return self.aggregate(pattern, sum=pointer, **selection).sum
 
-    def min(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float | None:
+    def min(
+        self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]
+    ) -> float | None:
         """Returns the smallest number at a JSON pointer, or `None` if there is none."""
         return self.aggregate(pattern, min=pointer, **selection).min
 
-    def max(self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]) -> float | None:
+    def max(
+        self, pointer: str, pattern: str = "*", **selection: Unpack[Selection]
+    ) -> float | None:
         """Returns the largest number at a JSON pointer, or `None` if there is none."""
         return self.aggregate(pattern, max=pointer, **selection).max
 
@@ -169,7 +208,9 @@ class Collection:
         _encode.split_key(key)
         return Listing(self._client, self.name, key, {}).history()
 
-    def watch(self, pattern: str = "**", *, initial: bool = False, after: str | None = None) -> Watch:
+    def watch(
+        self, pattern: str = "**", *, initial: bool = False, after: str | None = None
+    ) -> Watch:
         """Watches the changes after this call, or after the `position` of an earlier watch.
 
         With `initial` and no position, the current values come first. If changes are no longer retained, such a watch
@@ -182,7 +223,14 @@ class Collection:
         """Loads the matching keys into a local mapping that follows their changes. Returns when it is complete."""
         return Cache(self._client, self.name, pattern)
 
-    def lock(self, name: str, *, ttl: Duration = 10, holder: Value = "", wait: Duration | None = None) -> Lock:
+    def lock(
+        self,
+        name: str,
+        *,
+        ttl: Duration = 10,
+        holder: Value = "",
+        wait: Duration | None = None,
+    ) -> Lock:
         """Returns a lock, which a `with` block or `acquire` waits for, by default without a limit.
 
         The lock is renewed in the background, and expires after `ttl` if this program dies. `holder` is its value
@@ -197,13 +245,19 @@ class Collection:
         """
         return _watch.leaders(self._client, self.name, _encode.name(name))
 
-    def claim(self, *, ttl: Duration = 30, wait: Duration | None = 0, worker: Value = "") -> Claim | None:
+    def claim(
+        self, *, ttl: Duration = 30, wait: Duration | None = 0, worker: Value = ""
+    ) -> Claim | None:
         """Claims the oldest unclaimed object of a partition, or returns `None` if there is none within `wait`.
 
         Unless the claim is finished or renewed within `ttl`, another caller gets the object.
         """
-        return Queue(self._client, self.name, self.get, ttl, worker).claim(_encode.limit(wait, "wait"))
+        return Queue(self._client, self.name, self.get, ttl, worker).claim(
+            _encode.limit(wait, "wait")
+        )
 
-    def claims(self, *, ttl: Duration = 30, wait: Duration | None = None, worker: Value = "") -> Iterator[Claim]:
+    def claims(
+        self, *, ttl: Duration = 30, wait: Duration | None = None, worker: Value = ""
+    ) -> Iterator[Claim]:
         """Claims one object after another. Ends when none arrives within `wait`, by default never."""
         return iter(lambda: self.claim(ttl=ttl, wait=wait, worker=worker), None)

@@ -24,7 +24,9 @@ def error_body(error: zenoh.ReplyError) -> dict[str, Any] | None:
         body = json.loads(error.payload.to_bytes())
     except ValueError:
         return None
-    return body if isinstance(body, dict) and isinstance(body.get("code"), str) else None
+    return (
+        body if isinstance(body, dict) and isinstance(body.get("code"), str) else None
+    )
 
 
 def answers(refusal: dict[str, Any], rid: str | None) -> bool:
@@ -47,17 +49,26 @@ def item(sample: zenoh.Sample, prefix_chunks: int) -> Item:
 
 
 def event(sample: zenoh.Sample, prefix_chunks: int, source: Source) -> Event:
-    return Event(**_fields(sample, prefix_chunks), deleted=sample.kind == zenoh.SampleKind.DELETE, source=source)
+    return Event(
+        **_fields(sample, prefix_chunks),
+        deleted=sample.kind == zenoh.SampleKind.DELETE,
+        source=source,
+    )
 
 
 def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
     """Decodes the changes in one reply to a replay with `pack=1`."""
-    partition, incarnation = int(str(sample.key_expr).split("/")[prefix_chunks]), written(sample).incarnation
+    partition, incarnation = (
+        int(str(sample.key_expr).split("/")[prefix_chunks]),
+        written(sample).incarnation,
+    )
     data, events = sample.payload.to_bytes(), []
     count, at = _length(data, 1)
     for _ in range(count):
         key, at = _sequence(data, at)
-        revision, created, version, expires, time, deleted = _CHANGE.unpack_from(data, at)
+        revision, created, version, expires, time, deleted = _CHANGE.unpack_from(
+            data, at
+        )
         encoding, at = _sequence(data, at + _CHANGE.size)
         value, at = _sequence(data, at)
         attachment, at = _sequence(data, at)
@@ -92,7 +103,9 @@ def _fields(sample: zenoh.Sample, prefix_chunks: int) -> dict[str, Any]:
         "attachment": attachment,
         "partition": int(partition),
         # The text of a timestamp has the exact NTP64 value, so the time equals that of the same change in a pack.
-        "time": None if timestamp is None else _time(int(str(timestamp).partition("/")[0])),
+        "time": None
+        if timestamp is None
+        else _time(int(str(timestamp).partition("/")[0])),
     }
 
 

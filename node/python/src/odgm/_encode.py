@@ -23,7 +23,9 @@ _MAX_RID_BYTES = 64
 
 def collection_name(name: str) -> str:
     if not _COLLECTION.fullmatch(name):
-        raise InvalidKey(f"invalid collection name {name!r:.80}: must match {_COLLECTION.pattern}")
+        raise InvalidKey(
+            f"invalid collection name {name!r:.80}: must match {_COLLECTION.pattern}"
+        )
     return name
 
 
@@ -64,7 +66,9 @@ def pattern(text: str) -> str:
     canonical = key_expression(text, "pattern")
     chunks = [chunk for chunk in canonical.split("/") if chunk != "**"]
     if len(chunks) > 2:
-        raise InvalidKey(f"invalid pattern {text!r:.80}: a key has at most two parts, OBJECT/ENTRY")
+        raise InvalidKey(
+            f"invalid pattern {text!r:.80}: a key has at most two parts, OBJECT/ENTRY"
+        )
     for chunk in chunks:
         if "*" not in chunk:
             name(chunk)
@@ -78,13 +82,17 @@ def partition_of(object_id: str, partitions: int) -> int:
 def partitions_of(pattern: str, partitions: int) -> list[int]:
     """Returns the partitions that can have keys that match a pattern."""
     first = pattern.partition("/")[0]
-    return list(range(partitions)) if "*" in first else [partition_of(first, partitions)]
+    return (
+        list(range(partitions)) if "*" in first else [partition_of(first, partitions)]
+    )
 
 
 def seconds(duration: Duration, what: str) -> float:
     value = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not isinstance(value, int | float):
-        raise TypeError(f"{what} must be a number of seconds or a timedelta, not {type(value).__name__}")
+        raise TypeError(
+            f"{what} must be a number of seconds or a timedelta, not {type(value).__name__}"
+        )
     if not value >= 0:
         raise InvalidParameter(f"{what} must be 0 or more seconds, not {value}")
     return value
@@ -98,7 +106,9 @@ def limit(duration: Duration | None, what: str) -> float:
 def positive(duration: Duration, what: str) -> float:
     value = seconds(duration, what)
     if not 0.001 <= value < math.inf:
-        raise InvalidParameter(f"{what} must be finite and at least 0.001 seconds, not {value}")
+        raise InvalidParameter(
+            f"{what} must be finite and at least 0.001 seconds, not {value}"
+        )
     return value
 
 
@@ -117,7 +127,13 @@ def rid(text: str) -> str:
 
 
 def to_json(value: object) -> str:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain)
+    return json.dumps(
+        value,
+        separators=(",", ":"),
+        ensure_ascii=False,
+        allow_nan=False,
+        default=_plain,
+    )
 
 
 def _plain(value: object) -> object:

@@ -156,13 +156,18 @@ class Internal(OutcomeUnknown):
     code = "INTERNAL"
 
 
-_BY_CODE = {kind.code: kind for kind in (*Refused.__subclasses__(), *OutcomeUnknown.__subclasses__())}
+_BY_CODE = {
+    kind.code: kind
+    for kind in (*Refused.__subclasses__(), *OutcomeUnknown.__subclasses__())
+}
 
 
 def from_refusal(refusal: Mapping[str, Any]) -> Error:
     """Returns the exception for the JSON of a refusal. An unknown code is classified by its `applied` field."""
     code = refusal["code"]
-    kind = _BY_CODE.get(code, Refused if refusal.get("applied") == "no" else OutcomeUnknown)
+    kind = _BY_CODE.get(
+        code, Refused if refusal.get("applied") == "no" else OutcomeUnknown
+    )
     error = kind(refusal.get("message", code), refusal)
     error.code, error.retry = code, bool(refusal.get("retry"))
     return error

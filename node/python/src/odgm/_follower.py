@@ -10,7 +10,14 @@ from . import _decode, _encode
 from ._attempt import Attempt, Request
 from ._channel import MAX_EVENTS, Subscription
 from ._client import Client
-from ._errors import Closed, Compacted, Error, InvalidParameter, NoCollection, OutcomeUnknown
+from ._errors import (
+    Closed,
+    Compacted,
+    Error,
+    InvalidParameter,
+    NoCollection,
+    OutcomeUnknown,
+)
 from ._track import Mark, Phase, Place, Ready, Track
 from ._values import Event
 
@@ -23,9 +30,21 @@ _POLL = 0.001, 0.02
 class Follower:
     """The engine of watches and caches. It works only inside `step`, which one thread calls at a time."""
 
-    def __init__(self, client: Client, collection: str, pattern: str, *, lists: bool, interval: float) -> None:
+    def __init__(
+        self,
+        client: Client,
+        collection: str,
+        pattern: str,
+        *,
+        lists: bool,
+        interval: float,
+    ) -> None:
         """With `lists`, it starts with a list, and lists again if changes are lost. Call `start` next."""
-        self._client, self._collection, self._pattern = client, collection, _encode.pattern(pattern)
+        self._client, self._collection, self._pattern = (
+            client,
+            collection,
+            _encode.pattern(pattern),
+        )
         self._lists, self._interval = lists, interval
         self.partitions = client.fetch_partitions(collection)
         self._events_key = f"{client.root}/@ev/{collection}/*/{self._pattern}"
@@ -45,18 +64,27 @@ class Follower:
         client.permissions.check("subscribe", self._events_key)
         if lists:
             first = _encode.partitions_of(self._pattern, self.partitions)[0]
-            client.permissions.check("query", client.key("", collection, first, self._pattern))
+            client.permissions.check(
+                "query", client.key("", collection, first, self._pattern)
+            )
         # Subscribe first, so that the changes that a list or replay misses arrive as events.
         self._subscription = Subscription(client.channel, self._events_key)
 
     def start(self, places: Mapping[int, Place] | None = None) -> None:
         partitions = _encode.partitions_of(self._pattern, self.partitions)
         if places is not None and sorted(places) != partitions:
-            raise InvalidParameter("the position belongs to a watch with another pattern")
-        self.places = {partition: places[partition] if places else None for partition in partitions}
+            raise InvalidParameter(
+                "the position belongs to a watch with another pattern"
+            )
+        self.places = {
+            partition: places[partition] if places else None for partition in partitions
+        }
         self._synced, self._requests = dict.fromkeys(partitions), {}
         capacity = max(MAX_EVENTS // len(partitions), 16)
-        self._tracks = {number: Track(number, self._ready, capacity, place) for number, place in self.places.items()}
+        self._tracks = {
+            number: Track(number, self._ready, capacity, place)
+            for number, place in self.places.items()
+        }
         if self._lists:
             for track in self._tracks.values():
                 track.start_list()
@@ -102,13 +130,22 @@ class Follower:
             self._apply_marks()
             if self._ready and isinstance(event := self._ready[0], Event):
                 self._ready.popleft()
-                if self.places.get(event.partition) is not None and event.source != "listed":
-                    self.places[event.partition] = Place(event.revision + 1, event.incarnation)
+                if (
+                    self.places.get(event.partition) is not None
+                    and event.source != "listed"
+                ):
+                    self.places[event.partition] = Place(
+                        event.revision + 1, event.incarnation
+                    )
                 self._apply_marks()
                 return event
             if self._lost is not None:
                 raise Compacted(str(self._lost), self._lost.details)
-            if self._has_progress if deadline is None else has_polled and time.monotonic() >= deadline:
+            if (
+                self._has_progress
+                if deadline is None
+                else has_polled and time.monotonic() >= deadline
+            ):
                 self._has_progress = False
                 return None
             self._poll(math.inf if deadline is None else deadline)
@@ -118,7 +155,10 @@ class Follower:
         while self._ready and isinstance(mark := self._ready[0], Mark):
             self._ready.popleft()
             if mark.partition in self.places:
-                self.places[mark.partition], self._synced[mark.partition] = mark.place, mark.synced
+                self.places[mark.partition], self._synced[mark.partition] = (
+                    mark.place,
+                    mark.synced,
+                )
                 self._has_progress = True
 
     def _poll(self, deadline: float) -> None:
@@ -127,11 +167,20 @@ class Follower:
             event = _decode.event(sample, self._client.root_chunks + 2, "live")
             if self._lost is None and (track := self._tracks.get(event.partition)):
                 if track.went_back(event):
-                    self._recover(track, Compacted(f"partition {track.partition} went back to an earlier revision"))
+                    self._recover(
+                        track,
+                        Compacted(
+                            f"partition {track.partition} went back to an earlier revision"
+                        ),
+                    )
                 else:
                     track.receive(event, time.monotonic())
         for partition in list(self._requests):
-            if self._lost is None and (request := self._requests.get(partition)) and request[1].poll():
+            if (
+                self._lost is None
+                and (request := self._requests.get(partition))
+                and request[1].poll()
+            ):
                 del self._requests[partition]
                 self._finish(self._tracks[partition], request[1])
 
@@ -142,11 +191,19 @@ class Follower:
             self._is_check_wanted = False
             for track in tracks:
                 track.due = min(track.due, now)
-        self._is_starting = self._is_starting and any(track.phase is Phase.LISTING for track in tracks)
+        self._is_starting = self._is_starting and any(
+            track.phase is Phase.LISTING for track in tracks
+        )
         idle = [track for track in tracks if track.partition not in self._requests]
-        idle = [track for track in idle if not (self._is_starting and track.phase is Phase.LISTED)]
+        idle = [
+            track
+            for track in idle
+            if not (self._is_starting and track.phase is Phase.LISTED)
+        ]
         wake = now + self._interval
-        for track in sorted(idle, key=Track.next_request)[: _MAX_REQUESTS - len(self._requests)]:
+        for track in sorted(idle, key=Track.next_request)[
+            : _MAX_REQUESTS - len(self._requests)
+        ]:
             if track.next_request() > now:
                 wake = track.next_request()
                 break
@@ -162,19 +219,27 @@ class Follower:
             parameters = {"limit": 1}
         plane = "" if track.phase is Phase.LISTING else "@ev"
         key = self._client.key(plane, self._collection, track.partition, self._pattern)
-        return self._client.start(key, Request(parameters | {"end": True}), self._client.timeout)
+        return self._client.start(
+            key, Request(parameters | {"end": True}), self._client.timeout
+        )
 
     def _finish(self, track: Track, attempt: Attempt) -> None:
         if attempt.succeeded and attempt.end["partitions"] == self.partitions:
             self._missing = 0
             samples = attempt.samples if track.phase is Phase.LISTING else []
-            listed = [_decode.event(sample, self._client.root_chunks + 1, "listed") for sample in samples]
+            listed = [
+                _decode.event(sample, self._client.root_chunks + 1, "listed")
+                for sample in samples
+            ]
             track.replied(listed or attempt.changes, attempt.end)
         elif attempt.succeeded:
             self._recreated(attempt.end["partitions"])
         elif isinstance(attempt.refusal, Compacted):
             self._recover(track, attempt.refusal)
-        elif isinstance(attempt.refusal, InvalidParameter) and attempt.request.parameters.get("from") == "now":
+        elif (
+            isinstance(attempt.refusal, InvalidParameter)
+            and attempt.request.parameters.get("from") == "now"
+        ):
             # Nodes of version 0.2.0 report their revision only at the end of a real replay.
             self._has_from_now, track.due = False, -math.inf
         else:
@@ -192,13 +257,20 @@ class Follower:
         if is_final or (refusal is None and now >= self._explained + _RETRY_PAUSE):
             self._explain_silence(attempt.key)
             self._explained = time.monotonic()
-            if (partitions := self._client.partitions(self._collection)) != self.partitions:
+            if (
+                partitions := self._client.partitions(self._collection)
+            ) != self.partitions:
                 return self._recreated(partitions)
         if refusal is not None and is_final:
             raise refusal
-        if track.failing_since is not None and now - track.failing_since >= self._client.timeout:
+        if (
+            track.failing_since is not None
+            and now - track.failing_since >= self._client.timeout
+        ):
             waited, track.failing_since = now - track.failing_since, now
-            raise OutcomeUnknown(f"no complete reply to {attempt.key} after {waited:.1f} s: {refusal or 'no reply'}")
+            raise OutcomeUnknown(
+                f"no complete reply to {attempt.key} after {waited:.1f} s: {refusal or 'no reply'}"
+            )
         return None
 
     def _explain_silence(self, key: str) -> None:
@@ -221,7 +293,9 @@ class Follower:
     def _recreated(self, partitions: int) -> None:
         """Starts again in a new collection of the same name, in which keys belong to other partitions."""
         if not self._lists:
-            self._lost = Compacted(f"collection {self._collection} was deleted and created again")
+            self._lost = Compacted(
+                f"collection {self._collection} was deleted and created again"
+            )
             return
         for track in self._tracks.values():
             track.start_list()

@@ -5,12 +5,11 @@ up a tenth earlier, so it never believes that it holds a lock that has expired.
 """
 
 import threading
-import time
 from dataclasses import dataclass
 
 import zenoh
 
-from . import _decode, _encode
+from . import _decode, _encode, _uptime
 from ._attempt import Request
 from ._client import CLEANUP_TIMEOUT, Client
 from ._errors import Compacted, Conflict, Error
@@ -27,8 +26,12 @@ class Target:
     name: str
     ttl: float
 
-    def send(self, request: Request, *, wait: float = 0, timeout: float | None = None) -> zenoh.Sample:
-        return self.client.command(self.collection, self.name, self.name, request, wait=wait, timeout=timeout)
+    def send(
+        self, request: Request, *, wait: float = 0, timeout: float | None = None
+    ) -> zenoh.Sample:
+        return self.client.command(
+            self.collection, self.name, self.name, request, wait=wait, timeout=timeout
+        )
 
 
 class Grant:
@@ -36,7 +39,10 @@ class Grant:
 
     def __init__(self, target: Target, reply: zenoh.Sample, sent: float) -> None:
         self._target, self._sent = target, sent
-        self.token, self.incarnation = int(reply.payload.to_bytes()), _decode.written(reply).incarnation
+        self.token, self.incarnation = (
+            int(reply.payload.to_bytes()),
+            _decode.written(reply).incarnation,
+        )
         self._ended = threading.Event()
         self.is_released = False
         self._is_lost = False
@@ -47,29 +53,35 @@ class Grant:
     @property
     def is_lost(self) -> bool:
         """Once true, this stays true, even if a late renewal succeeds."""
-        if not self.is_released and (self._ended.is_set() or time.monotonic() >= self._held_until()):
+        if not self.is_released and (
+            self._ended.is_set() or _uptime.now() >= self._held_until()
+        ):
             self._is_lost = True
         return self._is_lost
 
     def wait_until_ended(self, deadline: float) -> None:
-        while not (self.is_lost or self.is_released) and (now := time.monotonic()) < deadline:
-            self._ended.wait(min(deadline, self._held_until()) - now)
+        while not (self.is_lost or self.is_released) and _uptime.now() < deadline:
+            _uptime.wait(self._ended, min(deadline, self._held_until()))
 
     def keep(self) -> None:
         """Renews the lock after each third of its time to live, until it is released or may be lost."""
         ttl = self._target.ttl
         try:
             due = self._sent + ttl / 3
-            while not self._ended.wait(due - time.monotonic()) and not self.is_lost:
-                sent = time.monotonic()
+            while not _uptime.wait(self._ended, due) and not self.is_lost:
+                sent = _uptime.now()
                 # A request to a stalled node must leave time for another.
-                timeout = min(self._target.client.attempt_timeout, ttl / 4, self._held_until() - sent)
+                timeout = min(
+                    self._target.client.attempt_timeout,
+                    ttl / 4,
+                    self._held_until() - sent,
+                )
                 try:
                     self._send({"op": "touch", "ttl": _encode.millis(ttl)}, timeout)
                 except Error as error:
                     if not error.retry:
                         return
-                    due = time.monotonic() + RETRY_PAUSE
+                    due = _uptime.now() + RETRY_PAUSE
                 else:
                     if not self.is_lost:
                         self._sent, due = sent, sent + ttl / 3

@@ -54,16 +54,29 @@ def connect(
     root = _encode.key_expression(root, "root")
     if "*" in root:
         raise InvalidKey(f"invalid root {root!r}: must not contain wildcards")
-    timeout, attempt = _encode.positive(timeout, "timeout"), _encode.positive(attempt_timeout, "attempt_timeout")
+    timeout, attempt = (
+        _encode.positive(timeout, "timeout"),
+        _encode.positive(attempt_timeout, "attempt_timeout"),
+    )
     if max(timeout, attempt) > MAX_TIMEOUT:
-        raise InvalidParameter(f"timeout and attempt_timeout must be at most {MAX_TIMEOUT:.0f} seconds")
+        raise InvalidParameter(
+            f"timeout and attempt_timeout must be at most {MAX_TIMEOUT:.0f} seconds"
+        )
     if isinstance(endpoints, zenoh.Session):
-        if any(setting is not None for setting in (user, password, cacert, cert, key, zenoh_config)):
-            raise InvalidParameter("credentials and zenoh_config cannot be applied to an open session")
+        if any(
+            setting is not None
+            for setting in (user, password, cacert, cert, key, zenoh_config)
+        ):
+            raise InvalidParameter(
+                "credentials and zenoh_config cannot be applied to an open session"
+            )
         return Grid(Client(Channel(endpoints, owned=False), root, timeout, attempt))
     if endpoints is None:
         endpoints = os.environ.get("ODGM_CONNECT") or "127.0.0.1:7447"
-    settings = {**_session.login(user, password, cacert, cert, key), **(zenoh_config or {})}
+    settings = {
+        **_session.login(user, password, cacert, cert, key),
+        **(zenoh_config or {}),
+    }
     session = _session.open_session(_session.endpoints(endpoints), settings, attempt)
     return Grid(Client(Channel(session, owned=True), root, timeout, attempt))
 
@@ -83,7 +96,14 @@ class Grid:
         """Returns a collection without sending a request. Its calls raise `NoCollection` if it does not exist."""
         return Collection(self._client, name)
 
-    def lock(self, path: str, *, ttl: Duration = 10, holder: Value = "", wait: Duration | None = None) -> Lock:
+    def lock(
+        self,
+        path: str,
+        *,
+        ttl: Duration = 10,
+        holder: Value = "",
+        wait: Duration | None = None,
+    ) -> Lock:
         """Returns the lock `collection/name`. See `Collection.lock`."""
         collection, separator, name = path.partition("/")
         if not separator:
@@ -113,7 +133,9 @@ class Grid:
         """
         collection = self.collection(name)
         if isinstance(indexes, Mapping):
-            indexes = [{"name": index, "path": pointer} for index, pointer in indexes.items()]
+            indexes = [
+                {"name": index, "path": pointer} for index, pointer in indexes.items()
+            ]
         captures = [capture] if isinstance(capture, str | Mapping) else capture
         fields = {
             "partitions": partitions,
@@ -134,14 +156,24 @@ class Grid:
         with contextlib.suppress(*[NoCollection] if missing_ok else []):
             self.admin(f"collections/{_encode.collection_name(name)}", "delete")
 
-    def admin(self, path: str, op: str | None = None, body: Json = None, **parameters: str | int) -> Any:
+    def admin(
+        self,
+        path: str,
+        op: str | None = None,
+        body: Json = None,
+        **parameters: str | int,
+    ) -> Any:
         """Sends a request to a path under `@admin`, such as `collections` or `nodes/odgm-0`, and returns its JSON."""
         client = self._client
         key = f"{client.root}/@admin/{'/'.join(map(_encode.name, path.split('/')))}"
         rid = None if op in (None, "list", "status") else uuid.uuid4().hex
         payload = None if body is None else _encode.to_json(body).encode()
         request = Request({"op": op, "rid": rid, **parameters}, payload)
-        reply = client.ask(lambda: key, request, attempt_timeout=max(client.attempt_timeout, _ADMIN_ATTEMPT_TIMEOUT))
+        reply = client.ask(
+            lambda: key,
+            request,
+            attempt_timeout=max(client.attempt_timeout, _ADMIN_ATTEMPT_TIMEOUT),
+        )
         return json.loads(reply.samples[0].payload.to_bytes())
 
     def close(self) -> None:

@@ -18,7 +18,15 @@ Where: TypeAlias = Iterable[tuple[str, str, Scalar]]
 
 PAGE = 1000
 """Default and maximum number of keys or changes in a page."""
-_OPERATORS = {"==": "eq", "=": "eq", "!=": "ne", "<": "lt", "<=": "le", ">": "gt", ">=": "ge"}
+_OPERATORS = {
+    "==": "eq",
+    "=": "eq",
+    "!=": "ne",
+    "<": "lt",
+    "<=": "le",
+    ">": "gt",
+    ">=": "ge",
+}
 _UNLIMITED = 2**63 - 1
 
 
@@ -50,14 +58,22 @@ class Totals:
 class Listing:
     """The selected keys of a collection."""
 
-    def __init__(self, client: Client, collection: str, pattern: str, selection: Selection) -> None:
-        self._client, self._collection, self._pattern = client, collection, _encode.pattern(pattern)
+    def __init__(
+        self, client: Client, collection: str, pattern: str, selection: Selection
+    ) -> None:
+        self._client, self._collection, self._pattern = (
+            client,
+            collection,
+            _encode.pattern(pattern),
+        )
         self._parameters = _parameters(selection)
         # A cached number would omit partitions if the collection was created again.
         self._count = client.fetch_partitions(collection)
         self._partitions = _encode.partitions_of(self._pattern, self._count)
 
-    def items(self, limit: int | None, page_size: int, *, keys_only: bool) -> Iterator[Item]:
+    def items(
+        self, limit: int | None, page_size: int, *, keys_only: bool
+    ) -> Iterator[Item]:
         if not 1 <= page_size <= PAGE:
             raise InvalidParameter(f"page_size must be 1 to {PAGE}, not {page_size}")
         if limit is not None and limit < 0:
@@ -65,35 +81,63 @@ class Listing:
         size = min(page_size, limit or page_size)
         if "index" not in self._parameters or len(self._partitions) == 1:
             parameters = {"limit": size, "keys": keys_only}
-            pages = (page for partition in self._partitions for page in self._pages(partition, parameters))
-            return itertools.islice((item for page in pages for item in self._items(page)), limit)
+            pages = (
+                page
+                for partition in self._partitions
+                for page in self._pages(partition, parameters)
+            )
+            return itertools.islice(
+                (item for page in pages for item in self._items(page)), limit
+            )
         # The merge holds one page of each partition.
         size = min(size, max(2 * size // len(self._partitions), 16))
-        runs = [self._indexed(partition, {"limit": size, "keys": keys_only}) for partition in self._partitions]
-        return itertools.islice((item for _, item in heapq.merge(*runs, key=lambda pair: pair[0])), limit)
+        runs = [
+            self._indexed(partition, {"limit": size, "keys": keys_only})
+            for partition in self._partitions
+        ]
+        return itertools.islice(
+            (item for _, item in heapq.merge(*runs, key=lambda pair: pair[0])), limit
+        )
 
-    def _indexed(self, partition: int, parameters: Mapping[str, object]) -> Iterator[tuple[tuple[Any, ...], Item]]:
+    def _indexed(
+        self, partition: int, parameters: Mapping[str, object]
+    ) -> Iterator[tuple[tuple[Any, ...], Item]]:
         for page in self._pages(partition, {**parameters, "indexed": True}):
             for value, item in zip(page.end["indexed"], self._items(page), strict=True):
                 yield (_index_order(value), key_order(item)), item
 
     def _items(self, page: Attempt) -> Iterator[Item]:
-        return (_decode.item(sample, self._client.root_chunks + 1) for sample in page.samples)
+        return (
+            _decode.item(sample, self._client.root_chunks + 1)
+            for sample in page.samples
+        )
 
     def totals(self, pointers: Mapping[str, str | None]) -> Totals:
         parameters: dict[str, object] = {"count": True, **pointers}
-        if "where" in self._parameters or any(pointer is not None for pointer in pointers.values()):
+        if "where" in self._parameters or any(
+            pointer is not None for pointer in pointers.values()
+        ):
             # With a limit, the node ends a long scan with a cursor instead of a timeout.
             parameters["limit"] = _UNLIMITED
-        ends = [page.end for partition in self._partitions for page in self._pages(partition, parameters)]
+        ends = [
+            page.end
+            for partition in self._partitions
+            for page in self._pages(partition, parameters)
+        ]
         sums = [end.get("sum", 0) for end in ends]
         if None in sums:
-            raise OverflowError(f"the sum of {pointers['sum']} exceeds the range of a float")
+            raise OverflowError(
+                f"the sum of {pointers['sum']} exceeds the range of a float"
+            )
         return Totals(
             count=sum(end["count"] for end in ends),
             sum=sum(sums),
-            min=min((end["min"] for end in ends if end.get("min") is not None), default=None),
-            max=max((end["max"] for end in ends if end.get("max") is not None), default=None),
+            min=min(
+                (end["min"] for end in ends if end.get("min") is not None), default=None
+            ),
+            max=max(
+                (end["max"] for end in ends if end.get("max") is not None), default=None
+            ),
         )
 
     def history(self) -> list[Event]:
@@ -101,28 +145,45 @@ class Listing:
         changes: list[Event] = []
         position: dict[str, object] = {}
         while True:
-            page = self._page("@ev", self._partitions[0], {"pack": True, "limit": PAGE, **position})
+            page = self._page(
+                "@ev", self._partitions[0], {"pack": True, "limit": PAGE, **position}
+            )
             changes += page.changes
             if int(page.end["next"]) > page.end["revision"]:
                 return changes
-            position = {"from": page.end["next"], "incarnation": page.end["incarnation"]}
+            position = {
+                "from": page.end["next"],
+                "incarnation": page.end["incarnation"],
+            }
 
-    def _pages(self, partition: int, parameters: Mapping[str, object]) -> Iterator[Attempt]:
+    def _pages(
+        self, partition: int, parameters: Mapping[str, object]
+    ) -> Iterator[Attempt]:
         cursor = None
         while True:
-            page = self._page("", partition, {**self._parameters, **parameters, "cursor": cursor})
+            page = self._page(
+                "", partition, {**self._parameters, **parameters, "cursor": cursor}
+            )
             yield page
             if (cursor := page.end.get("next")) is None:
                 return
 
-    def _page(self, plane: str, partition: int, parameters: Mapping[str, object]) -> Attempt:
+    def _page(
+        self, plane: str, partition: int, parameters: Mapping[str, object]
+    ) -> Attempt:
         client = self._client
         key = client.key(plane, self._collection, partition, self._pattern)
-        request = Request({**parameters, "end": True, "timeout": _encode.millis(client.timeout)})
+        request = Request(
+            {**parameters, "end": True, "timeout": _encode.millis(client.timeout)}
+        )
         # A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
-        page = client.ask(lambda: key, request, self._collection, attempt_timeout=client.timeout)
+        page = client.ask(
+            lambda: key, request, self._collection, attempt_timeout=client.timeout
+        )
         if page.end["partitions"] != self._count:
-            raise Compacted(f"collection {self._collection} was created again during the list")
+            raise Compacted(
+                f"collection {self._collection} was created again during the list"
+            )
         return page
 
 
@@ -130,10 +191,16 @@ def _parameters(selection: Selection) -> dict[str, object]:
     if unknown := selection.keys() - Selection.__annotations__.keys():
         raise TypeError(f"unexpected keyword argument {min(unknown)!r}")
     given: Mapping[str, object] = selection
-    parameters: dict[str, object] = {name: _encode.to_json(given[name]) for name in ("eq", "ge", "lt") if name in given}
+    parameters: dict[str, object] = {
+        name: _encode.to_json(given[name])
+        for name in ("eq", "ge", "lt")
+        if name in given
+    }
     if "index" in selection:
         parameters = {"index": selection["index"], **(parameters or {"ge": "null"})}
-    if conditions := [_condition(condition) for condition in selection.get("where", ())]:
+    if conditions := [
+        _condition(condition) for condition in selection.get("where", ())
+    ]:
         parameters["where"] = _encode.to_json(conditions)
     if selection.get("local"):
         parameters["cons"] = "local"
@@ -144,7 +211,9 @@ def _condition(condition: object) -> list[object]:
     match condition:
         case [str(pointer), str(operator), value]:
             return [pointer, _OPERATORS.get(operator, operator), value]
-    raise InvalidParameter('where must be a list of (pointer, operator, value), such as [("/battery", "<", 20)]')
+    raise InvalidParameter(
+        'where must be a list of (pointer, operator, value), such as [("/battery", "<", 20)]'
+    )
 
 
 def _index_order(value: Scalar) -> tuple[int, Scalar]:

@@ -3,14 +3,21 @@
 import contextlib
 import logging
 import threading
-import time
 import uuid
 from typing import Self
 
-from . import _encode
+from . import _encode, _uptime
 from ._attempt import Request
 from ._client import CLEANUP_TIMEOUT, Client
-from ._errors import Closed, Conflict, Error, InvalidParameter, Locked, LockLost, Refused
+from ._errors import (
+    Closed,
+    Conflict,
+    Error,
+    InvalidParameter,
+    Locked,
+    LockLost,
+    Refused,
+)
 from ._grant import RETRY_PAUSE, Grant, Target
 from ._values import Duration, Value
 
@@ -33,27 +40,35 @@ class _Contender:
     def acquire(self, deadline: float) -> Grant:
         ttl, is_queued, late_grants = self._target.ttl, False, 0
         while not self._has_left:
-            sent = time.monotonic()
+            sent = _uptime.now()
             # The last request does not wait, which gives up the place.
-            wait = round(max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3)
+            wait = round(
+                max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3
+            )
             try:
                 grant = self._request(wait, None)
-            except Conflict:  # The lock was granted and has expired, but the reply was lost.
+            except (
+                Conflict
+            ):  # The lock was granted and has expired, but the reply was lost.
                 self._rid = uuid.uuid4().hex
             except Error as error:
-                if wait == 0 or not (isinstance(error, Locked) or (is_queued and error.retry)):
+                if wait == 0 or not (
+                    isinstance(error, Locked) or (is_queued and error.retry)
+                ):
                     raise
                 is_queued, late_grants = True, 0
                 if not isinstance(error, Locked):
                     self._target.client.channel.sleep(RETRY_PAUSE)
             else:
-                if (took := time.monotonic() - sent) < ttl / 2:
+                if (took := _uptime.now() - sent) < ttl / 2:
                     return grant
                 # The time of the grant is unknown. A repeat renews the lock.
                 late_grants += 1
                 if late_grants > _MAX_LATE_GRANTS:
                     self.leave()
-                    raise InvalidParameter(f"a ttl of {ttl} s is too short: the request took {took:.3f} s")
+                    raise InvalidParameter(
+                        f"a ttl of {ttl} s is too short: the request took {took:.3f} s"
+                    )
         raise Closed("the grid is closed")
 
     def leave(self) -> None:
@@ -63,9 +78,14 @@ class _Contender:
             self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
 
     def _request(self, wait: float, timeout: float | None) -> Grant:
-        ttl, sent = _encode.millis(self._target.ttl), time.monotonic()
-        request = Request({"op": "lock", "ttl": ttl, "wait": _encode.millis(wait), "rid": self._rid}, *self._holder)
-        return Grant(self._target, self._target.send(request, wait=wait, timeout=timeout), sent)
+        ttl, sent = _encode.millis(self._target.ttl), _uptime.now()
+        request = Request(
+            {"op": "lock", "ttl": ttl, "wait": _encode.millis(wait), "rid": self._rid},
+            *self._holder,
+        )
+        return Grant(
+            self._target, self._target.send(request, wait=wait, timeout=timeout), sent
+        )
 
 
 class Lock:
@@ -75,9 +95,17 @@ class Lock:
     """
 
     def __init__(
-        self, client: Client, collection: str, name: str, ttl: Duration, holder: Value, wait: Duration | None
+        self,
+        client: Client,
+        collection: str,
+        name: str,
+        ttl: Duration,
+        holder: Value,
+        wait: Duration | None,
     ) -> None:
-        self._target = Target(client, collection, _encode.name(name), _encode.positive(ttl, "ttl"))
+        self._target = Target(
+            client, collection, _encode.name(name), _encode.positive(ttl, "ttl")
+        )
         if self._target.ttl > _MAX_TTL:
             raise InvalidParameter("the ttl of a lock must be at most 365 days")
         self._holder, self._wait = _encode.payload(holder), _encode.limit(wait, "wait")
@@ -97,7 +125,11 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether the lock is certainly still held, unless a client has deleted it since the last renewal."""
-        return self._grant is not None and not self._grant.is_released and not self._grant.is_lost
+        return (
+            self._grant is not None
+            and not self._grant.is_released
+            and not self._grant.is_lost
+        )
 
     @property
     def lost(self) -> bool:
@@ -106,23 +138,32 @@ class Lock:
 
     def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is lost or released, or until `timeout` has passed. Returns `lost`."""
-        self._granted().wait_until_ended(time.monotonic() + _encode.limit(timeout, "timeout"))
+        self._granted().wait_until_ended(
+            _uptime.now() + _encode.limit(timeout, "timeout")
+        )
         return self.lost
 
     def acquire(self) -> Self:
         """Waits for the lock, and starts renewing it. Raises `Locked` after `wait`."""
         if not self._in_use.acquire(blocking=False):
-            raise RuntimeError("this Lock object is already in use; release it first, or create another")
-        channel, contender = self._target.client.channel, _Contender(self._target, self._holder)
+            raise RuntimeError(
+                "this Lock object is already in use; release it first, or create another"
+            )
+        channel, contender = (
+            self._target.client.channel,
+            _Contender(self._target, self._holder),
+        )
         try:
             channel.cleanups.add(contender.leave)
-            self._grant = grant = contender.acquire(time.monotonic() + self._wait)
+            self._grant = grant = contender.acquire(_uptime.now() + self._wait)
             channel.cleanups.add(grant.abandon)
             channel.spawn("lock", grant.keep)
         except BaseException as error:
             self._grant = None
             self._in_use.release()
-            if not isinstance(error, Refused):  # A refusal is final, so there is no place to give up.
+            if not isinstance(
+                error, Refused
+            ):  # A refusal is final, so there is no place to give up.
                 contender.leave()
             raise
         finally:
@@ -152,6 +193,8 @@ class Lock:
         try:
             self._release(CLEANUP_TIMEOUT if kind is not None or self.lost else None)
         except Error as error:
-            _log.warning("failed to release lock %s, which expires by itself: %s", name, error)
+            _log.warning(
+                "failed to release lock %s, which expires by itself: %s", name, error
+            )
         if kind is None and self.lost:
             raise LockLost(f"lock {name} was lost before the block ended")

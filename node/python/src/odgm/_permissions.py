@@ -34,7 +34,11 @@ class Permissions:
         self._is_fetched = True
         if not _allows(roles, action, key):
             verb = "query" if action == "query" else "subscribe to"
-            reason = f"none of its roles ({', '.join(sorted(roles))}) covers all of it" if roles else "it has no role"
+            reason = (
+                f"none of its roles ({', '.join(sorted(roles))}) covers all of it"
+                if roles
+                else "it has no role"
+            )
             raise Forbidden(f"this login may not {verb} {key}: {reason}")
 
     def _fetch(self, timeout: float) -> _Roles | None:
@@ -60,4 +64,6 @@ def _keys(role: dict[str, Any], action: Action) -> list[zenoh.KeyExpr]:
 
 def _allows(roles: _Roles | None, action: Action, key: str) -> bool:
     """Applies zenoh's rule: a single key expression must include the entire key."""
-    return roles is None or any(granted.includes(key) for role in roles.values() for granted in role[action])
+    return roles is None or any(
+        granted.includes(key) for role in roles.values() for granted in role[action]
+    )

@@ -19,7 +19,11 @@ File: TypeAlias = str | os.PathLike[str]
 
 def endpoints(given: str | Iterable[str]) -> list[str]:
     """Splits at commas, and adds the default protocol and port."""
-    parts = [part.strip() for text in ([given] if isinstance(given, str) else given) for part in text.split(",")]
+    parts = [
+        part.strip()
+        for text in ([given] if isinstance(given, str) else given)
+        for part in text.split(",")
+    ]
     if not any(parts):
         raise InvalidParameter("at least one endpoint is required")
     return [_endpoint(part) for part in parts if part]
@@ -32,20 +36,30 @@ def _endpoint(text: str) -> str:
 
 
 def login(
-    user: str | None, password: str | None, cacert: File | None, cert: File | None, key: File | None
+    user: str | None,
+    password: str | None,
+    cacert: File | None,
+    cert: File | None,
+    key: File | None,
 ) -> dict[str, Any]:
     """Returns the zenoh settings for credentials. An omitted one is taken from the command line's variable."""
     user = user or os.environ.get("ODGM_USER")
     if user and password is None and (file := os.environ.get("ODGM_PASSWORD_FILE")):
         password = Path(file).read_text().rstrip("\r\n")
-    cacert, cert, key = _file(cacert, "ODGM_CACERT"), _file(cert, "ODGM_CERT"), _file(key, "ODGM_KEY")
+    cacert, cert, key = (
+        _file(cacert, "ODGM_CACERT"),
+        _file(cert, "ODGM_CERT"),
+        _file(key, "ODGM_KEY"),
+    )
     if bool(user) != (password is not None):
         raise InvalidParameter("user and password must be given together")
     if bool(cert) != bool(key):
         raise InvalidParameter("cert and key must be given together")
     settings: dict[str, Any] = {}
     if cert and not user:
-        user = password = "certificate"  # Nodes take the roles of this user from the certificate.
+        user = password = (
+            "certificate"  # Nodes take the roles of this user from the certificate.
+        )
     if user:
         settings["transport/auth/usrpwd"] = {"user": user, "password": password}
     if cacert:
@@ -66,13 +80,19 @@ def _file(given: File | None, variable: str) -> str | None:
         return os.path.abspath(path)
 
 
-def open_session(endpoints: list[str], settings: Mapping[str, Any], timeout: float) -> zenoh.Session:
+def open_session(
+    endpoints: list[str], settings: Mapping[str, Any], timeout: float
+) -> zenoh.Session:
     """Connects to the first endpoint that accepts the session within `timeout`."""
     config = zenoh.Config()
     defaults = {
         "mode": "client",
         "connect/endpoints": endpoints,
-        "connect/retry": {"period_init_ms": 100, "period_max_ms": 400, "period_increase_factor": 2},
+        "connect/retry": {
+            "period_init_ms": 100,
+            "period_max_ms": 400,
+            "period_increase_factor": 2,
+        },
         "scouting/multicast/enabled": False,
         "transport/unicast/open_timeout": round(timeout * 1000),
     }
@@ -94,7 +114,9 @@ def open_session(endpoints: list[str], settings: Mapping[str, Any], timeout: flo
     try:
         return opened.result()
     except zenoh.ZError as error:
-        causes = "; ".join(f"{endpoint}: {_diagnose(endpoint)}" for endpoint in endpoints)
+        causes = "; ".join(
+            f"{endpoint}: {_diagnose(endpoint)}" for endpoint in endpoints
+        )
         raise ConnectError(f"failed to connect to {causes}") from error
 
 

@@ -52,7 +52,9 @@ class Phase(Enum):
 class Track:
     """Appends the changes of a partition to `ready`, each once and in order."""
 
-    def __init__(self, partition: int, ready: Ready, capacity: int, place: Place | None = None) -> None:
+    def __init__(
+        self, partition: int, ready: Ready, capacity: int, place: Place | None = None
+    ) -> None:
         self.partition, self._ready = partition, ready
         self.phase = Phase.UNPLACED if place is None else Phase.FOLLOWING
         self._next, self._incarnation = place or (0, "")
@@ -78,7 +80,12 @@ class Track:
             return {"from": "now"}
         if self.phase is Phase.LISTING:
             return {"limit": self._limit, "cursor": self._cursor}
-        return {"from": self._next, "incarnation": self._incarnation, "limit": self._limit, "pack": True}
+        return {
+            "from": self._next,
+            "incarnation": self._incarnation,
+            "limit": self._limit,
+            "pack": True,
+        }
 
     def next_request(self) -> float:
         has_gap = self._pending and self.failing_since is None
@@ -87,10 +94,16 @@ class Track:
     def went_back(self, event: Event) -> bool:
         """Returns whether a live event reuses a revision. A republished event keeps its commit time."""
         last = self._last_live
-        if last is None or last.incarnation != event.incarnation or event.revision > last.revision:
+        if (
+            last is None
+            or last.incarnation != event.incarnation
+            or event.revision > last.revision
+        ):
             self._last_live = event
             return False
-        return event.time is not None and last.time is not None and event.time > last.time
+        return (
+            event.time is not None and last.time is not None and event.time > last.time
+        )
 
     def receive(self, event: Event, now: float) -> None:
         """Takes a live event."""
@@ -101,7 +114,9 @@ class Track:
         """Takes the complete reply to the last request."""
         self.failing_since = None
         size = sum(len(event.value) + len(event.attachment) for event in events)
-        self._limit = max(1, min(PAGE, _PAGE_BYTES * len(events) // size)) if size else PAGE
+        self._limit = (
+            max(1, min(PAGE, _PAGE_BYTES * len(events) // size)) if size else PAGE
+        )
         if self.phase is Phase.LISTING:
             return self._take_page(events, end)
         if self.phase is Phase.UNPLACED:
@@ -131,7 +146,12 @@ class Track:
 
     def start_list(self) -> None:
         """Starts again with a list, and returns only its differences from the known keys."""
-        self.phase, self._next, self._incarnation, self._cursor = Phase.LISTING, 0, "", None
+        self.phase, self._next, self._incarnation, self._cursor = (
+            Phase.LISTING,
+            0,
+            "",
+            None,
+        )
         self._page_ends, self._page_revisions, self._last_live = [], [], None
         self._known = self._known or {}
         self._unconfirmed = set(self._known)
@@ -181,7 +201,11 @@ class Track:
             return
         self._next = event.revision + 1
         revisions = self._page_revisions
-        if not revisions or event.revision > revisions[bisect.bisect_left(self._page_ends, key_order(event))]:
+        if (
+            not revisions
+            or event.revision
+            > revisions[bisect.bisect_left(self._page_ends, key_order(event))]
+        ):
             self._emit(event)
 
     def _emit(self, event: Event) -> None:
@@ -190,12 +214,20 @@ class Track:
             if event.deleted:
                 self._known.pop(event.key, None)
             else:
-                version = event.incarnation, event.time, hash((event.value, event.attachment, event.expires))
+                version = (
+                    event.incarnation,
+                    event.time,
+                    hash((event.value, event.attachment, event.expires)),
+                )
                 if event.source == "listed" and self._known.get(event.key) == version:
                     return
                 self._known[event.key] = version
         self._ready.append(event)
 
     def _mark(self, synced: float | None) -> None:
-        place = Place(self._next, self._incarnation) if self.phase is Phase.FOLLOWING else None
+        place = (
+            Place(self._next, self._incarnation)
+            if self.phase is Phase.FOLLOWING
+            else None
+        )
         self._ready.append(Mark(self.partition, place, synced))

@@ -110,18 +110,34 @@ def run(
     **parameters: str | None,
 ) -> TransactionResult:
     checks, then, otherwise = list(checks), list(then), list(otherwise)
-    body = {"if": [*map(_check, checks)], "then": [*map(_step, then)], "else": [*map(_step, otherwise)]}
+    body = {
+        "if": [*map(_check, checks)],
+        "then": [*map(_step, then)],
+        "else": [*map(_step, otherwise)],
+    }
     parts: list[Check | Step] = [*checks, *then, *otherwise]
     if not parts:
         raise InvalidParameter("a transaction needs at least one check or step")
     request = Request({"op": "txn", **parameters}, _encode.to_json(body).encode())
-    done = json.loads(client.command(collection, _encode.split_key(parts[0].key)[0], "", request).payload.to_bytes())
-    return TransactionResult(done["branch"] == "then", done["revision"], tuple(map(_result, done["results"])))
+    done = json.loads(
+        client.command(
+            collection, _encode.split_key(parts[0].key)[0], "", request
+        ).payload.to_bytes()
+    )
+    return TransactionResult(
+        done["branch"] == "then", done["revision"], tuple(map(_result, done["results"]))
+    )
 
 
 def _result(result: dict[str, Any]) -> StepResult:
     value = int(result["value"]) if result.get("value") is not None else None
-    return StepResult(result["object"], result["revision"], result["created_revision"], result["version"], value)
+    return StepResult(
+        result["object"],
+        result["revision"],
+        result["created_revision"],
+        result["version"],
+        value,
+    )
 
 
 def _check(check: Check) -> dict[str, object]:
@@ -129,7 +145,11 @@ def _check(check: Check) -> dict[str, object]:
         raise TypeError(f"a check must be a Check, not {type(check).__name__}")
     value = None if check.value is None else _bytes(_encode.payload(check.value)[0])
     return _on(
-        check.key, revision=check.revision, created_revision=check.created_revision, value=value, absent=check.absent
+        check.key,
+        revision=check.revision,
+        created_revision=check.created_revision,
+        value=value,
+        absent=check.absent,
     )
 
 
@@ -137,7 +157,14 @@ def _step(step: Step) -> dict[str, object]:
     match step:
         case Put():
             value, encoding = _encode.payload(step.value, step.encoding)
-            return {"put": _on(step.key, value=_bytes(value), encoding=encoding, ttl=_encode.ttl(step.ttl))}
+            return {
+                "put": _on(
+                    step.key,
+                    value=_bytes(value),
+                    encoding=encoding,
+                    ttl=_encode.ttl(step.ttl),
+                )
+            }
         case Delete():
             return {"delete": _on(step.key)}
         case Increment():
@@ -145,13 +172,22 @@ def _step(step: Step) -> dict[str, object]:
         case Touch():
             return {"touch": _on(step.key, ttl=_encode.ttl(step.ttl) or "none")}
         case Merge():
-            return {"merge": _on(step.key, ttl=_encode.ttl(step.ttl)) | {"patch": step.patch}}
-    raise TypeError(f"a step must be a Put, Delete, Increment, Touch or Merge, not {type(step).__name__}")
+            return {
+                "merge": _on(step.key, ttl=_encode.ttl(step.ttl))
+                | {"patch": step.patch}
+            }
+    raise TypeError(
+        f"a step must be a Put, Delete, Increment, Touch or Merge, not {type(step).__name__}"
+    )
 
 
 def _on(key: str, **fields: object) -> dict[str, object]:
     name, entry = _encode.split_key(key)
-    return {field: value for field, value in {"object": name, "entry": entry, **fields}.items() if value is not None}
+    return {
+        field: value
+        for field, value in {"object": name, "entry": entry, **fields}.items()
+        if value is not None
+    }
 
 
 def _bytes(value: bytes) -> dict[str, str]:

@@ -28,14 +28,26 @@ class Watch:
     It waits through outages, and ends when it is closed. One thread may read it, and any thread may close it.
     """
 
-    def __init__(self, client: Client, collection: str, pattern: str, *, initial: bool, after: str | None) -> None:
+    def __init__(
+        self,
+        client: Client,
+        collection: str,
+        pattern: str,
+        *,
+        initial: bool,
+        after: str | None,
+    ) -> None:
         partitions, places = (None, None) if after is None else _parse(after)
         lists = initial and after is None
-        self._follower = follower = Follower(client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL)
+        self._follower = follower = Follower(
+            client, collection, pattern, lists=lists, interval=_CHECK_INTERVAL
+        )
         weakref.finalize(self, follower.close).atexit = False
         try:
             if partitions not in (None, follower.partitions):
-                raise Compacted(f"collection {collection} has {follower.partitions} partitions, not {partitions}")
+                raise Compacted(
+                    f"collection {collection} has {follower.partitions} partitions, not {partitions}"
+                )
             follower.start(places)
             if not lists and places is None:
                 follower.wait_until_placed()
@@ -47,13 +59,23 @@ class Watch:
     def position(self) -> str | None:
         """The position after the last returned event, for `watch(after=...)`. `None` while values are being listed."""
         places = self._follower.places
-        known = [f"{number}:{place.next}:{place.incarnation}" for number, place in places.items() if place is not None]
-        return ",".join([str(self._follower.partitions), *known]) if len(known) == len(places) else None
+        known = [
+            f"{number}:{place.next}:{place.incarnation}"
+            for number, place in places.items()
+            if place is not None
+        ]
+        return (
+            ",".join([str(self._follower.partitions), *known])
+            if len(known) == len(places)
+            else None
+        )
 
     def poll(self, timeout: Duration | None = 0) -> Event | None:
         """Returns the next change, or `None` if there is none within `timeout`."""
         deadline = time.monotonic() + _encode.limit(timeout, "timeout")
-        while (event := _step(self._follower, deadline)) is None and time.monotonic() < deadline:
+        while (
+            event := _step(self._follower, deadline)
+        ) is None and time.monotonic() < deadline:
             pass
         return event
 
@@ -76,7 +98,9 @@ class Watch:
         self.close()
 
 
-def leaders(client: Client, collection: str, name: str) -> Generator[Item | None, None, None]:
+def leaders(
+    client: Client, collection: str, name: str
+) -> Generator[Item | None, None, None]:
     """Yields the current holder of a lock, and then each new one."""
     follower = Follower(client, collection, name, lists=True, interval=_CHECK_INTERVAL)
     with contextlib.closing(follower), contextlib.suppress(Closed):
@@ -87,7 +111,11 @@ def leaders(client: Client, collection: str, name: str) -> Generator[Item | None
             if (event := _step(follower, None)) is not None:
                 holder = None if event.deleted else event
             # A renewal is a put too, but keeps the request id in the attachment.
-            grant = holder and (holder.created_revision, holder.attachment, holder.value)
+            grant = holder and (
+                holder.created_revision,
+                holder.attachment,
+                holder.value,
+            )
             if grant != reported and None not in follower.places.values():
                 reported = grant
                 yield holder
@@ -103,7 +131,12 @@ def _step(follower: Follower, deadline: float | None) -> Event | None:
 
 def _parse(position: str) -> tuple[int, dict[int, Place]]:
     if not _POSITION.fullmatch(position):
-        raise InvalidParameter(f"after must be the position of a watch, not {position!r:.80}")
+        raise InvalidParameter(
+            f"after must be the position of a watch, not {position!r:.80}"
+        )
     partitions, *parts = position.split(",")
     places = (part.split(":") for part in parts)
-    return int(partitions), {int(number): Place(int(revision), incarnation) for number, revision, incarnation in places}
+    return int(partitions), {
+        int(number): Place(int(revision), incarnation)
+        for number, revision, incarnation in places
+    }

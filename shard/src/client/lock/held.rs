@@ -2,14 +2,13 @@
 //!
 //! A node starts the time to live after it receives a request. The client counts from when it sent the
 //! request, and gives up a tenth earlier, so it never believes that it holds a lock that has expired.
+//! All times are those of [`uptime`], so that a suspend of the machine counts.
 
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::client::write::Request;
@@ -17,6 +16,7 @@ use crate::client::{ClientError, Condition, Edit, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey};
 use crate::protocol::Code;
 use crate::protocol::parameters::duration_text;
+use crate::uptime;
 
 /// Delay after a request that failed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -27,7 +27,7 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
 pub struct Lock {
     grant: Grant,
     /// Until when the lock is certainly held. The channel closes when the renewals end.
-    held_until: watch::Receiver<Instant>,
+    held_until: watch::Receiver<Duration>,
     /// `None` once the lock is being released.
     renewals: Option<AbortOnDropHandle<()>>,
 }
@@ -45,7 +45,7 @@ impl Lock {
 
     /// Returns whether the lock is certainly still held, unless a client has deleted it since the last renewal.
     pub fn is_held(&self) -> bool {
-        self.held_until.has_changed().is_ok() && Instant::now() < *self.held_until.borrow()
+        self.held_until.has_changed().is_ok() && uptime::now() < *self.held_until.borrow()
     }
 
     /// Completes when the lock may be lost: a renewal was refused, or none succeeded in time. In the second
@@ -93,7 +93,7 @@ pub(super) struct Grant {
 
 impl Grant {
     /// Starts renewing a lock whose time to live began after `sent`.
-    pub(super) fn keep(self, sent: Instant) -> Lock {
+    pub(super) fn keep(self, sent: Duration) -> Lock {
         let (extend, held_until) = watch::channel(sent + self.validity());
         let renewals = AbortOnDropHandle::new(tokio::spawn(self.clone().renew(sent, extend)));
         Lock { grant: self, held_until, renewals: Some(renewals) }
@@ -104,12 +104,15 @@ impl Grant {
     }
 
     /// Renews the lock after each third of its time to live. Returns when it may be lost.
-    async fn renew(self, mut sent: Instant, extend: watch::Sender<Instant>) {
+    async fn renew(self, mut sent: Duration, extend: watch::Sender<Duration>) {
         loop {
-            let renewed = pin!(self.renew_once(sent + self.target.ttl / 3));
             let held_until = sent + self.validity();
-            match tokio::time::timeout_at(held_until, renewed).await {
-                Ok(Some(renewed)) if Instant::now() < held_until => sent = renewed,
+            let renewed = tokio::select! {
+                renewed = self.renew_once(sent + self.target.ttl / 3) => renewed,
+                () = uptime::sleep_until(held_until) => None,
+            };
+            match renewed {
+                Some(renewed) if uptime::now() < held_until => sent = renewed,
                 _ => return,
             }
             extend.send_replace(sent + self.validity());
@@ -117,14 +120,14 @@ impl Grant {
     }
 
     /// Returns when the successful request was sent, or `None` if the lock is lost.
-    async fn renew_once(&self, at: Instant) -> Option<Instant> {
+    async fn renew_once(&self, at: Duration) -> Option<Duration> {
         let Target { client, ttl, .. } = &self.target;
         // A request to a stalled node must leave time for another.
         let attempt = client.options.attempt.min(*ttl / 4);
         let client = client.with_timeouts(attempt, attempt);
-        tokio::time::sleep_until(at).await;
+        uptime::sleep_until(at).await;
         loop {
-            let sent = Instant::now();
+            let sent = uptime::now();
             match self.send(&client, Edit::Touch(duration_text(*ttl))).await {
                 Ok(()) => return Some(sent),
                 Err(error) if is_temporary(&error) => tokio::time::sleep(RETRY_DELAY).await,
