@@ -45,7 +45,7 @@ def helm(verb: str, *arguments: str) -> None:
 
 def known_names() -> set[str]:
     """The existing objects of the release: the chart's objects, the pods of its StatefulSet and their claims."""
-    objects = [one for one in yaml.safe_load_all(render(*RELEASE)) if one]
+    objects = [one for one in yaml.safe_load_all(render(*RELEASE, "--set=backup.enabled=true,backup.claim=a")) if one]
     # Under `helm template` the names of Jobs end in a hash.
     names = {re.sub(r"-[0-9a-f]{8}$", "", one["metadata"]["name"]) for one in objects}
     names |= {"grid-secret", "grid-passwords", "grid-odgm-access", "grid-odgm-tls"}
@@ -68,7 +68,7 @@ def apply(manifests: str) -> None:
 def kubectl(verb: str, *arguments: str) -> None:
     unknown = set(re.findall(r"\b(?:data-)?grid-[\w-]*\w", " ".join(arguments))) - known_names()
     assert not unknown, f"kubectl {verb} {' '.join(arguments)}: the chart has no {unknown}"
-    if verb == "create":
+    if verb == "create" and arguments[0] != "job":
         assert arguments[:2] == ("secret", "generic"), arguments
         data = {}
         for one in (one for one in arguments if one.startswith("--from-")):

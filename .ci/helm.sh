@@ -37,6 +37,9 @@ accepted certificates --set 'access.enabled=true,access.tls.secret=grid-tls,acce
 accepted no-api --set access.enabled=true,access.quic=false,rbac.create=false,access.tls.secret=a,networkPolicy.enabled=true
 accepted token --set httpToken.name=grid-http,serviceMonitor.enabled=true
 
+accepted backup-s3 --set backup.enabled=true,backup.s3.location=s3://bucket/grid/,backup.s3.secret=grid-s3,access.enabled=true
+accepted backup-claim --set backup.enabled=true,backup.claim=backups,backup.keep=30,backup.suspend=true
+
 accepted older --kube-version 1.27 --set preStopSeconds=5
 accepted ipv6 --set 'listenAddress=[::],minReadySeconds=0'
 accepted network --set 'networkPolicy.enabled=true,networkPolicy.clients[0].podSelector.matchLabels.role=robot' \
@@ -48,6 +51,8 @@ refused --set replicas=3
 refused --set listenAddress=everywhere
 refused --set 'access.users.admin={reader}'
 refused --set replicaCount=0
+refused --set backup.keep=0
+refused --set backup.s3.location=s3://bucket/file
 refused --set config.clustre.name=x
 refused --set persistence.size=large
 refused --set ports.http=0

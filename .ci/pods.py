@@ -219,7 +219,7 @@ def back_up_through_a_forwarded_port(release: Release) -> None:
                 pathlib.Path(files, "password").write_bytes(release.secret("access", "admin"))
                 pathlib.Path(files, "ca.crt").write_bytes(release.secret("tls", "ca.crt"))
                 login += ["--user=admin", f"--password-file={files}/password", f"--cacert={files}/ca.crt"]
-            done("odgm", *login, "snapshot", "export", "default/0", f"{files}/backup")
+            done("odgm", *login, "backup", f"{files}/backup")
         finally:
             forwarder.terminate()
 

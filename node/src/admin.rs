@@ -89,9 +89,13 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             Ok(collections::list(context, &ClusterMap::read(&system.raft.view())?))
         }
         (["collections", name], None) => collections::describe(context, system, name),
-        (["collections", name], Some("create")) => collections::create(context, system, name, &request).await,
+        (["collections", name], Some("create" | "restore")) => {
+            collections::create(context, system, name, &request).await
+        }
         (["collections", name], Some("delete")) => collections::delete(context, system, name, &request).await,
-        (["collections", name], Some("update")) => collections::update(context, system, name, &request).await,
+        (["collections", name], Some("update" | "restored")) => {
+            collections::update(context, system, name, &request).await
+        }
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
         (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
         (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
@@ -115,7 +119,9 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             })
             .await
         }
-        (["collections", _], Some(op)) => Err(request::unknown_op(op, "create, update or delete")),
+        (["collections", _], Some(op)) => {
+            Err(request::unknown_op(op, "create, update, delete, restore or restored"))
+        }
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
         }

@@ -4,16 +4,23 @@ mod access;
 mod administration;
 mod aligned;
 mod arguments;
+mod backup;
 mod bench;
 mod check;
 mod configuration;
 mod description;
 mod doctor;
+mod export;
 mod health;
+mod import;
 mod kubernetes;
 mod list;
 mod lock;
+mod mirror;
 mod objects;
+mod progress;
+mod recover;
+mod restore;
 mod session;
 mod snapshot;
 mod start;
@@ -90,6 +97,12 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
         Command::Bench(bench) => bench::run(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
+        Command::Backup(backup) => backup::run(&common, backup).await?,
+        Command::Restore(restore) => restore::run(&common, restore).await?,
+        Command::Recover(recover) => recover::run(&common, recover).await?,
+        Command::Import(import) => import::run(&common, import).await?,
+        Command::Export(export) => export::run(&common, export).await?,
+        Command::Mirror(mirror) => mirror::run(&common, mirror).await?,
         Command::Lock(lock) => return lock::run(&common, lock).await,
         Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
         Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
@@ -155,6 +168,12 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         | Command::Access(Access::Test(_))
         | Command::Kubernetes(_)
         | Command::Bench(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Recover(_)
+        | Command::Import(_)
+        | Command::Export(_)
+        | Command::Mirror(_)
         | Command::Lock(_)
         | Command::LockedCommand(_)
         | Command::Snapshot(Snapshot::Verify { .. })

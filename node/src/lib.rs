@@ -10,6 +10,10 @@ pub mod output;
 pub mod telemetry;
 mod terminal;
 
+// Backup files, and the data of a stopped node.
+mod backup;
+mod stopped;
+
 // Node lifecycle.
 pub mod builder;
 pub mod node;

@@ -103,7 +103,7 @@ pub fn say(text: &str) {
     tell(format!("odgm: {text}\n").as_bytes());
 }
 
-fn tell(text: &[u8]) {
+pub(crate) fn tell(text: &[u8]) {
     let mut stderr = std::io::stderr().lock();
     // Nothing can be done if stderr is closed.
     let _ = stderr.write_all(&terminal::escaped_for(text, &stderr)).and_then(|()| stderr.flush());

@@ -17,6 +17,7 @@ use std::time::Duration;
 use odgm_shard::cluster::formats::common_formats;
 use odgm_shard::cluster::{ClusterMap, ReplicaRecord, Replication};
 use odgm_shard::object::GroupId;
+use odgm_shard::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
@@ -91,7 +92,10 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
                 incarnation: collection.incarnation.clone(),
                 incarnation_bytes: collection.incarnation_bytes(),
                 settings: context.shards.settings(&collection.spec),
-                limits: context.limits_of(&collection.spec.limits),
+                limits: Limits {
+                    is_restoring: collection.is_restoring(),
+                    ..context.limits_of(&collection.spec.limits)
+                },
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
                 formats,
                 record,

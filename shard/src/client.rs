@@ -13,6 +13,7 @@ mod cache;
 mod catch_up;
 mod claim;
 mod collection;
+pub mod copy;
 mod error;
 mod grid;
 mod list;

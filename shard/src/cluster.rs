@@ -20,6 +20,7 @@ pub mod program;
 mod rearrangement;
 pub mod records;
 mod replication;
+pub mod restore;
 pub mod tombstones;
 pub mod transaction;
 pub mod votes;

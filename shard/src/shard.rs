@@ -15,10 +15,12 @@ mod deadline;
 mod declarations;
 pub mod events;
 mod handler;
+mod held_views;
 mod horizon;
 mod intake;
 mod list;
 pub mod metrics;
+mod packed_list;
 mod point;
 mod quota;
 mod read_ahead;
@@ -161,6 +163,7 @@ impl<R: Runtime> ObjectShard<R> {
             share: share.clone(),
             deadlines: events.earliest_deadline(),
             waiters: events.waiters(),
+            views: Arc::default(),
             formats: formats.clone(),
             horizon: ReadHorizon::default(),
             stop: abort.clone(),
@@ -173,6 +176,7 @@ impl<R: Runtime> ObjectShard<R> {
             parts.settings,
             formats.clone(),
             share,
+            handler.views.clone(),
         );
         let publisher = PublisherParts {
             encoder: encoder.clone(),

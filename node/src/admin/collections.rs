@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use odgm_shard::cluster::collection::CollectionUpdate;
 use odgm_shard::cluster::description::CollectionDescription;
-use odgm_shard::cluster::transaction;
 use odgm_shard::cluster::{ClusterMap, CollectionRecord};
+use odgm_shard::cluster::{restore, transaction};
 use odgm_shard::object::{CollectionName, GroupId};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_shard::replication::ShardState;
@@ -44,6 +44,9 @@ fn summary(
     if let Some(tombstones) = collection.spec.tombstones() {
         described["tombstones"] = json!(tombstones);
     }
+    if let Some(restore) = &collection.restore {
+        described["restore"] = json!(restore);
+    }
     if !collection.capture.is_empty() {
         described["capture"] = json!(collection.capture);
     }
@@ -58,6 +61,7 @@ pub(super) fn describe(context: &NodeContext, system: &SystemShard, name: &str) 
     Ok(summary(context, &map, name, &collection.record))
 }
 
+/// Creates a collection. With `op=restore`, begins its restore, whether or not it exists.
 pub(super) async fn create(
     context: &NodeContext,
     system: &SystemShard,
@@ -65,6 +69,7 @@ pub(super) async fn create(
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let description: CollectionDescription = request.body_named(name)?;
+    let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
     captures::check(context, name, &description.capture)?;
     // A deleted collection of this name may still accept writes, which would be lost.
     if !settled(context, || !has_deleted_shards(context, system)).await {
@@ -74,7 +79,10 @@ pub(super) async fn create(
     let per_node = context.config.limits.replicas_per_node as usize;
     let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
     let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
-        let operation = transaction::create_described(map, &description, *incarnation.as_bytes(), per_node)?;
+        let operation = match source {
+            Some(source) => restore::begin(map, &description, source, *incarnation.as_bytes(), per_node)?,
+            None => transaction::create_described(map, &description, *incarnation.as_bytes(), per_node)?,
+        };
         Ok((operation, stored_reply(&description, &incarnation.simple().to_string())))
     });
     let created = created.await?;
@@ -135,6 +143,12 @@ async fn settled(context: &NodeContext, done: impl Fn() -> bool) -> bool {
     true
 }
 
+fn restore_source(request: &AdminRequest) -> Result<&str, Refusal> {
+    let source = request.parameter("id").filter(|id| (1..=128).contains(&id.len()));
+    source.ok_or_else(|| Refusal::new(Code::InvalidParameter, "op=restore requires an id of 1 to 128 bytes"))
+}
+
+/// Updates a collection. With `op=restored`, also ends its restore.
 pub(super) async fn update(
     context: &NodeContext,
     system: &SystemShard,
@@ -147,8 +161,13 @@ pub(super) async fn update(
     let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
     let survey = ReplicaSurvey::take(context).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
-        let operation =
-            transaction::update_collection(map, &parsed, update.clone(), &survey.placement_limits())?;
+        let limits = survey.placement_limits();
+        let operation = match request.op.as_deref() {
+            Some("restored") => {
+                restore::finish(map, &parsed, request.parameter("id"), update.clone(), &limits)?
+            }
+            _ => transaction::update_collection(map, &parsed, update.clone(), &limits)?,
+        };
         let first = map.collections.get(&parsed).and_then(|collection| {
             let spec = update.clone().apply(&collection.record.spec).ok()?;
             let capture = update.capture.as_ref().unwrap_or(&collection.record.capture).clone();

@@ -1,6 +1,7 @@
 //! The command-line arguments, parsed by clap.
 
 mod administration;
+mod backup;
 mod contexts;
 mod dashes;
 mod help;
@@ -8,7 +9,10 @@ mod keys;
 mod kubernetes;
 mod lists;
 mod lock;
+mod mirror;
 mod objects;
+mod records;
+mod recover;
 #[cfg(test)]
 mod tests;
 
@@ -28,12 +32,16 @@ use crate::output::Format;
 use crate::telemetry::LogFormat;
 
 pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot};
+pub(super) use backup::{Backup, Restore};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
 pub(super) use kubernetes::{Kubernetes, Prepare};
 pub(super) use lists::{History, List, WatchArguments};
 pub(super) use lock::{Lock, LockedCommand};
+pub(super) use mirror::Mirror;
 pub(super) use objects::{Consistency, Delete, Get, Increment, Merge, Put, Touch, Txn};
+pub(super) use records::*;
+pub(super) use recover::Recover;
 
 /// A Zenoh-native object data grid: run a node, or connect to one.
 #[derive(Debug, Parser)]
@@ -64,6 +72,7 @@ impl Cli {
                 | Command::Config(_)
                 | Command::Access(Access::Test(_))
                 | Command::Doctor(_)
+                | Command::Recover(_)
                 | Command::LockedCommand(_)
         ) {
             return Ok(cli);
@@ -163,6 +172,18 @@ pub enum Command {
         #[arg(value_parser = collection)]
         collection: CollectionName,
     },
+    /// Load objects from CSV or JSON lines.
+    Import(Import),
+    /// Write the objects of a collection as JSON lines or CSV.
+    Export(Export),
+    /// Write collections into one backup file, while clients continue.
+    Backup(Backup),
+    /// Create and fill collections from a backup.
+    Restore(Restore),
+    /// Keep a collection of another cluster equal to one of this cluster.
+    Mirror(Mirror),
+    /// Turn the data of one stopped node into a working cluster, after the other nodes were lost.
+    Recover(Recover),
     /// Collections: create, update, list, describe, delete.
     #[command(subcommand)]
     Collection(Collection),

@@ -120,6 +120,26 @@ impl Connected {
         }
     }
 
+    /// Connects, runs a command that sends many requests, and closes the session. SIGINT and SIGTERM cancel
+    /// the command, so that it removes its temporary files.
+    pub(super) async fn run<T>(
+        common: &Common,
+        command: impl AsyncFnOnce(&GridClient) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let connected = Connected::open(common).await?;
+        let done = tokio::select! {
+            done = command(&connected.client) => done,
+            () = interrupted() => Err(Failure::Refused("interrupted".into())),
+            never = connected.report_wrong_root(common) => match never {},
+        };
+        let done = match done {
+            Ok(done) => Ok(done),
+            Err(failure) => Err(health::explain(&connected.client, failure).await.without_rid()),
+        };
+        connected.close().await;
+        done
+    }
+
     /// Runs concurrently with a command. If the command is slow, warns when all visible nodes have a
     /// different root or when shards have no majority. The command continues, because the missing nodes may
     /// be starting.
@@ -170,5 +190,19 @@ impl Connected {
         let closing = tokio::task::spawn_blocking(move || session.close());
         // The process is about to exit, which closes anything that remains.
         let _ = tokio::time::timeout(std::time::Duration::from_secs(1), closing).await;
+    }
+}
+
+/// Completes on SIGINT or SIGTERM.
+pub(super) async fn interrupted() {
+    use tokio::signal::unix::{SignalKind, signal};
+    let (Ok(mut interrupt), Ok(mut terminate)) =
+        (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
+    else {
+        return std::future::pending().await;
+    };
+    tokio::select! {
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
     }
 }

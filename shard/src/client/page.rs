@@ -7,6 +7,7 @@ use odgm_transport::session::Call;
 
 use super::error::invalid;
 use super::permissions::Action;
+use super::watch::unpack;
 use super::{ClientError, Consistency, Found, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
 use crate::protocol::parameters::{MAX_TIMEOUT, duration_text};
@@ -164,11 +165,16 @@ impl Pages {
     }
 
     async fn attempt(&self, call: Call) -> Result<Result<(Vec<Listed>, End), Option<Refusal>>> {
-        let count_only = call.parameters.split(';').any(|parameter| parameter == "count=1");
+        let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
+        let (count_only, is_packed) = (has("count=1"), has("pack=1"));
         let mut replies = self.client.session.call(call)?;
         let (mut objects, mut refusal) = (Vec::new(), None);
         while let Some(reply) = replies.next().await {
             match decode(reply) {
+                Answer::Sample(sample) if is_packed => {
+                    let keys = unpack(&self.client.options.keys, Plane::Data, &sample)?;
+                    objects.extend(keys.map(|event| Listed { key: event.key, found: event.found }));
+                }
                 Answer::Sample(sample) => {
                     let (_, key) = wire::key(&self.client.options.keys, Plane::Data, &sample)?;
                     objects.push(Listed { key, found: Found::read(sample)? });

@@ -66,7 +66,9 @@ impl GridClient {
             let (mut events, mut is_answered) = (Vec::new(), false);
             while let Some(reply) = replies.next().await {
                 match decode(reply) {
-                    Answer::Sample(sample) => events.extend(unpack(&self.options.keys, &sample)?),
+                    Answer::Sample(sample) => {
+                        events.extend(unpack(&self.options.keys, Plane::Event, &sample)?)
+                    }
                     Answer::End(end) if end.count == events.len() as u64 => return Ok((events, end)),
                     Answer::Refused(refused) if !refused.code.retry() => {
                         return Err(ClientError::Refused(refused));

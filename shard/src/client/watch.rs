@@ -144,8 +144,8 @@ impl Watch {
 }
 
 /// Decodes the events of a pack.
-pub(super) fn unpack(keys: &Keys, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
-    let (partition, _) = wire::key(keys, Plane::Event, sample)?;
+pub(super) fn unpack(keys: &Keys, plane: Plane, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
+    let (partition, _) = wire::key(keys, plane, sample)?;
     let incarnation = wire::attachment(sample)?.incarnation;
     let clock = sample.timestamp.map(|timestamp| timestamp.clock);
     let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));

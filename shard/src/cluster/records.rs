@@ -92,9 +92,26 @@ pub struct CollectionRecord {
     /// The existing zenoh keys that the collection stores.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub capture: Vec<CaptureSpec>,
+    /// The restore that fills or filled the collection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<RestoreRecord>,
+}
+
+/// The restore of a collection from a backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreRecord {
+    /// Identifies the backup and the collection in it, so that an interrupted restore can continue.
+    pub source: String,
+    /// Whether the data is complete. Until then, clients get `BUSY`.
+    pub complete: bool,
 }
 
 impl CollectionRecord {
+    /// Returns whether the collection is being restored.
+    pub fn is_restoring(&self) -> bool {
+        self.restore.as_ref().is_some_and(|restore| !restore.complete)
+    }
+
     /// Returns the incarnation as 16 bytes.
     pub fn incarnation_bytes(&self) -> [u8; 16] {
         u128::from_str_radix(&self.incarnation, 16).unwrap_or_default().to_be_bytes()

@@ -12,7 +12,7 @@ use crate::cluster::formats;
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
 use crate::cluster::program::{APPLICATION_COMMANDS, Program};
-use crate::cluster::records::{self, Counters, txn};
+use crate::cluster::records::{self, Counters, RestoreRecord, txn};
 use crate::cluster::votes::check_replica_limit;
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord, placement};
 use crate::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
@@ -75,9 +75,19 @@ pub fn create_collection(
 /// replicas.
 pub fn create_described(
     map: &ClusterMap,
+    description: &CollectionDescription,
+    incarnation: [u8; 16],
+    replicas_per_node: usize,
+) -> Result<Operation, Refused> {
+    create(map, description, incarnation, replicas_per_node, None)
+}
+
+pub(super) fn create(
+    map: &ClusterMap,
     CollectionDescription { spec, capture }: &CollectionDescription,
     incarnation: [u8; 16],
     replicas_per_node: usize,
+    restore: Option<RestoreRecord>,
 ) -> Result<Operation, Refused> {
     let name = spec.validate()?;
     if map.collections.contains_key(&name) {
@@ -114,7 +124,7 @@ pub fn create_described(
     }
     let incarnation = hexadecimal(incarnation);
     let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };
-    let record = CollectionRecord { spec, incarnation, shards, capture };
+    let record = CollectionRecord { spec, incarnation, shards, capture, restore };
     Ok(txn(
         vec![
             records::unchanged(records::counters_key(), Some(counters.revision)),

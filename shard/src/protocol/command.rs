@@ -35,6 +35,8 @@ pub struct CommandRequest {
     pub wait: Duration,
     /// `incarnation`: the required incarnation.
     pub incarnation: Option<[u8; 16]>,
+    /// `restoring=1`: the command belongs to a restore.
+    pub restoring: bool,
 }
 
 /// The parts of a request other than its key and parameters.
@@ -70,7 +72,7 @@ pub fn command(
     })?;
     let timeout = parser.timeout()?;
     let incarnation = parser.parsed("incarnation", "32 hex digits", hex_16)?;
-    let mut wait = Duration::ZERO;
+    let (mut wait, mut restoring) = (Duration::ZERO, false);
     let operation = match (op.as_str(), &target) {
         ("put" | "delete" | "increment" | "touch" | "merge", CommandTarget::Key(key)) => {
             conditional(parser, &op, key.clone(), body, value_limit)?
@@ -87,8 +89,14 @@ pub fn command(
             Operation::Claim { worker, ttl_ms }
         }
         ("txn", CommandTarget::Partition) => {
+            let (is_packed, payload) = (parser.flag("pack")?, body.payload.unwrap_or_default());
+            restoring = parser.flag("restoring")?;
             parser.finish("op=txn")?;
-            txn::parse(body.payload.as_deref().unwrap_or_default(), shard, value_limit)?
+            if is_packed {
+                txn::parse_packed(&payload, shard, value_limit)?
+            } else {
+                txn::parse(&payload, shard, value_limit)?
+            }
         }
         ("lock", CommandTarget::Key(_)) => return Err(Refusal::key("a lock is an object, not an entry")),
         ("txn" | "claim", CommandTarget::Key(_)) => {
@@ -107,7 +115,14 @@ pub fn command(
             )));
         }
     };
-    Ok(Some(CommandRequest { target, command: Command { rid, operation }, timeout, wait, incarnation }))
+    Ok(Some(CommandRequest {
+        target,
+        command: Command { rid, operation },
+        timeout,
+        wait,
+        incarnation,
+        restoring,
+    }))
 }
 
 /// Parses a command that changes one key.

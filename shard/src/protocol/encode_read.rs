@@ -2,7 +2,7 @@
 
 use std::ops::Bound;
 
-use super::request::{Consistency, ReadParameters};
+use super::request::{Consistency, HeldView, ReadParameters};
 use super::{cursor, parameters};
 use crate::state::IndexQuery;
 
@@ -37,6 +37,12 @@ impl ReadParameters {
             self.after.as_ref().map(|after| ("cursor", cursor::encode(after))),
             flag("indexed", self.indexed),
             (!self.filter.is_empty()).then(|| ("where", self.filter.to_string())),
+            flag("pack", self.packed),
+            flag("restoring", self.restoring),
+            self.view.map(|view| match view {
+                HeldView::New => ("view", "new".to_owned()),
+                HeldView::Id(id) => ("view", format!("{:032x}", u128::from_be_bytes(id))),
+            }),
             flag("keys", self.keys_only),
             flag("count", self.count_only),
             flag("end", self.end),

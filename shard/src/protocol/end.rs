@@ -42,6 +42,9 @@ pub struct End {
     /// In a replay: whether delete events of a large object are still to come. Earlier versions omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleting: Option<bool>,
+    /// The view in which the next page continues, if it was requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub view: Option<String>,
     /// The indexed value of each key, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) indexed: Option<Vec<Indexed>>,
@@ -94,6 +97,7 @@ impl End {
             min: None,
             max: None,
             deleting: None,
+            view: None,
             indexed: None,
         }
     }

@@ -9,7 +9,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::serialized::{LENGTH_BYTES, Rest, put_length, put_sequence};
-use crate::object::{EntryName, ObjectId, ObjectKey, Value};
+use crate::object::{ObjectKey, Value};
 use crate::state::{Change, ChangeKind};
 
 /// The encoding of a pack.
@@ -40,21 +40,26 @@ pub fn encode(changes: &[Change]) -> Bytes {
         for number in [revision, created_revision, version, expires_unix_ms, time] {
             bytes.put_u64_le(number);
         }
-        let (deleted, encoding, payload, attachment): (_, &str, &[u8], &[u8]) = match &change.kind {
-            ChangeKind::Put(value) => {
-                (0, &value.encoding, &value.payload, value.attachment.as_deref().unwrap_or_default())
-            }
-            ChangeKind::Delete => (1, "", &[], &[]),
-        };
-        bytes.put_u8(deleted);
-        put_sequence(&mut bytes, encoding.as_bytes());
-        put_sequence(&mut bytes, payload);
-        put_sequence(&mut bytes, attachment);
+        match &change.kind {
+            ChangeKind::Put(value) => put_value(&mut bytes, Some(value)),
+            ChangeKind::Delete => put_value(&mut bytes, None),
+        }
     }
     bytes.freeze()
 }
 
-fn put_key(bytes: &mut BytesMut, key: &ObjectKey) {
+/// Writes `deleted`, the encoding, the payload and the attachment. `None` is a delete.
+pub(super) fn put_value(bytes: &mut BytesMut, value: Option<&Value>) {
+    let fields: [&[u8]; 3] = value.map_or([&[]; 3], |value| {
+        [value.encoding.as_bytes(), &value.payload, value.attachment.as_deref().unwrap_or_default()]
+    });
+    bytes.put_u8(value.is_none().into());
+    for field in fields {
+        put_sequence(bytes, field);
+    }
+}
+
+pub(super) fn put_key(bytes: &mut BytesMut, key: &ObjectKey) {
     let object = key.object.as_str().as_bytes();
     match &key.entry {
         None => put_sequence(bytes, object),
@@ -84,34 +89,34 @@ pub fn decode(payload: &Bytes) -> Option<Vec<Change>> {
     rest.is_empty().then_some(changes)
 }
 
+pub(super) fn take_key(rest: &mut Rest<'_>) -> Option<ObjectKey> {
+    rest.take_text()?.parse().ok()
+}
+
 fn take_change(payload: &Bytes, rest: &mut Rest<'_>) -> Option<Change> {
-    let key = rest.take_text()?;
-    let (object, entry) = match key.split_once('/') {
-        Some((object, entry)) => (object, Some(EntryName::parse(entry).ok()?)),
-        None => (key, None),
-    };
     Some(Change {
-        key: ObjectKey { object: ObjectId::parse(object).ok()?, entry },
+        key: take_key(rest)?,
         revision: rest.take_u64()?,
         created_revision: rest.take_u64()?,
         version: rest.take_u64()?,
         expires_unix_ms: rest.take_u64()?,
         time: rest.take_u64()?,
-        kind: take_kind(payload, rest)?,
+        kind: take_value(payload, rest)?.map_or(ChangeKind::Delete, ChangeKind::Put),
     })
 }
 
-fn take_kind(payload: &Bytes, rest: &mut Rest<'_>) -> Option<ChangeKind> {
+/// The inverse of [`put_value`].
+pub(super) fn take_value(payload: &Bytes, rest: &mut Rest<'_>) -> Option<Option<Value>> {
     let deleted = rest.take(1)?[0];
     let encoding = rest.take_text()?;
     let [value, attachment] = [rest.take_sequence()?, rest.take_sequence()?];
     match deleted {
-        0 => Some(ChangeKind::Put(Value {
+        0 => Some(Some(Value {
             payload: payload.slice_ref(value),
             encoding: encoding.to_owned(),
             attachment: (!attachment.is_empty()).then(|| payload.slice_ref(attachment)),
         })),
-        1 if encoding.is_empty() && value.is_empty() && attachment.is_empty() => Some(ChangeKind::Delete),
+        1 if encoding.is_empty() && value.is_empty() && attachment.is_empty() => Some(None),
         _ => None,
     }
 }

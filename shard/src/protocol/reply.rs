@@ -133,7 +133,12 @@ impl ReplyEncoder {
 
     /// Encodes one reply for one or more changes. The reply carries the key, revision and time of the last
     /// change.
-    pub fn pack(&self, mut changes: Vec<Change>) -> Sample {
+    pub fn pack(&self, changes: Vec<Change>) -> Sample {
+        self.pack_on(Plane::Event, changes)
+    }
+
+    /// Like [`ReplyEncoder::pack`], on any plane.
+    pub(crate) fn pack_on(&self, plane: Plane, mut changes: Vec<Change>) -> Sample {
         if !self.object_numbers {
             changes.iter_mut().for_each(|change| (change.created_revision, change.version) = (0, 0));
         }
@@ -145,7 +150,7 @@ impl ReplyEncoder {
             payload: Some(pack::encode(&changes)),
             encoding: pack::ENCODING.to_owned(),
             attachment: self.attachment([last.revision, 0, 0, 0], None),
-            ..self.sample(Plane::Event, &last.key, last.time)
+            ..self.sample(plane, &last.key, last.time)
         }
     }
 

@@ -46,6 +46,12 @@ pub struct ReadParameters {
     pub filter: Filter,
     /// `sum`, `min` and `max`.
     pub aggregates: Aggregates,
+    /// `pack=1`: many keys per reply, in pages of bounded size.
+    pub packed: bool,
+    /// `view`: the pages of a packed list share one view.
+    pub view: Option<HeldView>,
+    /// `restoring=1`: the read belongs to a restore.
+    pub restoring: bool,
     /// `keys=1`: no payloads.
     pub keys_only: bool,
     /// `count=1`: only the END record.
@@ -58,6 +64,15 @@ pub struct ReadParameters {
     pub timeout: Option<Duration>,
     /// `incarnation`: the required incarnation.
     pub incarnation: Option<[u8; 16]>,
+}
+
+/// The view of a packed list that the serving replica holds between its pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HeldView {
+    /// Takes a view and holds it.
+    New,
+    /// Continues in the view with this id.
+    Id([u8; 16]),
 }
 
 /// An index lookup.
@@ -116,6 +131,19 @@ pub fn read(
             "indexed requires index, and a limit of at most {MAX_INDEXED_KEYS}"
         )));
     }
+    let is_plain_list = matches!(query, DataQuery::Wildcard(_))
+        && (parameters.find.is_none() && parameters.filter.is_empty() && parameters.aggregates.is_empty())
+        && !parameters.count_only;
+    if parameters.packed && !is_plain_list {
+        return Err(Refusal::parameter(
+            "pack needs a key with wildcards, and no index, where, count or aggregate",
+        ));
+    }
+    if parameters.view.is_some() && !(parameters.packed && names_partition && plane == Plane::Data) {
+        return Err(Refusal::parameter(
+            "view needs pack and a concrete partition, and is not for near reads",
+        ));
+    }
     Ok(Some(ReadRequest { query, parameters }))
 }
 
@@ -143,6 +171,12 @@ fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refus
         filter,
         aggregates: Aggregates { sum: sum?, min: min?, max: max? },
         indexed: parser.flag("indexed")?,
+        packed: parser.flag("pack")?,
+        view: parser.parsed("view", "new, or the view of an END record", |text| match text {
+            "new" => Some(HeldView::New),
+            id => hex_16(id).map(HeldView::Id),
+        })?,
+        restoring: parser.flag("restoring")?,
         after,
         find,
         consistency,

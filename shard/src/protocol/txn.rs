@@ -15,6 +15,7 @@ use self::json::{
     TxnJson, ValueJson,
 };
 pub(crate) use self::reply::{decode_done, encode_done};
+use super::bulk;
 use super::keys::{ShardAddress, wrong_partition};
 use super::limits::{check_encoding, within};
 use super::parameters::{DURATION, duration, millis, shown, ttl_or_none_text};
@@ -54,6 +55,30 @@ pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<
     Ok(Operation::Txn { checks, then, otherwise })
 }
 
+/// Parses an unconditional transaction in the [binary form](bulk).
+///
+/// # Errors
+/// As [`parse`].
+pub(crate) fn parse_packed(payload: &Bytes, shard: &ShardAddress, limit: u64) -> Result<Operation, Refusal> {
+    within("the transaction", payload.len(), TXN_BYTES)?;
+    let malformed =
+        || Refusal::parameter(format!("the payload is not a pack of up to {} writes", bulk::MAX_WRITES));
+    let step = |bulk::Write { key, value, expiry_ms }| {
+        Parser { shard, limit }.check_owner(&key.object)?;
+        let Some(value) = value else { return Ok(Step::Delete { key }) };
+        let largest = value.payload.len().max(value.attachment.as_ref().map_or(0, Bytes::len));
+        if largest as u64 > limit {
+            within(&format!("the value or attachment of {key}"), largest, limit)?;
+        }
+        check_encoding(&value.encoding)?;
+        Ok(Step::Put { key, value, ttl_ms: (expiry_ms > 0).then_some(expiry_ms.min(u64::MAX / 4)) })
+    };
+    let then = bulk::decode(payload).ok_or_else(malformed)?.into_iter().map(step);
+    let then = then.collect::<Result<Vec<_>, Refusal>>()?;
+    refuse_touched_twice("the transaction", &then)?;
+    Ok(Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() })
+}
+
 fn read(payload: &[u8]) -> Result<TxnJson, String> {
     let text = text::decode(payload).map_err(|error| error.to_string())?;
     let read = serde_json::from_str::<Object<TxnJson>>(&text);
@@ -77,11 +102,16 @@ impl Parser<'_> {
     fn key(&self, object: &str, entry: Option<&str>) -> Result<ObjectKey, Refusal> {
         let object = ObjectId::parse(object)?;
         let entry = entry.map(EntryName::parse).transpose()?;
-        let owner = partition_of(&object, self.shard.partitions);
-        if owner != self.shard.partition {
-            return Err(wrong_partition(&object, owner).with("object", object.as_str()));
-        }
+        self.check_owner(&object)?;
         Ok(ObjectKey { object, entry })
+    }
+
+    fn check_owner(&self, object: &ObjectId) -> Result<(), Refusal> {
+        let owner = partition_of(object, self.shard.partitions);
+        if owner != self.shard.partition {
+            return Err(wrong_partition(object, owner).with("object", object.as_str()));
+        }
+        Ok(())
     }
 
     fn bytes(&self, value: ValueJson) -> Result<Bytes, Refusal> {

@@ -98,6 +98,9 @@ impl<R: Runtime> RequestHandler<R> {
             let message = "cons=linearizable is not supported: the replicas of this collection accept writes independently";
             return Err(Refusal::new(Code::Unsupported, message));
         }
+        if !parameters.restoring {
+            self.check_restored()?;
+        }
         self.check_incarnation(parameters.incarnation)?;
         let local = plane == Plane::Near || parameters.consistency == Some(Consistency::Local);
         let timeout = parameters.timeout;
@@ -115,6 +118,12 @@ impl<R: Runtime> RequestHandler<R> {
         let request = request::command(keys, shard, limit, query.key.as_str(), &query.parameters, body)?;
         let Some(request) = request else { return Ok(None) };
         self.check_serving()?;
+        if !request.restoring {
+            self.check_restored()?;
+        } else if !self.limits.borrow().is_restoring {
+            // The replica may not know of the restore yet. After the restore, this would overwrite newer data.
+            return Err(refusal::busy("the collection is not being restored"));
+        }
         self.check_incarnation(request.incarnation)?;
         self.check_formats(&request.command)?;
         self.check_disk_space(&request.command)?;
@@ -128,6 +137,7 @@ impl<R: Runtime> RequestHandler<R> {
             return Ok(None);
         };
         self.check_serving()?;
+        self.check_restored()?;
         self.check_incarnation(replay.incarnation)?;
         let timeout = replay.timeout;
         Ok(Some(Parsed::Read { kind: ReadKind::Replay(replay), linearizable: true, timeout }))
@@ -137,7 +147,9 @@ impl<R: Runtime> RequestHandler<R> {
     fn admit_cache(&self, query: Query, reservation: Reservation) -> Admitted<R> {
         let (keys, shard, now) = (self.encoder.keys(), self.encoder.shard(), R::wall_clock());
         let request = request::cache(keys, shard, query.key.as_str(), &query.parameters, now);
-        let Some(request) = request.filter(|_| self.check_serving().is_ok()) else {
+        let Some(request) =
+            request.filter(|_| self.check_serving().and_then(|()| self.check_restored()).is_ok())
+        else {
             return Admitted::Nothing;
         };
         let (arrived, deadline) = self.times(None);
@@ -172,6 +184,7 @@ impl<R: Runtime> RequestHandler<R> {
         let admitted = parsed.and_then(|command| {
             self.check_serving()?;
             if let Some(command) = &command {
+                self.check_restored()?;
                 self.check_disk_space(command)?;
                 self.check_quota(command)?;
             }
@@ -202,6 +215,16 @@ impl<R: Runtime> RequestHandler<R> {
             }
             Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
         }
+    }
+
+    /// Rejects the request while the collection is being restored, because its data is incomplete.
+    fn check_restored(&self) -> Result<(), Refusal> {
+        if self.limits.borrow().is_restoring {
+            return Err(
+                refusal::busy("the collection is being restored from a backup").with("restoring", true)
+            );
+        }
+        Ok(())
     }
 
     /// Rejects a command that some node could not apply.

@@ -31,6 +31,8 @@ pub struct Limits {
     pub timeout: Duration,
     /// Default timeout for the replies of a list, which are sent only as fast as the caller reads them.
     pub list_timeout: Duration,
+    /// Whether the collection is being restored, in which case only the requests of the restore are served.
+    pub is_restoring: bool,
 }
 
 impl Default for Limits {
@@ -40,6 +42,7 @@ impl Default for Limits {
             quota: Quota::default(),
             timeout: Duration::from_secs(5),
             list_timeout: Duration::from_secs(60),
+            is_restoring: false,
         }
     }
 }

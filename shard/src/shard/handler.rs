@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::budget::{Budget, Limits};
 use super::deadline::EarliestDeadline;
+use super::held_views::HeldViews;
 use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
 use super::quota::WriteRate;
@@ -51,6 +52,7 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) share: Arc<ShareProposer>,
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) waiters: Arc<Waiters>,
+    pub(super) views: Arc<HeldViews>,
     /// The formats that all nodes can read.
     pub(super) formats: Arc<AtomicU32>,
     pub(super) horizon: ReadHorizon,

@@ -90,6 +90,9 @@ impl<R: Runtime> RequestHandler<R> {
                     let view = this.state.view().hiding_expired(horizon);
                     match kind {
                         ReadKind::Point(point) => this.answer_point(&view, plane, &point, query),
+                        ReadKind::List(list) if list.packed => {
+                            this.stream_packed(view, plane, &list, query, streamed_until)
+                        }
                         ReadKind::List(list) => this.stream_list(&view, plane, &list, query, streamed_until),
                         ReadKind::Cache(cache) => this.stream_cache(&view, &cache, query, streamed_until),
                         ReadKind::Replay(replay) => this.stream_replay(&view, &replay, query, streamed_until),

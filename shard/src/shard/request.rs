@@ -5,6 +5,7 @@ use odgm_transport::session::Query;
 
 use super::budget::Reservation;
 use crate::object::ObjectKey;
+use crate::protocol::request::HeldView;
 use crate::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
 use crate::runtime::Runtime;
 use crate::state::{Aggregates, Filter, Selection};
@@ -64,6 +65,10 @@ pub(super) struct ListRead {
     pub(super) aggregates: Aggregates,
     /// Maximum number of keys in a page.
     pub(super) limit: Option<u64>,
+    /// Whether the keys are sent in packs.
+    pub(super) packed: bool,
+    /// The held view of a packed list.
+    pub(super) view: Option<HeldView>,
     /// Whether to omit payloads.
     pub(super) keys_only: bool,
     /// Whether to send only the END record, without keys.
@@ -84,7 +89,7 @@ impl ListRead {
 /// Classifies a parsed read.
 pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
     let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
-    let ReadParameters { indexed, filter, aggregates, .. } = parameters;
+    let ReadParameters { indexed, filter, aggregates, packed, view, .. } = parameters;
     let end = end || count_only || indexed || !aggregates.is_empty();
     let (selection, concrete) = match asked {
         DataQuery::Concrete(key) if !end && filter.is_empty() => {
@@ -103,6 +108,8 @@ pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKin
         filter,
         aggregates,
         limit,
+        packed,
+        view,
         keys_only,
         count_only,
         end,

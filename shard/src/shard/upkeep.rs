@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use self::expiry::Expiry;
 use self::replica::Replica;
 use super::events::EventManager;
+use super::held_views::HeldViews;
 use super::share::ShareProposer;
 use crate::Result;
 use crate::cluster::program::COMBINED_ROWS;
@@ -60,6 +61,7 @@ pub(super) struct UpkeepTask {
     /// Whether the state is known to combine rows.
     combines_rows: bool,
     share: Arc<ShareProposer>,
+    views: Arc<HeldViews>,
     /// Whether the state is known to delete large objects in steps.
     is_limited: bool,
     /// [`EventManager::changes`] when the state was last seen empty.
@@ -94,6 +96,7 @@ impl UpkeepTask {
         settings: watch::Receiver<Settings>,
         formats: Arc<AtomicU32>,
         share: Arc<ShareProposer>,
+        views: Arc<HeldViews>,
     ) -> Self {
         let (status, serving) = (state.status(), events.watch_serving());
         let maintained_by = state.capabilities().maintained_by;
@@ -111,6 +114,7 @@ impl UpkeepTask {
             formats,
             combines_rows: false,
             share,
+            views,
             is_limited: false,
             empty_at: None,
             no_deletions_at: None,
@@ -125,6 +129,7 @@ impl UpkeepTask {
     /// Runs until `stop` is cancelled or the replica stops.
     pub(super) async fn run<R: Runtime>(mut self, stop: CancellationToken) {
         let _ = stop.run_until_cancelled(self.maintain::<R>()).await;
+        self.views.close();
     }
 
     async fn maintain<R: Runtime>(&mut self) {
@@ -138,6 +143,7 @@ impl UpkeepTask {
             self.expiry.restart();
             let (mut tick, mut changed) = (0_u64, (0, 0));
             while self.is_responsible() {
+                self.views.expire(R::uptime());
                 if let Err(error) = self.tick::<R>(tick).await {
                     self.expiry.retry();
                     tracing::debug!(%error, "shard upkeep failed; retrying");
@@ -152,6 +158,7 @@ impl UpkeepTask {
                 }
                 tick += 1;
             }
+            self.views.close();
             // A snapshot may contain deadlines that are never noted.
             self.expiry.retry();
         }

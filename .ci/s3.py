@@ -1,0 +1,101 @@
+"""Backs up to a real S3-compatible server, and restores from it.
+
+s3.py PROGRAM MINIO
+"""
+import contextlib
+import json
+import os
+import pathlib
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from collections.abc import Iterator
+from typing import Any
+
+PROGRAM, MINIO = (pathlib.Path(argument).resolve() for argument in sys.argv[1:3])
+USER, PASSWORD = "odgm-test", "odgm-test-password"
+
+
+def free_addresses(count: int) -> list[str]:
+    with contextlib.ExitStack() as stack:
+        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
+        return [f"127.0.0.1:{one.getsockname()[1]}" for one in sockets]
+
+
+def responds(url: str) -> bool:
+    try:
+        with urllib.request.urlopen(url, timeout=2) as reply:
+            return bool(reply.status == 200)
+    except OSError:
+        return False
+
+
+@contextlib.contextmanager
+def running(command: list[str], directory: pathlib.Path, ready: str, **variables: str) -> Iterator[None]:
+    log = directory / f"{pathlib.Path(command[0]).name}.log"
+    with log.open("wb") as output:
+        server = subprocess.Popen(command, cwd=directory, env=os.environ | variables, stdout=output, stderr=output)
+    try:
+        deadline = time.monotonic() + 60
+        while not responds(ready):
+            assert server.poll() is None and time.monotonic() < deadline, log.read_text()
+            time.sleep(0.1)
+        yield
+    finally:
+        server.kill()
+        server.wait()
+
+
+def check(directory: pathlib.Path, node: str, storage: str) -> None:
+    variables = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
+    variables |= {"ODGM_CONNECT": node, "AWS_ENDPOINT": f"http://{storage}", "AWS_ALLOW_HTTP": "true",
+                  "AWS_ACCESS_KEY_ID": USER, "AWS_SECRET_ACCESS_KEY": PASSWORD}
+
+    def run(*arguments: str, **changed: str) -> subprocess.CompletedProcess[bytes]:
+        return subprocess.run([PROGRAM, *arguments], env=variables | changed, capture_output=True, check=False, timeout=120)
+
+    def done(*arguments: str) -> Any:
+        result = run("-o", "json", "--timeout", "1m", *arguments)
+        assert result.returncode == 0, result
+        return json.loads(result.stdout)
+
+    def refused(cause: str, *arguments: str, **changed: str) -> None:
+        result = run(*arguments, **changed)
+        assert result.returncode == 1 and cause in result.stderr.decode(), result
+
+    done("put", "default/small", "first")
+    first = done("backup", "s3://backups/grid/")["file"]
+    refused("already exists", "backup", first)
+    refused("403", "backup", "s3://backups/other", AWS_SECRET_ACCESS_KEY="wrong")
+    refused("NoSuchBucket", "backup", "s3://missing/backup")
+    refused("no backup named", "restore", "s3://backups/empty/")
+
+    # Random values do not compress, so this backup has several parts.
+    value = directory / "value"
+    value.write_bytes(os.urandom(6 << 20))
+    for number in range(3):
+        done("put", f"default/large{number}", "--file", str(value))
+    second = done("backup", "s3://backups/grid/", "--keep", "1")
+    assert second["file_bytes"] > 16 << 20 and second["deleted"] == [first], second
+    refused("not found", "restore", first, "--check")
+    restored = done("restore", "s3://backups/grid/", "--as", "copy")
+    assert (restored["file"], restored["objects"]) == (second["file"], 4), restored
+    assert run("get", "copy/large2", "--raw").stdout == value.read_bytes()
+
+
+with tempfile.TemporaryDirectory() as temporary:
+    root = pathlib.Path(temporary)
+    clients, cluster, http, s3, console = free_addresses(5)
+    (root / "storage/backups").mkdir(parents=True)  # MinIO adopts a directory as a bucket
+    minio = [str(MINIO), "server", "storage", "--address", s3, "--console-address", console, "--certs-dir", "certs"]
+    settings = [f"zenoh.listen=tcp/{clients}", f"cluster.listen=tcp/{cluster}", f"http.listen={http}"]
+    with (
+        running(minio, root, f"http://{s3}/minio/health/cluster", MINIO_ROOT_USER=USER, MINIO_ROOT_PASSWORD=PASSWORD,
+                MINIO_UPDATE="off", MINIO_BROWSER="off"),
+        running([str(PROGRAM), "start", *(f"--set={one}" for one in settings)], root, f"http://{http}/readyz"),
+    ):
+        check(root, clients, s3)
+print("backups in S3: written in parts, pruned, refused with a cause, and restored")

@@ -1,0 +1,105 @@
+//! Reads a backup in two passes: the first verifies all of it and finds the complete sections, the second
+//! returns their keys. All calls block.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fs::File;
+use std::io::{self, BufReader, Seek};
+
+use odgm_shard::client::copy::Write;
+use odgm_shard::protocol::bulk;
+
+use super::contents::{Header, Section, Tally};
+use super::frame::{FrameReader, Kind};
+
+/// A verified backup.
+pub(crate) struct Backup {
+    pub(crate) header: Header,
+    /// One section per partition of each collection.
+    pub(crate) sections: Vec<Section>,
+    file: File,
+}
+
+/// Verifies every checksum, count and digest of a backup. `progress` receives the number of bytes read.
+pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Result<Backup> {
+    file.rewind()?;
+    let mut frames = FrameReader::new(BufReader::new(&file))?;
+    let (kind, _, content) = frames.read()?;
+    let header = serde_json::from_slice::<Header>(&content).map_err(|error| error.to_string());
+    let header =
+        header.map_err(|error| frames.damaged(&format!("invalid header in a {kind:?} frame: {error}")))?;
+    let partitions = header.collections.iter().map(|collection| &collection.spec).flat_map(|spec| {
+        // The limit on partitions is checked below.
+        (0..spec.partitions.min(odgm_shard::cluster::collection::MAX_PARTITIONS))
+            .map(|number| (spec.name.clone(), number))
+    });
+    let mut missing: BTreeSet<(String, u32)> = partitions.collect();
+    for collection in &header.collections {
+        collection
+            .spec
+            .validate()
+            .map_err(|error| frames.damaged(&format!("invalid description: {error}")))?;
+    }
+    let (mut tallies, mut sections) = (HashMap::<u32, Tally>::new(), Vec::<Section>::new());
+    let mut complete = BTreeSet::new();
+    loop {
+        let (kind, number, content) = frames.read()?;
+        match kind {
+            _ if complete.contains(&number) => {
+                return Err(frames.damaged("a frame follows the end of its section"));
+            }
+            Kind::Header => return Err(frames.damaged("a second header")),
+            Kind::Keys => {
+                let writes =
+                    bulk::decode(&content).filter(|writes| writes.iter().all(|write| write.value.is_some()));
+                let tally = tallies.entry(number).or_default();
+                writes
+                    .ok_or_else(|| frames.damaged("invalid keys"))?
+                    .iter()
+                    .for_each(|write| tally.add(write));
+            }
+            Kind::Section => {
+                let tally = tallies.remove(&number).unwrap_or_default();
+                let section = serde_json::from_slice::<Section>(&content).ok().filter(|section| {
+                    section.number == number
+                        && section.tally == tally
+                        && missing.remove(&(section.collection.clone(), section.partition))
+                });
+                sections.push(
+                    section.ok_or_else(|| frames.damaged("a partition differs from its counts or digest"))?,
+                );
+                complete.insert(number);
+            }
+            Kind::End => break,
+        }
+        progress(frames.offset);
+    }
+    frames.finish()?;
+    if let Some((collection, partition)) = missing.first() {
+        return Err(frames.damaged(&format!("partition {collection}/{partition} is missing")));
+    }
+    drop(frames);
+    Ok(Backup { header, sections, file })
+}
+
+impl Backup {
+    /// Passes the keys of the complete sections to `each`, frame by frame, until it returns `false`. The frames
+    /// of a section are in key order, and those of different sections are interleaved.
+    pub(crate) fn read_keys(&self, mut each: impl FnMut(&Section, Vec<Write>) -> bool) -> io::Result<()> {
+        let sections: HashMap<u32, &Section> =
+            self.sections.iter().map(|section| (section.number, section)).collect();
+        (&self.file).rewind()?;
+        let mut frames = FrameReader::new(BufReader::new(&self.file))?;
+        loop {
+            let (kind, number, content) = frames.read()?;
+            match (kind, sections.get(&number)) {
+                (Kind::End, _) => return Ok(()),
+                (Kind::Keys, Some(section)) => {
+                    if !each(section, bulk::decode(&content).ok_or_else(|| frames.damaged("invalid keys"))?) {
+                        return Ok(());
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Copies collections in bulk. Backup, restore, import, export and mirror are all built on the two types here:
+//! [`Reader`] reads one consistent view of a partition, and [`Loader`] writes to all partitions of a collection.
+//! To follow a partition after its copy, replay from the revision of the view.
+//!
+//! Both use bounded memory, adapt the size of their requests to the link, and wait out elections, restarts and
+//! limits on the write rate.
+
+mod batch;
+mod follow;
+mod loader;
+mod pace;
+mod reader;
+
+use std::time::Duration;
+
+pub use self::follow::*;
+pub use self::loader::Loader;
+pub use self::reader::Reader;
+use super::{Found, Listed};
+use crate::object::Value;
+pub use crate::protocol::bulk::Write;
+
+/// The options of a [`Reader`] or [`Loader`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CopyOptions {
+    /// How long a partition may be unavailable before the copy fails. Default 2 minutes.
+    pub max_outage: Duration,
+    /// Whether the requests belong to the restore of the collection, which is closed to all others.
+    pub restoring: bool,
+}
+
+impl Default for CopyOptions {
+    fn default() -> Self {
+        CopyOptions { max_outage: Duration::from_secs(120), restoring: false }
+    }
+}
+
+impl From<Listed> for Write {
+    fn from(Listed { key, found }: Listed) -> Self {
+        let Found { value: payload, encoding, attachment, expires_unix_ms, .. } = found;
+        let attachment = (!attachment.is_empty()).then_some(attachment);
+        Write { key, value: Some(Value { payload, encoding, attachment }), expiry_ms: expires_unix_ms }
+    }
+}
