@@ -24,19 +24,23 @@
 //! ```
 
 mod backends;
+mod contents;
 mod finding;
 mod log;
 mod migrate;
 mod repair;
 mod replica;
 mod report;
+mod stopped_replica;
 
 use std::path::{Path, PathBuf};
 
+pub use contents::Contents;
 pub use finding::{Finding, Part, Remedy, Severity};
 pub use migrate::{Describe, LogMigration, ReplicaMigration};
 pub use repair::Repair;
 pub use report::{Checked, Report};
+pub use stopped_replica::StoppedReplica;
 
 use self::backends::Backends;
 use crate::disk::{Disk, DiskLock, RealDisk};

@@ -57,6 +57,34 @@ impl CompositeStorage {
         self.end_replicas(|replica| aside::move_aside(&self.dir, replica).map(drop))
     }
 
+    /// Abandons the replicas for which `is_kept` is false, as [`CompositeStorage::give_up_replicas`] does, and
+    /// removes every group without a remaining replica from the log. No replica may be open.
+    ///
+    /// # Errors
+    /// Any log or disk error.
+    pub fn give_up_others(&self, is_kept: impl Fn(GroupId, u64) -> bool) -> Result<()> {
+        let (kept, others): (Vec<_>, Vec<_>) =
+            self.replicas()?.into_iter().partition(|(group, replica)| is_kept(*group, *replica));
+        // Data without its log would look like an intact replica, so the directories go first.
+        for (group, replica) in others {
+            aside::move_aside(&self.dir, &self.shard_dir(group, replica))?;
+        }
+        let mut groups = self.log.groups();
+        groups.retain(|group| kept.iter().all(|(kept, _)| kept != group));
+        groups.into_iter().try_for_each(|group| self.remove_log(group))
+    }
+
+    /// Durably removes the log of a group, which also clears its damage. Its replica must not be open.
+    ///
+    /// # Errors
+    /// Any log error.
+    pub fn remove_log(&self, group: GroupId) -> Result<()> {
+        wait_durable(|durable| {
+            self.log.remove_group(group, durable);
+            Ok(())
+        })
+    }
+
     /// Removes all replicas, none of which may be open, and returns their number. Blocks on disk I/O. Calling
     /// it again after a crash resumes the operation.
     ///
@@ -67,12 +95,7 @@ impl CompositeStorage {
     }
 
     fn end_replicas(&self, end: impl Fn(&Path) -> Result<()>) -> Result<usize> {
-        for group in self.log.groups() {
-            wait_durable(|durable| {
-                self.log.remove_group(group, durable);
-                Ok(())
-            })?;
-        }
+        self.log.groups().into_iter().try_for_each(|group| self.remove_log(group))?;
         let mut count = 0;
         for name in self.disk.list(&self.dir.join(SHARDS))? {
             end(&self.dir.join(SHARDS).join(&name))?;

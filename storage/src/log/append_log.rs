@@ -13,6 +13,7 @@ mod group;
 mod handle;
 mod janitor;
 mod queue;
+mod read_only;
 mod reader;
 mod record;
 mod recovery;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 pub(crate) use self::examine::{Examined, examine, files};
+pub(crate) use self::read_only::ReadOnlyLog;
 
 use self::committer::Committer;
 use self::frame::LogOffset;

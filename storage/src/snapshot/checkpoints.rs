@@ -104,6 +104,22 @@ pub fn list(dir: &Path) -> Result<Vec<(SnapshotMeta, PathBuf)>> {
     Ok(complete)
 }
 
+/// Returns the newest complete checkpoint in `dir`, and changes nothing.
+///
+/// # Errors
+/// Any disk error. A checkpoint with a damaged note is skipped.
+pub(crate) fn newest(dir: &Path) -> Result<Option<(SnapshotMeta, PathBuf)>> {
+    let mut complete = Vec::new();
+    for path in directories(dir)? {
+        match read_note(&path) {
+            Ok(None) | Err(Error::Corrupt { .. }) => {}
+            Ok(Some(meta)) => complete.push((meta, path)),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(complete.into_iter().max_by_key(|(meta, _)| meta.position))
+}
+
 /// Removes all complete checkpoints in `dir` except the newest. They have no readers while a node is
 /// starting.
 ///

@@ -86,11 +86,20 @@ pub(super) fn read_records(
     group: GroupId,
     wanted: &[(LogPosition, EntryRef)],
 ) -> Result<Option<Vec<LogEntry>>> {
+    read_segments(|sequence| shared.segments.get(sequence), group, wanted)
+}
+
+/// Like [`read_records`], with a function that finds a segment by its sequence.
+pub(super) fn read_segments(
+    find: impl Fn(u64) -> Option<Arc<Segment>>,
+    group: GroupId,
+    wanted: &[(LogPosition, EntryRef)],
+) -> Result<Option<Vec<LogEntry>>> {
     let mut entries = Vec::with_capacity(wanted.len());
     let mut rest = wanted;
     while let Some((_, head)) = rest.first() {
         let Some(start) = place(head) else { return Ok(None) };
-        let Some(segment) = shared.segments.get(start.sequence) else { return Ok(None) };
+        let Some(segment) = find(start.sequence) else { return Ok(None) };
         let mut end = start.offset as usize + record_bytes(head.payload_bytes as usize);
         let mut count = 1;
         for (_, entry) in &rest[1..] {

@@ -1,0 +1,125 @@
+//! Opens the replicas of a stopped node without changing its directory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Doctor;
+use super::replica;
+use super::stopped_replica::{LogSource, Scratch, StoppedReplica};
+use crate::composite::{CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, lost};
+use crate::data::fjall::workarounds::mirror;
+use crate::data::{DataStoreOptions, FjallEngine};
+use crate::disk::RealDisk;
+use crate::log::append_log::ReadOnlyLog;
+use crate::log::{FjallLog, GroupId};
+use crate::{Error, Result};
+
+/// Block cache size. Most data is read only once.
+const CACHE_BYTES: u64 = 16 << 20;
+/// Memtable budget. One replica is open at a time.
+const WRITE_BUFFER_BYTES: u64 = 64 << 20;
+
+/// The contents of a data directory, which stays locked until this is dropped.
+#[derive(Debug)]
+pub struct Contents {
+    layers: Layers,
+    log: LogSource,
+    engine: Arc<FjallEngine>,
+    doctor: Doctor,
+}
+
+impl Doctor {
+    /// Reads the log, and returns the contents of the directory.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the node kept its log in memory, or any error from the log.
+    pub fn contents(self) -> Result<Contents> {
+        let layers = Layers::read(&RealDisk, &self.dir)?.unwrap_or_default();
+        let dir = self.log_dir();
+        let log = match layers.log {
+            LogBackend::AppendLog => LogSource::Segments(Arc::new(ReadOnlyLog::open(&RealDisk, &dir)?)),
+            LogBackend::Fjall => {
+                let copy = self.scratch.join("log");
+                mirror::copy(&dir, &copy)?;
+                let opened = FjallLog::open(Arc::new(RealDisk), &copy, LogLayer::default().fjall);
+                LogSource::Copy(opened.map_err(|error| mirror::with_source_paths(error, &copy, &dir))?)
+            }
+            LogBackend::MemoryLog => {
+                let reason = "with the log backend memory_log, a node keeps nothing when it stops".to_owned();
+                return Err(Error::Refused { what: "reading", reason });
+            }
+        };
+        Ok(Contents { layers, log, engine: FjallEngine::new(&data_options())?, doctor: self })
+    }
+}
+
+impl Contents {
+    /// Returns the replicas that have a directory.
+    ///
+    /// # Errors
+    /// Any disk error.
+    pub fn replicas(&self) -> Result<Vec<(GroupId, u64)>> {
+        let (replicas, _) = replica::list(&self.doctor.shards_dir())?;
+        Ok(replicas.into_iter().map(|replica| (replica.group, replica.replica)).collect())
+    }
+
+    /// Opens a replica on a copy of its data in the scratch directory, which shares the tables of the original.
+    /// Writes change only the copy. Drop it before copying the same replica again.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if a repair abandoned the replica, [`Error::Corrupt`] if its data is damaged, or any
+    /// disk error.
+    pub fn copy(&self, group: GroupId, replica: u64) -> Result<StoppedReplica> {
+        let name = format!("{}-{replica}", group.0);
+        let (dir, copy) = (self.doctor.shards_dir().join(&name), Scratch(self.doctor.scratch.join(&name)));
+        lost::refuse(&RealDisk, &dir)?;
+        let original = dir.join("data");
+        if self.layers.data == DataBackend::Fjall && original.exists() {
+            mirror::copy(&original, &copy.0)?;
+        }
+        let data = self
+            .engine
+            .open(&copy.0)
+            .map_err(|error| mirror::with_source_paths(error, &copy.0, &original))?;
+        Ok(StoppedReplica {
+            group,
+            dir,
+            layers: self.layers,
+            log: self.log.clone(),
+            data,
+            _scratch: Some(copy),
+        })
+    }
+
+    /// Opens the directory for writing, with the backends that wrote it. The directory is unlocked for a moment.
+    /// Writes fail on a full disk instead of waiting for space.
+    ///
+    /// # Errors
+    /// See [`CompositeStorage::open`].
+    pub fn into_storage(self) -> Result<Arc<CompositeStorage>> {
+        let mut options = CompositeOptions::default();
+        options.log.backend = self.layers.log;
+        options.snapshot.backend = self.layers.snapshot;
+        options.data.backend = self.layers.data;
+        options.data.options = data_options();
+        if let LogSource::Segments(log) = &self.log
+            && let Some(bytes) = log.segment_bytes()
+        {
+            options.log.options.segment_bytes = bytes;
+        }
+        let dir = self.doctor.dir.clone();
+        drop(self);
+        let storage = CompositeStorage::open(Arc::new(RealDisk), &dir, options, Arc::new(|| Duration::ZERO))?;
+        storage.stop_waiting();
+        Ok(storage)
+    }
+}
+
+fn data_options() -> DataStoreOptions {
+    DataStoreOptions {
+        cache_bytes: CACHE_BYTES,
+        write_buffer_bytes: WRITE_BUFFER_BYTES,
+        max_bytes: u64::MAX,
+        ..DataStoreOptions::default()
+    }
+}
