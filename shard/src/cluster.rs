@@ -19,6 +19,7 @@ pub mod placement;
 pub mod program;
 mod rearrangement;
 pub mod records;
+pub mod recovery;
 mod replication;
 pub mod restore;
 pub mod tombstones;

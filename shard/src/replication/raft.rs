@@ -41,6 +41,7 @@ mod snapshot;
 mod start;
 mod state_machine;
 mod status;
+pub mod stopped;
 #[cfg(test)]
 mod suite;
 mod transfer;

@@ -17,7 +17,7 @@ use crate::Result;
 use crate::replication::{Role, ShardStatus};
 
 /// Key in `Meta` that is present while the replica is quarantined. Its value is empty.
-const QUARANTINED: &[u8] = b"quarantined";
+pub(super) const QUARANTINED: &[u8] = b"quarantined";
 /// The failure reported in the status of a quarantined replica.
 const FAILURE: &str = "data differs from the majority: the replica is quarantined until it is rebuilt";
 

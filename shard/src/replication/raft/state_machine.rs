@@ -222,7 +222,7 @@ impl<R: Runtime> Default for Chunk<R> {
     }
 }
 
-fn input(entry: Entry) -> io::Result<(Position, Input)> {
+pub(super) fn input(entry: Entry) -> io::Result<(Position, Input)> {
     let at = position(&entry.log_id);
     let input = match entry.payload {
         EntryPayload::Blank => Input::Blank,

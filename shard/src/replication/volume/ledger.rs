@@ -52,6 +52,21 @@ pub struct RecoveryState {
 }
 
 impl RecoveryState {
+    /// Reads the state from the data directory of a stopped node. Blocks on disk I/O.
+    ///
+    /// # Errors
+    /// Fails on a disk error.
+    pub fn read(disk: Arc<dyn Disk>, dir: &Path, node: NodeId) -> Result<Self> {
+        Ok(LedgerFiles::open(disk, dir, node)?.1.recovery)
+    }
+
+    /// Returns whether the replica of a group holds an abandoned history, or may be only partly copied.
+    pub fn is_rebuilding(&self, group: GroupId) -> bool {
+        self.discard.contains(&group)
+            || self.rebuilding.contains(&group)
+            || (self.restored && self.renew.contains(&group))
+    }
+
     /// Returns whether no recovery work remains.
     pub fn is_complete(&self) -> bool {
         !self.restored && self.discard.is_empty() && self.rebuilding.is_empty() && self.renew.is_empty()
