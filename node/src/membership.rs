@@ -8,5 +8,6 @@ pub(crate) mod installation;
 pub(crate) mod names;
 pub(crate) mod presence;
 pub(crate) mod restore_status;
+pub(crate) mod succession;
 pub(crate) mod system;
 pub(crate) mod vote_promise;

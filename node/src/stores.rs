@@ -1,6 +1,6 @@
 //! This node's on-disk state: its [`CompositeStorage`] and its [`Identity`].
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,11 +17,11 @@ use odgm_storage::log::AppendOnlyLogStorage;
 
 use crate::config::{LogBackend, NodeConfig};
 use crate::membership::identity::Identity;
-use crate::membership::installation;
+use crate::membership::{installation, succession};
 
 /// The marker file with which an operator indicates that the data directory was restored from an earlier
 /// copy.
-const RESTORED: &str = "restored";
+pub(crate) const RESTORED: &str = "restored";
 
 /// The storage of one node.
 #[derive(Debug)]
@@ -47,6 +47,7 @@ impl Stores {
         let clock = Arc::new(move || opened.elapsed());
         let storage = CompositeStorage::open(disk.clone(), &dir, config.storage_options(), clock)
             .with_context(|| format!("data directory {}", dir.display()))?;
+        check_may_start(&dir)?;
         installation::reset_if_scheduled(&disk, &dir, &storage)?;
         let log = storage.log().clone();
         let mut stores = Stores { disk, dir, log, storage, old_data: None, opened };
@@ -175,6 +176,21 @@ impl Stores {
     /// Checks every layer. Blocks on disk I/O.
     pub(crate) fn check(&self) -> Health {
         self.storage.check(self.opened.elapsed())
+    }
+}
+
+/// Refuses a directory whose recovery is unfinished, or whose cluster was recovered without it.
+fn check_may_start(dir: &Path) -> anyhow::Result<()> {
+    // `Identity::open` reports a damaged file, unless the node discards its identity first.
+    let Ok(Some(identity)) = Identity::read(dir) else { return Ok(()) };
+    anyhow::ensure!(
+        !identity.recovering,
+        "the recovery of {0} was interrupted: run `odgm recover --data {0} --yes` again",
+        dir.display()
+    );
+    match identity.membership.and_then(|membership| succession::recorded(dir, membership.cluster)) {
+        Some(successor) => Err(anyhow::Error::msg(succession::refusal(dir, successor))),
+        None => Ok(()),
     }
 }
 

@@ -21,6 +21,11 @@ fn partitions(map: &ClusterMap) -> BTreeSet<(GroupId, String)> {
     map.shards().map(|(name, _, partition, shard)| (shard.group, format!("{name}/{partition}"))).collect()
 }
 
+/// Returns whether the system replica of a data directory is being rebuilt.
+pub(crate) fn exist(dir: &Path) -> bool {
+    dir.join(FILE).exists()
+}
+
 /// Stores the partitions of the abandoned records; durable when it returns.
 pub(crate) fn save(disk: &Arc<dyn Disk>, dir: &Path, abandoned: &ClusterMap) -> anyhow::Result<()> {
     let json = serde_json::to_vec(&partitions(abandoned))?;

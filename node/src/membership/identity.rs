@@ -27,6 +27,10 @@ pub(crate) struct Identity {
     pub(crate) node: NodeId,
     /// The node's membership; `None` until this node is a member.
     pub(crate) membership: Option<Membership>,
+    /// Whether `odgm recover` has begun to change the directory. Earlier versions reject this field, so no
+    /// version starts on such a directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) recovering: bool,
 }
 
 /// A node's membership in its cluster.
@@ -52,11 +56,16 @@ impl Identity {
         if let Some(identity) = Self::read(dir)? {
             return Ok(identity);
         }
-        // Use 63 bits, because the id appears in JSON and some JSON parsers support only signed integers.
-        let node = NodeId((Uuid::new_v4().as_u128() as u64) >> 1);
-        let identity = Identity { format: FORMAT, node, membership: None };
+        let identity = Identity::random(None);
         identity.save(disk, dir)?;
         Ok(identity)
+    }
+
+    /// Returns an identity with a new node id.
+    pub(crate) fn random(membership: Option<Membership>) -> Self {
+        // Use 63 bits, because the id appears in JSON and some JSON parsers support only signed integers.
+        let node = NodeId((Uuid::new_v4().as_u128() as u64) >> 1);
+        Identity { format: FORMAT, node, membership, recovering: false }
     }
 
     /// Deletes the identity, so that the next [`Identity::open`] creates a new one. Durable when it returns.

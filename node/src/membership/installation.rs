@@ -38,14 +38,20 @@ pub(crate) fn schedule_reset(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result
     replace_file(disk, dir, REMOVED, b"").with_context(|| format!("writing {}", path.display()))
 }
 
+/// Undoes [`schedule_reset`]; durable when it returns.
+pub(crate) fn cancel_reset(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+    let path = dir.join(REMOVED);
+    let removed = disk.remove(&path).and_then(|()| disk.sync_dir(dir));
+    removed.with_context(|| format!("removing {}", path.display()))
+}
+
 /// Resets this node to a new node if [`schedule_reset`] was called. Resumes after a crash.
 pub(crate) fn reset_if_scheduled(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     storage: &CompositeStorage,
 ) -> anyhow::Result<()> {
-    let path = dir.join(REMOVED);
-    if !path.exists() {
+    if !dir.join(REMOVED).exists() {
         return Ok(());
     }
     tracing::info!("this node was removed from its cluster; starting as a new node");
@@ -53,6 +59,5 @@ pub(crate) fn reset_if_scheduled(
     if Identity::read(dir)?.is_some() {
         Identity::forget(disk, dir)?;
     }
-    let removed = disk.remove(&path).and_then(|()| disk.sync_dir(dir));
-    removed.with_context(|| format!("removing {}", path.display()))
+    cancel_reset(disk, dir)
 }

@@ -1,5 +1,6 @@
 //! Keeps each node's configured name, zone and program version up to date in the cluster records. The node
-//! that serves the system shard queries the other nodes and writes any changes.
+//! that serves the system shard queries the other nodes and writes any changes. It also fixes the replica counts
+//! that a recovery left open, once enough nodes have joined.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use odgm_shard::cluster::formats::held_back_by;
 use odgm_shard::cluster::program::Program;
-use odgm_shard::cluster::{NodeRecord, transaction};
+use odgm_shard::cluster::{NodeRecord, recovery, transaction};
 use odgm_shard::object::NodeId;
 use odgm_shard::replication::ShardState;
 use odgm_transport::link::Links;
@@ -61,6 +62,7 @@ pub(crate) async fn follow(
                 update(&system, node, (name, zone, program), &mut refused).await;
             }
             log_format_blockers(&system, &oldest, &mut waits_for);
+            fix_replica_counts(&system).await;
         }
         asks = tokio::select! {
             () = stop.cancelled() => return,
@@ -103,6 +105,14 @@ async fn update(
         }
         Ok(()) => tracing::info!(before = known.name, name, zone, "recorded a node's new name and zone"),
         Err(error) => tracing::debug!(%error, name, "failed to update the node record; will retry"),
+    }
+}
+
+async fn fix_replica_counts(system: &SystemShard) {
+    // The local records are checked first, because a change wakes a hibernating system shard.
+    let is_due = recovery::fix_replica_counts(&system.map().borrow()).is_some();
+    if is_due && let Err(error) = system.change_if(|map| Ok((recovery::fix_replica_counts(map), ()))).await {
+        tracing::debug!(%error, "failed to record the replica counts after a recovery; will retry");
     }
 }
 

@@ -1,9 +1,11 @@
 //! Detects other clusters with the same root on the client network, where each would execute commands
 //! intended for the other. One cluster stays, and the nodes of the other leave the network. [`rank`] decides
-//! between clusters with different ids, and [`copies`] between a cluster and its copy.
+//! between clusters with different ids, and [`copies`] between a cluster and its copy. A node of a cluster that
+//! was recovered without it exits ([`superseded`]).
 
 mod copies;
 mod rank;
+mod superseded;
 mod survey;
 
 use std::collections::BTreeSet;
@@ -20,6 +22,7 @@ use self::rank::Rank;
 use crate::context::NodeContext;
 use crate::context::other_clusters::lineage::Lineage;
 use crate::context::other_clusters::millis;
+use crate::membership::succession::supersedes;
 
 /// How long a starting node that connects to other nodes searches for clusters before it serves clients.
 const FIRST_SEARCH: Duration = Duration::from_secs(1);
@@ -39,6 +42,8 @@ pub(crate) struct Announced(#[allow(dead_code, reason = "held for its drop")] Ve
 
 /// The conclusions drawn from the replies of the nodes on the network.
 struct Findings {
+    /// A cluster that was recovered from this one.
+    successor: Option<Uuid>,
     /// A cluster with a different id that this cluster must yield to, and one of its nodes.
     stronger: Option<(Uuid, String)>,
     copy: Decision,
@@ -47,6 +52,10 @@ struct Findings {
 /// Announces this node and briefly searches for other clusters. Call before serving clients.
 pub(crate) async fn announce(context: &Arc<NodeContext>, cluster: Uuid) -> Option<Announced> {
     save_lineage(context).await;
+    if let Some(successor) = superseded::find_successor(context, cluster).await {
+        superseded::exit(context, successor).await;
+        return None;
+    }
     let announcing = context.clone();
     let announced = tokio::task::spawn_blocking(move || survey::declare(&announcing, cluster)).await;
     let announced = match announced {
@@ -72,6 +81,7 @@ async fn first_search(context: &NodeContext, cluster: Uuid) {
     let deadline = context.now() + COPY_WAIT;
     loop {
         match search(context, cluster).await {
+            Findings { successor: Some(successor), .. } => return superseded::exit(context, successor).await,
             Findings { stronger: Some(other), .. } => {
                 return yield_to_cluster(context, cluster, &other).await;
             }
@@ -87,6 +97,11 @@ async fn first_search(context: &NodeContext, cluster: Uuid) {
 
 /// Checks for other clusters until the node stops.
 pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: Option<Announced>) {
+    let on_cluster_port = context.stop.run_until_cancelled(superseded::watch(&context, cluster));
+    tokio::join!(on_cluster_port, watch_client_network(context.clone(), cluster, announced));
+}
+
+async fn watch_client_network(context: Arc<NodeContext>, cluster: Uuid, announced: Option<Announced>) {
     let (mut own_due, mut lineage_due) = (Duration::ZERO, LINEAGE_INTERVAL);
     let mut last = None;
     while context.clients.closed().is_none() {
@@ -98,8 +113,10 @@ pub(crate) async fn follow(context: Arc<NodeContext>, cluster: Uuid, announced: 
         let is_alone = context.other_clusters.present.lock().unpoisoned().iter().all(is_own);
         if !is_alone || now >= own_due {
             own_due = if is_alone { now + OWN_INTERVAL } else { now };
-            let Findings { stronger, copy } = search(&context, cluster).await;
-            if let Decision::Leave { other } = copy {
+            let Findings { successor, stronger, copy } = search(&context, cluster).await;
+            if let Some(successor) = successor {
+                superseded::exit(&context, successor).await;
+            } else if let Decision::Leave { other } = copy {
                 yield_to_twin(&context, cluster, &other).await;
             } else if let Some(other) = stronger.as_ref().filter(|_| last == stronger) {
                 // Require the same result twice, so that a single late reply cannot decide.
@@ -144,6 +161,7 @@ async fn search(context: &NodeContext, cluster: Uuid) -> Findings {
     for answer in &others {
         known.note(answer.rank.cluster, &answer.name, now);
     }
+    let successor = others.iter().map(|other| other.rank.cluster).find(|other| supersedes(*other, cluster));
     let stronger = others.into_iter().filter(|other| own.yields_to(other.rank));
     let stronger = stronger.map(|other| (other.rank.cluster, other.name)).min();
 
@@ -157,7 +175,7 @@ async fn search(context: &NodeContext, cluster: Uuid) -> Findings {
         known.note(cluster, other, now);
         known.displaced.lock().unpoisoned().extend(displaced);
     }
-    Findings { stronger, copy }
+    Findings { successor, stronger, copy }
 }
 
 fn decide(context: &NodeContext, rank: Rank, me: &Process, mut answers: Vec<Answer>) -> Decision {

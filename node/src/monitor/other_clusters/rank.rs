@@ -2,6 +2,8 @@
 
 use uuid::Uuid;
 
+use crate::membership::succession::supersedes;
+
 /// Ages that differ by less than this many milliseconds are considered equal.
 const SAME_AGE_MS: u64 = 2_000;
 
@@ -33,7 +35,8 @@ impl Rank {
 
     /// Whether this cluster must yield to the other. Both sides reach the same result.
     pub(super) fn yields_to(self, other: Rank) -> bool {
-        !self.precedes(other).unwrap_or(self.cluster <= other.cluster)
+        let precedes = || self.precedes(other).unwrap_or(self.cluster <= other.cluster);
+        !supersedes(self.cluster, other.cluster) && (supersedes(other.cluster, self.cluster) || !precedes())
     }
 }
 

@@ -21,15 +21,26 @@ use uuid::Uuid;
 use super::copies::{Answer, Process, Quorum};
 use super::rank::Rank;
 use crate::context::NodeContext;
+use crate::membership::succession::supersedes;
 
 /// Timeout for a node's reply.
 const ASK_TIMEOUT: Duration = Duration::from_millis(800);
 /// How long after startup a node that is not connected to a majority counts as [`Quorum::Starting`].
 const STARTING: Duration = Duration::from_secs(15);
+/// The size that a recovered cluster reports while nodes of its predecessor are on the network.
+const MORE_NODES_THAN_ANY: usize = 1_000_000;
 
 pub(super) fn own_rank(context: &NodeContext, cluster: Uuid) -> Rank {
+    // Earlier versions know nothing of recoveries, and yield only to a cluster with more nodes.
+    let meets_predecessor = context
+        .other_clusters
+        .present
+        .lock()
+        .unpoisoned()
+        .iter()
+        .any(|(other, ..)| supersedes(cluster, *other));
     Rank {
-        nodes: context.records().nodes.len().max(1),
+        nodes: if meets_predecessor { MORE_NODES_THAN_ANY } else { context.records().nodes.len().max(1) },
         age_ms: context.other_clusters.age(context.now()),
         cluster,
     }
