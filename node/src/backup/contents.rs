@@ -3,6 +3,7 @@
 use odgm_shard::client::copy::Write;
 use odgm_shard::cluster::description::CollectionDescription;
 use odgm_shard::object::ObjectId;
+use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -19,10 +20,9 @@ pub(crate) struct Header {
 
 impl Header {
     pub(crate) fn new(collections: Vec<CollectionDescription>) -> Self {
-        let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         Header {
             id: uuid::Uuid::new_v4().simple().to_string(),
-            created_unix_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            created_unix_ms: unix_ms(CoreRuntime::wall_clock()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             collections,
         }

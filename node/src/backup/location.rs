@@ -4,8 +4,9 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use tempfile::NamedTempFile;
 
 #[cfg(feature = "s3")]
@@ -70,7 +71,11 @@ impl Location {
         if !self.is_directory() {
             return self.clone();
         }
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace([':', '-'], "");
+        let time = humantime::format_rfc3339_millis(
+            SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms(CoreRuntime::wall_clock())),
+        )
+        .to_string()
+        .replace([':', '-'], "");
         self.join(&format!("{}{time}{}", NAME.0, NAME.1))
     }
 

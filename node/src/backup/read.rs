@@ -91,14 +91,14 @@ impl Backup {
         let mut frames = FrameReader::new(BufReader::new(&self.file))?;
         loop {
             let (kind, number, content) = frames.read()?;
-            match (kind, sections.get(&number)) {
-                (Kind::End, _) => return Ok(()),
+            let is_last = match (kind, sections.get(&number)) {
                 (Kind::Keys, Some(section)) => {
-                    if !each(section, bulk::decode(&content).ok_or_else(|| frames.damaged("invalid keys"))?) {
-                        return Ok(());
-                    }
+                    !each(section, bulk::decode(&content).ok_or_else(|| frames.damaged("invalid keys"))?)
                 }
-                _ => {}
+                _ => kind == Kind::End,
+            };
+            if is_last {
+                return Ok(());
             }
         }
     }

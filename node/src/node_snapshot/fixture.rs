@@ -102,6 +102,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
         incarnation: String::new(),
         shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],
         capture: Vec::new(),
+        restore: None,
     };
     ClusterMap {
         counters: Some(Revised { revision: 1, record: Counters::after_bootstrap(MEMBERS.len()) }),

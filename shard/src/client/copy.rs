@@ -1,8 +1,8 @@
-//! Copies collections in bulk. Backup, restore, import, export and mirror are all built on the two types here:
-//! [`Reader`] reads one consistent view of a partition, and [`Loader`] writes to all partitions of a collection.
-//! To follow a partition after its copy, replay from the revision of the view.
+//! Copies collections in bulk. Backup, restore, import, export and mirror are all built on the types here:
+//! [`Reader`] reads one consistent view of a partition, [`Follower`] reads the changes after it, and [`Loader`]
+//! writes to all partitions of a collection.
 //!
-//! Both use bounded memory, adapt the size of their requests to the link, and wait out elections, restarts and
+//! They use bounded memory, adapt the size of their requests to the link, and wait out elections, restarts and
 //! limits on the write rate.
 
 mod batch;
@@ -13,7 +13,7 @@ mod reader;
 
 use std::time::Duration;
 
-pub use self::follow::*;
+pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;
 pub use self::reader::Reader;
 use super::{Found, Listed};

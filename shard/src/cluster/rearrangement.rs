@@ -160,6 +160,7 @@ impl<'a> Rearrangement<'a> {
             shards,
             incarnation: before.incarnation.clone(),
             capture: before.capture.clone(),
+            restore: before.restore.clone(),
         })
     }
 

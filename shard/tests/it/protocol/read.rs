@@ -39,6 +39,9 @@ fn every_parameter_round_trips() {
         missing_empty: true,
         timeout: Some(Duration::from_millis(2500)),
         incarnation: Some([0xab; 16]),
+        packed: false,
+        view: None,
+        restoring: true,
     };
     assert_eq!(read("3/**", &all.encode()).unwrap().parameters, all);
     assert_eq!(read("3/**", "").unwrap().parameters, ReadParameters::default());
