@@ -7,7 +7,7 @@ ODGM_TEST_CONTEXT          a kubectl context; without it, the test is skipped
 ODGM_TEST_IMAGE            an image that the cluster can pull; odgm:0.2.0 by default
 ODGM_TEST_PREVIOUS_CHART   the directory of the previous chart, and
 ODGM_TEST_PREVIOUS_IMAGE   its image: if both are set, an upgrade from them is also tested
-ODGM_TEST_STEPS            which of helm, manifests and previous to run; all by default
+ODGM_TEST_STEPS            which of helm, manifests, disaster and previous to run; all by default
 
 Needs `helm` and `kubectl` on the path, and `odgm` to test `kubectl port-forward`.
 """
@@ -33,7 +33,7 @@ CONTEXT = os.environ.get("ODGM_TEST_CONTEXT", "")
 IMAGE = os.environ.get("ODGM_TEST_IMAGE", "odgm:0.2.0")
 PREVIOUS_CHART = os.environ.get("ODGM_TEST_PREVIOUS_CHART", "")
 PREVIOUS_IMAGE = os.environ.get("ODGM_TEST_PREVIOUS_IMAGE", "")
-STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests previous").split()
+STEPS = os.environ.get("ODGM_TEST_STEPS", "helm manifests disaster previous").split()
 NODES = "app.kubernetes.io/name=odgm,statefulset.kubernetes.io/pod-name"
 # Seconds after which a retried write counts as failed.
 WRITE_TIMEOUT = 60.0
@@ -258,6 +258,45 @@ def test_manifests(release: Release) -> None:
     release.under_writes("manifests with 3", 3, lambda: release.apply("replicaCount=3"))
 
 
+def follow_the_page(release: Release, section: str, containing: str = "") -> None:
+    """Runs the shell blocks of a section of the chart's page that contain a text, in the release's namespace."""
+    page = pathlib.Path(CHART, "README.md").read_text().replace("registry.example/odgm:0.2.0", IMAGE)
+    text = page.split(f"\n## {section}\n")[1].split("\n## ")[0]
+    functions = f"""kubectl() {{ command {" ".join(release.kubectl())} "$@"; }}
+                    helm() {{ command {" ".join(release.helm())} "$@"; }}"""
+    blocks = [block for block in re.findall(r"^```sh\n(.*?)^```$", text, re.MULTILINE | re.DOTALL) if containing in block]
+    assert blocks, f"{section} has no commands with {containing!r}"
+    with tempfile.TemporaryDirectory() as directory:
+        pathlib.Path(directory, "helm").symlink_to(CHART)
+        for name, manifest in re.findall(r"^```yaml\n# (\S+)\n(.*?)^```$", text, re.MULTILINE | re.DOTALL):
+            pathlib.Path(directory, name).write_text(manifest)
+        for block in blocks:
+            done("bash", "-euo", "pipefail", "-c", f"cd {directory}\n{functions}\n{block}")
+
+
+def test_disaster(release: Release) -> None:
+    spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "backups"}, "spec": spec}
+    done(*release.kubectl("apply", "-f", "-"), given=json.dumps(claim))
+    release.values += ["backup.enabled=true", "backup.claim=backups", "backup.suspend=true"]
+    release.install()
+    release.start_client("tls" if release.access else "tcp")
+    release.under_writes("writes before the backup", 3, lambda: time.sleep(5))
+    done(*release.kubectl("create", "job", "first-backup", "--from=cronjob/grid-odgm-backup"))
+    done(*release.kubectl("wait", "job/first-backup", "--for=condition=complete", "--timeout=3m"))
+
+    follow_the_page(release, "Most volumes are lost")
+    release.check("recovered from one volume", 3)
+
+    done(*release.helm("uninstall", "grid", "--wait"))
+    release.await_pods(0)
+    done(*release.kubectl("delete", "pod/client", *(f"pvc/data-grid-odgm-{pod}" for pod in range(3))))
+    release.install()
+    release.start_client("tls" if release.access else "tcp")
+    follow_the_page(release, "Backups", containing="cronjob/grid-odgm-restore")
+    release.under_writes("restored into a new release", 3, lambda: None)
+
+
 def test_previous(release: Release) -> None:
     release.install(PREVIOUS_CHART, PREVIOUS_IMAGE)
     release.start_client("quic" if release.access else "tcp")
@@ -269,7 +308,7 @@ def main() -> None:
     if not CONTEXT:
         print("ODGM_TEST_CONTEXT is not set: the chart was not tried on a cluster")
         return
-    tests = {"helm": test_helm, "manifests": test_manifests}
+    tests = {"helm": test_helm, "manifests": test_manifests, "disaster": test_disaster}
     if PREVIOUS_CHART and PREVIOUS_IMAGE:
         tests["previous"] = test_previous
     for kind, step in itertools.product(sys.argv[1:] or ["plain", "access"], [one for one in STEPS if one in tests]):
