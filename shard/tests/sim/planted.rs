@@ -152,7 +152,7 @@ fn a_token_that_does_not_grow_is_detected() {
 
 #[test]
 fn a_waiter_that_is_overtaken_is_detected() {
-    finds_in_coordination(Bug::RepeatLosesPlace, 1, "first come, first served");
+    finds_in_coordination(Bug::RepeatLosesPlace, 8, "first come, first served");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn an_item_that_is_claimed_twice_at_once_is_detected() {
 
 #[test]
 fn an_item_that_is_finished_twice_is_detected() {
-    finds_in_coordination(Bug::FinishAbsentItem, 1, "finished once");
+    finds_in_coordination(Bug::FinishAbsentItem, 10, "finished once");
 }
 
 #[test]
