@@ -1,35 +1,30 @@
-//! `odgm snapshot`: backups. A file holds the data of a shard at one position, with checksums.
+//! `odgm snapshot`. A file holds the data of a shard at one position, with checksums.
 //!
 //! An export takes a new snapshot of the serving replica, and reads it in ranges. An import puts the objects of a file
 //! like any other client, so it works with every cluster, number of partitions and kind of collection. The objects get
 //! new revisions, and the event history is not imported.
 
+mod import;
+mod target;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
-use futures_util::{StreamExt, TryStreamExt};
-use odgm_shard::client::{ClientError, GridClient, Put, PutCondition};
+use odgm_shard::client::{ClientError, GridClient};
 use odgm_shard::cluster::ClusterMap;
-use odgm_shard::object::{CollectionName, ObjectKey};
-use odgm_shard::protocol::Code;
-use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
-use odgm_shard::state::{ObjectView, Record, Selection};
+use odgm_shard::object::CollectionName;
+use odgm_shard::state::ObjectView;
 use odgm_storage::data::{ApplicationDataStorage, DataStoreOptions, FjallEngine};
 use odgm_storage::disk::RealDisk;
 use odgm_storage::snapshot::SnapshotFile;
-use odgm_transport::wire;
 use serde_json::{Value, json};
 
+use self::import::Existing;
 use super::administration::{existing, show, show_list};
 use super::arguments::ShardArgument;
 use crate::output::{Failure, Format};
 use crate::status;
-
-/// Number of objects that an import writes concurrently.
-const MAX_WRITING: usize = 32;
-/// Number of objects that an import reads ahead.
-const READ_AHEAD: usize = 1024;
 
 pub(super) async fn list(client: &GridClient, format: Format, shard: &ShardArgument) -> Result<(), Failure> {
     existing(client, shard).await?;
@@ -105,8 +100,8 @@ pub(super) fn verify(format: Format, file: &Path) -> Result<(), Failure> {
     show(format, &shown)
 }
 
-/// Writes the objects of a file into a collection. Existing objects are kept unless `overwrite` is set.
-/// Expired objects are skipped.
+/// Writes the objects of a file into a collection. An existing object is kept as it is, or with
+/// `overwrite` replaced entirely. Expired objects are skipped.
 pub(super) async fn import(
     client: &GridClient,
     format: Format,
@@ -130,73 +125,13 @@ pub(super) async fn import(
             "contains the records of a cluster (its nodes and collections), not the objects of a collection";
         return Err(Failure::Refused(format!("{} {message}", file.display())));
     }
-    let selection = Selection::all();
-    let condition = if overwrite { PutCondition::None } else { PutCondition::Absent };
-    let (mut written, mut kept, mut expired, mut cut) = (0_u64, 0_u64, 0_u64, 0_u64);
-    let mut rows = view.list(&selection, None);
-    loop {
-        let some: Vec<(ObjectKey, Record)> = rows
-            .by_ref()
-            .take(READ_AHEAD)
-            .collect::<Result<_, _>>()
-            .map_err(|error| Failure::Refused(error.to_string()))?;
-        if some.is_empty() {
-            break;
-        }
-        let outcomes: Vec<Outcome> = futures_util::stream::iter(some)
-            .map(|(key, record)| write(client, collection, key, record, condition))
-            .buffer_unordered(MAX_WRITING)
-            .try_collect()
-            .await?;
-        for outcome in outcomes {
-            match outcome {
-                Outcome::Written => written += 1,
-                Outcome::Cut => (written, cut) = (written + 1, cut + 1),
-                Outcome::Kept => kept += 1,
-                Outcome::Expired => expired += 1,
-            }
-        }
-    }
-    let mut shown = json!({"written": written, "existed": kept, "expired": expired});
-    if cut > 0 {
-        shown["encodings_cut"] = json!(cut);
+    let existing = if overwrite { Existing::Replace } else { Existing::Keep };
+    let counts = import::copy(client, &view, collection, existing).await?;
+    let mut shown = json!({"written": counts.written, "existed": counts.existed, "expired": counts.expired});
+    if counts.encodings_cut > 0 {
+        shown["encodings_cut"] = json!(counts.encodings_cut);
     }
     show(format, &shown)
-}
-
-enum Outcome {
-    Written,
-    /// Written with its encoding truncated to what zenoh carries, which is also what readers of the source
-    /// received.
-    Cut,
-    Kept,
-    Expired,
-}
-
-async fn write(
-    client: &GridClient,
-    collection: &CollectionName,
-    key: ObjectKey,
-    record: Record,
-    condition: PutCondition,
-) -> Result<Outcome, ClientError> {
-    let ttl = match record.expires_unix_ms {
-        0 => None,
-        expires => match expires.saturating_sub(unix_ms(CoreRuntime::wall_clock())) {
-            0 => return Ok(Outcome::Expired),
-            left => Some(format!("{left}ms")),
-        },
-    };
-    let Record { value, .. } = record;
-    let encoding = wire::fitting_encoding(value.encoding.clone());
-    let is_intact = encoding == value.encoding;
-    let put = Put { value: value.payload, encoding, attachment: value.attachment, ttl, condition };
-    match client.put(collection, &key, put, None).await {
-        Ok(_) if is_intact => Ok(Outcome::Written),
-        Ok(_) => Ok(Outcome::Cut),
-        Err(error) if error.code() == Some(Code::Exists) => Ok(Outcome::Kept),
-        Err(error) => Err(error),
-    }
 }
 
 async fn ask(

@@ -1,8 +1,9 @@
-//! Backups: exporting a shard's data to a file and importing it into a cluster.
+//! Snapshots: exporting a shard's data to a file and importing it into a cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use odgm_shard::client::Put;
 use odgm_shard::object::{ObjectId, ObjectKey, Value};
 use odgm_shard::state::{Batch, Command, Condition, Input, ObjectTable, Operation, Position};
 use odgm_storage::data::ApplicationDataStorage;
@@ -10,7 +11,9 @@ use odgm_storage::data::memory::MemoryData;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
 
-use odgm_harness::{Node, odgm, stdout};
+use odgm_harness::{Node, collection, key, odgm, stdout};
+
+use crate::records::contents::{assert_equal, contents};
 
 fn file(dir: &tempfile::TempDir, name: &str) -> String {
     dir.path().join(name).display().to_string()
@@ -125,4 +128,46 @@ fn an_overlong_encoding_is_truncated_on_import() {
     let found = node.json(&["get", "to/old"]);
     assert_eq!((&found["value"], &found["encoding"]), (&"v".into(), &"e".repeat(255).into()), "{found}");
     assert!(!node.log().contains("panicked"), "{}", node.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_keeps_or_replaces_each_object_as_a_whole() {
+    let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
+    node.done(&["collection", "create", "from", "--partitions", "1"]);
+    let (client, backup) = (node.client().await, file(&dir, "b"));
+    let put = async |name: &str, text: &str, put: Put| {
+        client.put(&collection(name), &key(text), put, None).await.unwrap();
+    };
+    for text in ["alice", "alice/admin", "bob/city", "dave", "dave/city", "erin/city"] {
+        put("from", text, Put::value("then")).await;
+    }
+    put("from", "erin", Put { ttl: Some("1h".into()), ..Put::value("then") }).await;
+    put("from", "dave/photo", Put { attachment: Some("camera".into()), ..Put::value("then") }).await;
+    node.done(&["snapshot", "export", "from/0", &backup]);
+    for text in ["alice", "alice/guest", "bob", "bob/street"] {
+        put("default", text, Put::value("now")).await;
+    }
+    let (then, now) = (contents(&client, "from").await, contents(&client, "default").await);
+
+    let imported = node.json(&["snapshot", "import", &backup, "default"]);
+    assert_eq!(imported, serde_json::json!({"written": 5, "existed": 3, "expired": 0}));
+    let mut expected = now;
+    expected.extend(then.clone().split_off(&key("dave")));
+    assert_equal(&contents(&client, "default").await, &expected);
+
+    assert_eq!(node.json(&["snapshot", "import", &backup, "default", "--overwrite"])["written"], 8);
+    assert_equal(&contents(&client, "default").await, &then);
+}
+
+#[test]
+fn a_limit_on_the_write_rate_only_slows_an_import_down() {
+    let (node, dir) = (filled(), tempfile::tempdir().unwrap());
+    let (backup, description) = (file(&dir, "b"), file(&dir, "slow.yaml"));
+    std::fs::write(&description, "{partitions: 1, limits: {writes_per_second: 2}}").unwrap();
+    node.done(&["collection", "create", "slow", "--file", &description]);
+    node.done(&["snapshot", "export", "from/0", &backup]);
+    let imported =
+        odgm(&["--connect", node.endpoint(), "--timeout", "3s", "snapshot", "import", &backup, "slow"]);
+    assert_eq!(imported.status.code(), Some(0), "{imported:?}");
+    assert_eq!(node.done(&["list", "slow", "--count"]), "11");
 }

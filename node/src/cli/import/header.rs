@@ -1,0 +1,142 @@
+//! Finds the header and the delimiter of a CSV file, by the name of the id column.
+
+use std::io::Read;
+
+use super::record::{Problem, listed, shown};
+use super::rows::{Row, Rows};
+use super::text::{BYTE_ORDER_MARK, Text};
+
+const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Number of rows in which the header is searched.
+const SEARCHED_ROWS: usize = 30;
+
+/// The header of a table.
+#[derive(Debug)]
+pub(super) struct Header {
+    pub(super) row: Row,
+    pub(super) id_column: usize,
+    delimiter: u8,
+    /// The rows above the header.
+    titles: Vec<Row>,
+}
+
+/// Returns whether two names differ only in letter case and surrounding spaces.
+pub(super) fn is_same_name(one: &str, other: &str) -> bool {
+    let folded = |name: &str| name.trim_start_matches(BYTE_ORDER_MARK).trim().to_lowercase();
+    folded(one) == folded(other)
+}
+
+impl Header {
+    /// Finds the first row that has a cell named `id`. `advice` ends the message if there is none.
+    pub(super) fn find(text: &Text, id: &str, advice: &str) -> Result<Self, Problem> {
+        let (mut found, mut widest, mut malformed) = (Vec::new(), Row::default(), None);
+        for delimiter in DELIMITERS {
+            let (mut rows, mut titles) = (Rows::new(text.reader()?, delimiter), Vec::new());
+            while titles.len() < SEARCHED_ROWS {
+                let row = match rows.next_row() {
+                    Ok(Some(row)) => row.clone(),
+                    Ok(None) => break,
+                    Err(problem) => {
+                        malformed.get_or_insert(problem);
+                        break;
+                    }
+                };
+                let exact = row.filled().find(|(_, name)| *name == id);
+                let similar = || row.filled().find(|(_, name)| is_same_name(name, id));
+                if let Some(id_column) = exact.or_else(similar).map(|(column, _)| column) {
+                    found.push(Header { row: row.clone(), id_column, delimiter, titles: titles.clone() });
+                    // A row with a single cell may be a title that happens to equal the name.
+                    if row.filled().count() > 1 {
+                        break;
+                    }
+                }
+                if row.filled().count() > widest.filled().count() {
+                    widest = row.clone();
+                }
+                titles.push(row);
+            }
+        }
+        let best = found.into_iter().min_by_key(|header| (header.named() == 1, header.row.line));
+        match (best, malformed) {
+            (Some(header), _) => header.check_titles(),
+            (None, Some(problem)) if widest.filled().count() <= 1 => Err(problem),
+            (None, _) if widest.width() == 0 => Err(Problem::File("the file has no header".to_owned())),
+            (None, _) => {
+                let names = listed(widest.filled().map(|(_, name)| name));
+                Err(Problem::Line(widest.line, format!("the columns are {names}; {advice}")))
+            }
+        }
+    }
+
+    fn named(&self) -> usize {
+        self.row.filled().count()
+    }
+
+    /// Refuses rows above the header that may be data.
+    fn check_titles(self) -> Result<Self, Problem> {
+        let is_title =
+            |row: &&Row| row.cell(0).starts_with('#') || row.filled().count() <= (self.named() / 2).max(1);
+        let Some(line) = self.titles.iter().find(|row| !is_title(row)).map(|row| row.line) else {
+            return Ok(self);
+        };
+        let (header, id) = (self.row.line, shown(self.row.cell(self.id_column)));
+        let cause = format!(
+            "this row has too many cells for a title, but the first row with the column {id} is in line \
+             {header}; move the header to the top"
+        );
+        Err(Problem::Line(line, cause))
+    }
+
+    /// Describes the rows above the header, if there are any.
+    pub(super) fn note(&self) -> Option<String> {
+        let titles = self.titles.iter().filter_map(|row| Some(row.filled().next()?.1));
+        let line = self.row.line;
+        (!self.titles.is_empty())
+            .then(|| format!("skipped above the header in line {line}: {}", listed(titles)))
+    }
+
+    /// Visits the rows below the header, after checking that they fit it.
+    pub(super) fn read_rows(
+        &self,
+        input: impl Read,
+        mut visit: impl FnMut(&Row) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        let named =
+            Vec::from_iter((0..self.row.width()).map(|column| !self.row.exact(column).trim().is_empty()));
+        let width = named.iter().rposition(|is_named| *is_named).map_or(0, |last| last + 1);
+        let mut rows = Rows::new(input, self.delimiter);
+        while let Some(row) = rows.next_row()? {
+            if row.line <= self.row.line {
+                continue;
+            }
+            let refuse = |cause| Err(Problem::Line(row.line, cause));
+            let (cells, header_cells) = (row.width(), self.row.width());
+            let unnamed = row.filled().find(|(column, _)| named.get(*column) != Some(&true));
+            if cells < width || unnamed.is_some_and(|(column, _)| column >= header_cells) {
+                let delimiter = char::from(self.delimiter);
+                return refuse(format!(
+                    "the header has {header_cells} cells, but this row has {cells}; a cell that contains \
+                     {delimiter:?} or a line break must be in quotes"
+                ));
+            }
+            if let Some((column, cell)) = unnamed {
+                return refuse(format!(
+                    "column {} has {}, but no name in the header",
+                    column + 1,
+                    shown(cell)
+                ));
+            }
+            if self.is_repeated_by(row) {
+                return refuse("the header is repeated; remove this line".to_owned());
+            }
+            visit(row)?;
+        }
+        Ok(())
+    }
+
+    fn is_repeated_by(&self, row: &Row) -> bool {
+        self.row.filled().all(|(column, name)| {
+            row.exact(column).trim_start_matches(BYTE_ORDER_MARK).trim().eq_ignore_ascii_case(name)
+        })
+    }
+}
