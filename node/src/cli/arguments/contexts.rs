@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::Command;
+use odgm_transport::endpoint;
 use serde::Deserialize;
 
 use crate::config::Document;
@@ -25,22 +26,52 @@ struct Contexts {
 /// Values for the arguments of the same names.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-struct Context {
-    connect: Vec<String>,
-    root: Option<String>,
-    user: Option<String>,
-    password_file: Option<PathBuf>,
-    cacert: Option<PathBuf>,
-    cert: Option<PathBuf>,
-    key: Option<PathBuf>,
+pub(in crate::cli) struct Context {
+    pub(in crate::cli) connect: Vec<String>,
+    pub(in crate::cli) root: Option<String>,
+    pub(in crate::cli) user: Option<String>,
+    pub(in crate::cli) password_file: Option<PathBuf>,
+    pub(in crate::cli) cacert: Option<PathBuf>,
+    pub(in crate::cli) cert: Option<PathBuf>,
+    pub(in crate::cli) key: Option<PathBuf>,
+}
+
+impl Contexts {
+    /// Reads the file. Returns `None` if it does not exist.
+    fn read(file: &Path) -> Result<Option<Self>, String> {
+        let bytes = match std::fs::read(file) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(format!("{}: {error}", file.display())),
+        };
+        let document = Document::parse(Some(file.display().to_string()), &bytes);
+        let read = document.and_then(|document| document.read::<Contexts>());
+        Ok(Some(read.map_err(|error| error.to_string())?.0))
+    }
+
+    /// Returns a context, with its paths resolved against the directory of the file.
+    fn select(mut self, name: &str, file: &Path) -> Result<Context, String> {
+        let Some(mut context) = self.contexts.remove(name) else {
+            let known: Vec<String> = self.contexts.into_keys().collect();
+            return Err(format!(
+                "{} has no context {name:?}; available: {}",
+                file.display(),
+                known.join(", ")
+            ));
+        };
+        let dir = file.parent().unwrap_or_else(|| Path::new(""));
+        for path in [&mut context.password_file, &mut context.cacert, &mut context.cert, &mut context.key] {
+            *path = path.take().map(|path| dir.join(path));
+        }
+        Ok(context)
+    }
 }
 
 impl Context {
-    /// Returns the defaults by argument id. Paths are relative to the directory of the file.
-    fn defaults(self, dir: &Path) -> Vec<(&'static str, Vec<OsString>)> {
+    /// Returns the defaults by argument id.
+    fn defaults(self) -> Vec<(&'static str, Vec<OsString>)> {
         let texts = |texts: Vec<String>| texts.into_iter().map(OsString::from).collect::<Vec<_>>();
-        let path =
-            |path: Option<PathBuf>| path.map(|path| dir.join(path).into_os_string()).into_iter().collect();
+        let path = |path: Option<PathBuf>| path.map(PathBuf::into_os_string).into_iter().collect();
         let mut defaults = vec![
             ("connect", texts(self.connect)),
             ("root", texts(self.root.into_iter().collect())),
@@ -74,29 +105,42 @@ pub(super) fn apply(
     chosen: Option<&str>,
     file: Option<PathBuf>,
 ) -> Result<Option<Command>, String> {
-    let missing = |place: &str| match chosen {
-        None => Ok(None),
-        Some(name) => Err(format!("--context {name}: {place} (ODGM_CONTEXTS can name another file)")),
+    let contexts = file.as_deref().map(Contexts::read).transpose()?.flatten();
+    let (Some(mut contexts), Some(path)) = (contexts, file.as_deref()) else {
+        return chosen
+            .map_or(Ok(None), |name| Err(format!("--context {name}: {}", missing(file.as_deref()))));
     };
-    let Some(file) = file else { return missing("cannot locate the contexts file because HOME is not set") };
-    let bytes = match std::fs::read(&file) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            return missing(&format!("{} does not exist", file.display()));
-        }
-        Err(error) => return Err(format!("{}: {error}", file.display())),
-    };
-    let document = Document::parse(Some(file.display().to_string()), &bytes);
-    let read = document.and_then(|document| document.read::<Contexts>());
-    let (mut contexts, _) = read.map_err(|error| error.to_string())?;
-    let Some(name) = chosen.map(str::to_owned).or(contexts.current) else { return Ok(None) };
-    let Some(context) = contexts.contexts.remove(&name) else {
-        let known: Vec<String> = contexts.contexts.into_keys().collect();
-        return Err(format!("{} has no context {name:?}; available: {}", file.display(), known.join(", ")));
-    };
-    let defaults = context.defaults(file.parent().unwrap_or_else(|| Path::new("")));
+    let Some(name) = chosen.map(str::to_owned).or_else(|| contexts.current.take()) else { return Ok(None) };
+    let defaults = contexts.select(&name, path)?.defaults();
     let with = |command: Command, (id, values)| command.mut_arg(id, |arg| arg.default_values(values));
     Ok(Some(defaults.into_iter().fold(command, with)))
+}
+
+/// Returns the settings of a second cluster, with complete endpoints. No argument or variable overrides them.
+///
+/// # Errors
+/// Fails if the file is invalid, or if the context does not exist or has no valid endpoints.
+pub(super) fn named(name: &str, file: Option<PathBuf>) -> Result<Context, String> {
+    let file = file.ok_or_else(|| missing(None))?;
+    let mut context = Contexts::read(&file)?.ok_or_else(|| missing(Some(&file)))?.select(name, &file)?;
+    let complete = |text: &str| {
+        endpoint::complete(text).map_err(|allowed| format!("invalid endpoint {text:?}: {allowed}"))
+    };
+    let endpoints = context.connect.iter().flat_map(|list| list.split(',')).map(complete);
+    context.connect = endpoints.collect::<Result<_, _>>()?;
+    if context.connect.is_empty() {
+        return Err(format!("the context has no `connect` in {}", file.display()));
+    }
+    Ok(context)
+}
+
+/// Explains why there is no contexts file.
+fn missing(file: Option<&Path>) -> String {
+    let cause = match file {
+        Some(file) => format!("{} does not exist", file.display()),
+        None => "cannot locate the contexts file because HOME is not set".to_owned(),
+    };
+    format!("{cause} ({FILE} can name another file)")
 }
 
 #[cfg(test)]
