@@ -7,7 +7,9 @@ use odgm_harness::{Cluster, Node, Setup, odgm, program, stderr, stdout, until};
 
 use super::contents::save;
 
-const OBJECTS: usize = 2000;
+/// Together more than an export reads ahead.
+const OBJECTS: usize = 160;
+const VALUE_BYTES: usize = 64 << 10;
 
 fn spawn(endpoints: &[String], arguments: &[&str]) -> Child {
     let mut command = Command::new(program());
@@ -17,7 +19,7 @@ fn spawn(endpoints: &[String], arguments: &[&str]) -> Child {
 
 /// Returns an export of objects with a value and an entry.
 fn lines() -> String {
-    let value = "v".repeat(4000);
+    let value = "v".repeat(VALUE_BYTES);
     let object = |number| {
         let start = format!("{{\"object\":\"{number:05}\"");
         format!(
@@ -37,7 +39,7 @@ fn import_and_export_survive_killed_commands_and_nodes() {
     };
     let count = |node: &Node, pattern| node.done(&["list", pattern, "--count"]).parse::<usize>().unwrap();
     // The limit keeps the imports running until it is lifted.
-    limit(&cluster[0], "limits: {writes_per_second: 20}");
+    limit(&cluster[0], "limits: {writes_per_second: 16}");
 
     let mut import = spawn(&endpoints, &["import", "default", &file]);
     until("the import has begun", || count(&cluster[0], "default") > 0);
@@ -68,6 +70,7 @@ fn import_and_export_survive_killed_commands_and_nodes() {
     let exported = export.wait_with_output().unwrap();
     assert_eq!(exported.status.code(), Some(0), "{}", stderr(&exported));
     assert!(stdout(&exported) == lines[1..], "{}", stderr(&exported));
+    assert!(stderr(&exported).contains("more than one view"), "{}", stderr(&exported));
 }
 
 #[test]
