@@ -61,8 +61,9 @@ pub(super) async fn run(common: &Common, arguments: Mirror) -> Result<(), Failur
         return Err(Failure::Refused("interrupted".into()));
     }
     let (summary, source, name) = (status.summary(), &arguments.collection, arguments.target_name());
+    let verb = if summary.lag_ms.is_some() { "mirrored" } else { "did not finish copying" };
     let text = format!(
-        "mirrored {source} to {name} in {}: {} and {}",
+        "{verb} {source} to {name} in {}: {} and {}",
         arguments.to,
         counted(summary.puts, "put"),
         counted(summary.deletes, "delete")
