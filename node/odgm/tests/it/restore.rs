@@ -130,20 +130,22 @@ fn damaged_or_truncated_backup_is_refused_before_anything_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_and_restore_survive_killed_nodes_and_readers_get_busy_until_the_end() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
-    let leader = cluster.await_serving("default");
-    let other = (leader + 1) % 3;
-    let (client, endpoint) = (cluster.client(other).await, cluster[other].endpoint().to_owned());
-    fill(&client, "default", 4000, 1024).await;
-    let objects = client.collection("default").unwrap();
-    let start = |arguments: &[&str]| {
+    fill(&cluster.client(0).await, "default", 4000, 1024).await;
+    let start_through = |endpoints: &[String], arguments: &[&str]| {
         let mut command = Command::new(program());
-        command.args(arguments).args(["--connect", &endpoint, "--timeout", "60s"]).stdout(Stdio::piped());
-        command.stderr(Stdio::piped()).spawn().unwrap()
+        command.args(arguments).args(endpoints.iter().flat_map(|endpoint| ["--connect", endpoint]));
+        command.args(["--timeout", "60s"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
     };
 
     // The unread pipe holds the backup in the middle of the partition while its first and last keys change.
-    let (mut backup, mut bytes) = (start(&["backup", "-"]), vec![0; 100_000]);
+    let (mut backup, mut bytes) = (start_through(&cluster.endpoints(), &["backup", "-"]), vec![0; 100_000]);
     backup.stdout.as_mut().unwrap().read_exact(&mut bytes).unwrap();
+    // Leadership may have been balanced since the start.
+    let leader = cluster.await_serving("default");
+    let other = (leader + 1) % 3;
+    let (client, endpoint) = (cluster.client(other).await, cluster[other].endpoint().to_owned());
+    let objects = client.collection("default").unwrap();
+    let start = |arguments: &[&str]| start_through(std::slice::from_ref(&endpoint), arguments);
     for id in ["o00000", "o03999"] {
         objects.put(id, "changed").await.unwrap();
     }
