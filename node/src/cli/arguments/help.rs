@@ -69,6 +69,7 @@ const EXAMPLES: &[&str] = &[
     "bench kv --clients 1,64 --size 1024",
     "bench compare ./odgm-previous",
     "bench events --parts fanout --kill",
+    "bench coordination --rounds 6 --duration 2s",
     "bench storage --quick --dir /mnt/data",
     "bench snapshot --quick",
     "config show --config odgm.yaml",

@@ -111,7 +111,7 @@ fn filled(line: &str) -> String {
 fn commands_of_the_chart_parse() {
     let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("../helm");
     for (file, expected) in [
-        ("README.md", 5),
+        ("README.md", 6),
         ("templates/NOTES.txt", 2),
         ("templates/config-check.yaml", 1),
         ("templates/statefulset.yaml", 2),
