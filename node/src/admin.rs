@@ -96,6 +96,9 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
         (["collections", name], Some("update" | "restored")) => {
             collections::update(context, system, name, &request).await
         }
+        (["collections", name], Some("repartition")) => {
+            collections::repartition(context, system, name, &request).await
+        }
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
         (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
         (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
@@ -120,7 +123,7 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             .await
         }
         (["collections", _], Some(op)) => {
-            Err(request::unknown_op(op, "create, update, delete, restore or restored"))
+            Err(request::unknown_op(op, "create, update, delete, repartition, restore or restored"))
         }
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))

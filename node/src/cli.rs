@@ -20,6 +20,7 @@ mod mirror;
 mod objects;
 mod progress;
 mod recover;
+mod repartition;
 mod restore;
 mod session;
 mod snapshot;

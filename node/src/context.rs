@@ -6,6 +6,7 @@ pub(crate) mod disks;
 pub(crate) mod other_clusters;
 pub(crate) mod peer_reports;
 pub(crate) mod readiness;
+pub(crate) mod repartitions;
 pub(crate) mod shards;
 
 use std::collections::BTreeSet;
@@ -35,6 +36,7 @@ use self::disks::LocalDisk;
 use self::other_clusters::OtherClusters;
 use self::peer_reports::PeerReports;
 use self::readiness::Readiness;
+use self::repartitions::Repartitions;
 use self::shards::Shards;
 use crate::client_endpoint::ClientEndpoint;
 use crate::config::NodeConfig;
@@ -85,6 +87,7 @@ pub(crate) struct NodeContext {
     pub(crate) shards: Shards,
     pub(crate) captures: CaptureRouter,
     pub(crate) consistency: Consistency,
+    pub(crate) repartitions: Repartitions,
     pub(crate) budget: Arc<Budget>,
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
@@ -131,6 +134,7 @@ impl NodeContext {
             readiness: watch::Sender::default(),
             shards: Shards::default(),
             consistency: Consistency::default(),
+            repartitions: Repartitions::default(),
             budget: Budget::new(config.limits.inflight_bytes.bytes()),
             stop: CancellationToken::new(),
             was_removed: AtomicBool::new(false),

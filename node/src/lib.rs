@@ -23,6 +23,7 @@ mod admin;
 mod consistency;
 mod message_handler;
 mod monitor;
+mod repartition;
 mod shards;
 
 // Status reporting.

@@ -16,11 +16,11 @@ use tokio_util::task::TaskTracker;
 use uuid::Uuid;
 
 use crate::client_port::discovery;
-use crate::consistency;
 use crate::context::NodeContext;
 use crate::membership::bootstrap;
 use crate::membership::system::{ChangeError, SystemShard};
 use crate::messages::{self, Hello, LogEnd, NodeReply, NodeRequest, ask};
+use crate::{consistency, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.
 const QUEUE: usize = 1024;
@@ -33,7 +33,7 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let deliver = move |incoming: Incoming| match incoming.payload.first() {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
-        Some(&messages::FAMILY) => {
+        Some(&(messages::FAMILY | repartition::messages::FAMILY)) => {
             // If the queue is full, the message is dropped and its sender retries.
             let _ = sender.try_send(incoming);
         }
@@ -52,6 +52,16 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
             message = incoming.recv() => message,
         };
         let Some(message) = message else { break };
+        if message.payload.first() == Some(&repartition::messages::FAMILY) {
+            let (context, Some(reply)) = (context.clone(), message.reply) else { continue };
+            tracker.spawn(async move {
+                let answer = repartition::messages::answer(&context, &message.payload);
+                if let Some(answer) = context.stop.run_until_cancelled(answer).await {
+                    reply.send(answer);
+                }
+            });
+            continue;
+        }
         let Some(request) = messages::decode::<NodeRequest>(&message.payload) else {
             if let Some(reply) = message.reply {
                 reply.refuse("a message that this build does not understand".into());

@@ -40,7 +40,7 @@ use crate::node_snapshot::NodeSnapshot;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
 use crate::stores::Stores;
 use crate::tasks::Tasks;
-use crate::{checks, message_handler, status};
+use crate::{checks, message_handler, repartition, status};
 
 /// Minimum time for which a starting node searches for another process with its node id.
 const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
@@ -324,6 +324,8 @@ async fn join_cluster(
 
     tracing::info!("starting the shards and serving clients");
     tasks.spawn(shards::follow(context.clone()));
+    tasks.spawn(repartition::follow(context.clone()));
+    tasks.spawn(repartition::driver::follow(context.clone()));
     tasks.spawn(leader_balance::follow(context.clone()));
     tasks.spawn(background::follow(context.clone()));
     tasks.spawn(rebuild::follow(context.clone()));

@@ -200,7 +200,7 @@ impl CatchUp {
 }
 
 fn data_replicas(context: &NodeContext, readiness: Readiness) -> Vec<ReplicaSnapshot> {
-    let replicas = context.shards.all().into_iter().map(|(group, running)| {
+    let replicas = context.shards.visible().into_iter().map(|(group, running)| {
         let raft = running.replica.raft.as_deref().filter(|_| readiness == Readiness::Starting);
         let (catch_up, status) = (raft.map(CatchUp::of), running.replica.state.status().borrow().clone());
         ReplicaSnapshot {

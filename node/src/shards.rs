@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard::cluster::formats::common_formats;
+use odgm_shard::cluster::map::PlacedShard;
+use odgm_shard::cluster::records::incarnation_bytes;
 use odgm_shard::cluster::{ClusterMap, ReplicaRecord, Replication};
 use odgm_shard::object::GroupId;
 use odgm_shard::shard::Limits;
@@ -39,6 +41,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         let complete = if system.raft.is_quarantined() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             let wanted = wanted(&context, &present);
+            configure(&context, &wanted);
             captures::subscribe(&context, &present, &wanted).await;
             start_missing(&context, wanted).await;
             false
@@ -65,6 +68,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
 /// Starts and stops replicas. Returns `true` if exactly the assigned replicas are running.
 async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
     let wanted = wanted(context, map);
+    configure(context, &wanted);
     let mut complete = stop_unwanted(context, map, &wanted).await;
     complete &= captures::subscribe(context, map, &wanted).await;
     // A node that was removed from the cluster deletes nothing, because its data may still be useful.
@@ -79,7 +83,14 @@ async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
 /// yet.
 fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica> {
     let (mut wanted, formats) = (BTreeMap::new(), common_formats(map));
-    for (name, collection, partition, shard) in map.shards() {
+    let inherited: BTreeMap<_, Arc<[_]>> = (map.collections.iter())
+        .map(|(name, collection)| {
+            (name, collection.record.repartition.iter().flat_map(|it| it.inherited.iter().flatten()))
+        })
+        .map(|(name, earlier)| (name, earlier.map(|incarnation| incarnation_bytes(incarnation)).collect()))
+        .collect();
+    for PlacedShard { name, collection, partition, partitions, incarnation, mode, shard } in map.placed() {
+        let collection = &collection.record;
         let here = shard.replicas.iter().find(|replica| replica.node == context.node).copied();
         let not_released = context.shards.not_released().get(&shard.group).copied();
         let not_released = not_released.map(|replica| ReplicaRecord { replica, node: context.node });
@@ -87,13 +98,15 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
             let wanting = WantedReplica {
                 collection: name.clone(),
                 partition,
-                partitions: collection.spec.partitions,
+                partitions,
                 replication: collection.spec.replication,
-                incarnation: collection.incarnation.clone(),
-                incarnation_bytes: collection.incarnation_bytes(),
+                incarnation: incarnation.to_owned(),
+                incarnation_bytes: incarnation_bytes(incarnation),
                 settings: context.shards.settings(&collection.spec),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
+                    mode,
+                    inherited: inherited[name].clone(),
                     ..context.limits_of(&collection.spec.limits)
                 },
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
@@ -141,16 +154,23 @@ async fn stop_unwanted(
     complete
 }
 
-/// Starts the assigned replicas that are not running, and updates the settings of the others. Returns `false`
-/// if another pass is needed.
+/// Updates the settings of the running replicas. Does not wait, unlike stopping and starting replicas.
+fn configure(context: &NodeContext, wanted: &BTreeMap<GroupId, WantedReplica>) {
+    for (running, wanting) in
+        wanted.iter().filter_map(|(group, wanting)| Some((context.shards.get(*group)?, wanting)))
+    {
+        running.apply_settings(wanting.settings.clone());
+        running.limits.send_replace(wanting.limits.clone());
+        running.object.allow_formats(wanting.formats);
+    }
+}
+
+/// Starts the assigned replicas that are not running. Returns `false` if another pass is needed.
 async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, WantedReplica>) -> bool {
     let mut complete = true;
     let mut starting = JoinSet::new();
     for (group, wanting) in wanted {
-        if let Some(running) = context.shards.get(group) {
-            running.apply_settings(wanting.settings);
-            running.limits.send_replace(wanting.limits);
-            running.object.allow_formats(wanting.formats);
+        if context.shards.get(group).is_some() {
             continue;
         }
         // A group has one log per node, which is deleted with the previous replica, so that deletion must

@@ -147,7 +147,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         shard["partition"] = json!(0);
         shards.push(shard);
     }
-    shards.extend(context.shards.all().iter().map(|(group, running)| shard(context, *group, running)));
+    shards.extend(context.shards.visible().iter().map(|(group, running)| shard(context, *group, running)));
     // Reading the replicas and the log may wait for the disk, so the snapshot is taken afterwards.
     let log_bytes = context.stores.log.disk_bytes();
     let node = NodeSnapshot::take(context);

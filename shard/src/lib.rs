@@ -20,6 +20,8 @@ pub mod planted;
 pub mod protocol;
 pub mod quantity;
 #[cfg(feature = "node")]
+pub mod repartition;
+#[cfg(feature = "node")]
 pub mod replication;
 #[cfg(feature = "node")]
 pub mod runtime;

@@ -19,6 +19,7 @@ pub mod refusal;
 pub mod reply;
 pub mod request;
 mod serialized;
+pub mod tally;
 mod txn;
 mod wildcards;
 

@@ -29,6 +29,7 @@ mod refusal;
 mod replay;
 mod request;
 mod share;
+mod tally;
 mod upkeep;
 mod wait;
 mod waiters;
@@ -65,7 +66,7 @@ use crate::object::{CollectionName, Partition};
 use crate::protocol::{Keys, ReplyEncoder, ShardAddress};
 use crate::replication::ShardState;
 use crate::runtime::Runtime;
-use crate::state::Settings;
+use crate::state::{Command, Handoff, Operation, Outcome, Settings, Upkeep};
 use crate::{Error, Result};
 
 /// How long closing waits for in-flight requests.
@@ -156,7 +157,7 @@ impl<R: Runtime> ObjectShard<R> {
             status: state.status(),
             budget: parts.budget.clone(),
             metrics: metrics.clone(),
-            limits: parts.limits,
+            limits: parts.limits.clone(),
             settings: parts.settings.clone(),
             adds_refused: Arc::clone(&adds_refused),
             write_rate: WriteRate::default(),
@@ -192,6 +193,7 @@ impl<R: Runtime> ObjectShard<R> {
             state: state.clone(),
             intake,
             budget: parts.budget,
+            limits: parts.limits,
             events,
             metrics,
             election_timeout: parts.election_timeout,
@@ -242,6 +244,16 @@ impl<R: Runtime> ObjectShard<R> {
     /// read. A format that is already in use stays in use.
     pub fn allow_formats(&self, formats: u32) {
         self.formats.store(formats, Ordering::Relaxed);
+    }
+
+    /// Proposes a handoff from an old partition.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] if the disk is nearly full; otherwise as [`ShardState::write`].
+    pub fn adopt(&self, handoff: Handoff) -> Result<BoxFuture<'static, Result<Outcome>>> {
+        let command = Command { rid: None, operation: Operation::Upkeep(Upkeep::Adopt(Box::new(handoff))) };
+        self.handler.check_disk_space(&command).map_err(|refused| Error::Unavailable(refused.message))?;
+        Ok(self.state.write(command))
     }
 
     /// Returns the task that stores the captured samples of `inbox` and answers gets on their keys. Cancel `stop`

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odgm_shard::client::{Cache, GridClient};
 use odgm_shard::object::CollectionName;
 use odgm_shard::sim::coordination;
 use odgm_transport::login::Login;
@@ -74,6 +75,8 @@ pub struct Load {
     watchers: JoinSet<()>,
     sights: Vec<(u32, Arc<Sight>)>,
     end: watch::Sender<bool>,
+    /// The watcher of a collection that is repartitioned, with its client.
+    cache: Option<(GridClient, Cache)>,
 }
 
 /// The statistics of a finished load. Violations are in the [`Record`].
@@ -134,7 +137,18 @@ impl Load {
             sights.push((partition, sight));
         }
         let closing = tokio::spawn(audit::close_generations(shared.clone(), connection(0)));
-        Ok(Load { endpoints, login, shared, workers, coordinates: false, closing, watchers, sights, end })
+        Ok(Load {
+            endpoints,
+            login,
+            shared,
+            workers,
+            coordinates: false,
+            closing,
+            watchers,
+            sights,
+            end,
+            cache: None,
+        })
     }
 
     /// Adds clients that use locks, work queues and merges in the [`COORDINATION_COLLECTIONS`].
@@ -144,6 +158,18 @@ impl Load {
             let connection = Connection::new(&self.endpoints, &self.login, number);
             self.workers.spawn(Coordinator::new(number, connection, self.shared.clone(), seed).run(role));
         }
+    }
+
+    /// Prepares for changes of the number of partitions. A cache replaces the watchers of single partitions.
+    pub async fn expect_repartitions(&mut self) {
+        self.watchers.shutdown().await;
+        self.sights.clear();
+        self.shared.record.expect_repartitions();
+        let mut connection = Connection::new(&self.endpoints, &self.login, 0);
+        let client = connection.client().await.expect("the nodes are running").clone();
+        let cache =
+            client.collection(self.shared.workload.collection.as_str()).unwrap().cache("*").await.unwrap();
+        self.cache = Some((client, cache));
     }
 
     /// Returns the state shared by the clients, including their record.
@@ -192,7 +218,14 @@ impl Load {
             }
         }
         let mut summary = self.read_all().await;
-        self.compare_events(&mut summary).await;
+        match &self.cache {
+            None => self.compare_events(&mut summary).await,
+            Some((client, cache)) => {
+                if let Err(error) = audit::compare_cache(&shared, client, cache, ENDING).await {
+                    record.violated(format!("the cache differs: {error:#}"));
+                }
+            }
+        }
         if self.coordinates {
             self.check_coordination(&mut summary).await;
         }

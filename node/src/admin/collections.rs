@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use odgm_shard::cluster::collection::CollectionUpdate;
 use odgm_shard::cluster::description::CollectionDescription;
+use odgm_shard::cluster::repartition::{self, Phase};
 use odgm_shard::cluster::{ClusterMap, CollectionRecord};
 use odgm_shard::cluster::{restore, transaction};
 use odgm_shard::object::{CollectionName, GroupId};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_shard::replication::ShardState;
+use odgm_shard::state::Operation;
+use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -46,6 +49,13 @@ fn summary(
     }
     if let Some(restore) = &collection.restore {
         described["restore"] = json!(restore);
+    }
+    if let Some(running) = collection.repartitioning() {
+        let progress = context.repartitions.progress.lock().unpoisoned().get(name).cloned();
+        let target = if running.phase < Phase::Switched { &running.shards } else { &collection.shards };
+        described["repartition"] = json!(progress.unwrap_or_default());
+        described["repartition"]["partitions"] = json!(target.len());
+        described["repartition"]["phase"] = json!(running.phase);
     }
     if !collection.capture.is_empty() {
         described["capture"] = json!(collection.capture);
@@ -125,7 +135,7 @@ fn is_served(context: &NodeContext, map: &ClusterMap, name: &str) -> bool {
 /// Whether any shard that is no longer in the records is still being served.
 fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
     let map = system.map().borrow().clone();
-    let wanted: BTreeSet<GroupId> = map.shards().map(|(.., shard)| shard.group).collect();
+    let wanted: BTreeSet<GroupId> = map.placed().map(|placed| placed.shard.group).collect();
     let here = context.shards.all().into_iter().map(|(group, _)| group);
     let mut known = here.chain(context.reports().served_groups(context.now()));
     known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
@@ -182,6 +192,32 @@ pub(super) async fn update(
         tokio::time::sleep(SUBSCRIBE_DELAY).await;
     }
     reply(context, system, name, changed)
+}
+
+/// Starts or cancels a repartition, and replies without waiting for it.
+pub(super) async fn repartition(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let parsed = collection_name(name)?;
+    let partitions = request.parameter("to").and_then(|to| to.parse().ok());
+    let partitions = partitions.ok_or_else(|| {
+        Refusal::new(Code::InvalidParameter, "op=repartition requires to, a number of partitions")
+    })?;
+    let (incarnation, per_node) =
+        (*Uuid::new_v4().as_bytes(), context.config.limits.replicas_per_node as usize);
+    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        let nothing = Operation::Txn { checks: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
+        Ok((
+            repartition::begin(map, &parsed, partitions, incarnation, per_node)?.unwrap_or(nothing),
+            Value::Null,
+        ))
+    });
+    changed.await?;
+    describe(context, system, name)
 }
 
 pub(super) async fn delete(

@@ -36,8 +36,9 @@ fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<St
             }
         };
         differ("partitions", spec.partitions.to_string(), present.partitions.to_string());
-        if let Some(replicas) = spec.replicas {
-            differ("replicas", replicas.to_string(), present.replicas.unwrap_or_default().to_string());
+        // After a recovery, the count is open until enough nodes have joined.
+        if let Some((configured, present)) = spec.replicas.zip(present.replicas) {
+            differ("replicas", configured.to_string(), present.to_string());
         }
         differ("replication", format!("{:?}", spec.replication), format!("{:?}", present.replication));
         differ("events.enabled", spec.events.enabled.to_string(), present.events.enabled.to_string());

@@ -74,7 +74,7 @@ impl ReplicaSurvey {
     /// Counts, for each node, the replicas that still have to move away because the records no longer place
     /// them there. For a removed node, these are all of its replicas.
     pub(crate) fn moving(&self, map: &ClusterMap) -> BTreeMap<NodeId, usize> {
-        let shards = map.shards().flat_map(|(.., shard)| &shard.replicas).copied();
+        let shards = map.placed().flat_map(|placed| &placed.shard.replicas).copied();
         let wanted: BTreeSet<ReplicaRecord> = shards.chain(map.system_replicas()).collect();
         let mut moving = BTreeMap::new();
         for standing in self.groups.values() {

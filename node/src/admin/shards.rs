@@ -31,10 +31,11 @@ const RANGE_BYTES: usize = 1 << 20;
 /// Declares the key while this replica is serving and answers its queries, until cancelled.
 pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica>, stop: CancellationToken) {
     let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
-    let mut status = running.replica.state.status();
+    let (mut status, mut limits) = (running.replica.state.status(), running.limits.subscribe());
     let mut declared: Option<Box<dyn Declaration>> = None;
     loop {
-        let serves = status.borrow_and_update().role == Role::Serving;
+        let serves =
+            status.borrow_and_update().role == Role::Serving && limits.borrow_and_update().mode.is_visible();
         if serves && declared.is_none() {
             declared = declare(&context, &running, &sender);
         } else if !serves {
@@ -43,6 +44,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica
         tokio::select! {
             () = stop.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return },
+            Ok(()) = limits.changed() => {}
             query = queries.recv() => if let Some(query) = query {
                 let (context, running) = (context.clone(), running.clone());
                 tokio::spawn(async move {

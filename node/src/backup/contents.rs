@@ -1,11 +1,9 @@
-//! The JSON records of a backup, and the digest of a set of keys.
+//! The JSON records of a backup.
 
-use odgm_shard::client::copy::Write;
+pub(crate) use odgm_shard::client::copy::Tally;
 use odgm_shard::cluster::description::CollectionDescription;
-use odgm_shard::object::ObjectId;
 use odgm_shard::runtime::{CoreRuntime, Runtime, unix_ms};
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::Xxh3;
 
 /// The first record of a backup.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -40,81 +38,4 @@ pub(crate) struct Section {
     pub(crate) revision: u64,
     #[serde(flatten)]
     pub(crate) tally: Tally,
-}
-
-/// The counts and the digest of a set of keys. The tallies of partitions add up to that of their collection,
-/// however it is partitioned.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Tally {
-    pub(crate) objects: u64,
-    pub(crate) keys: u64,
-    /// Bytes of payloads.
-    pub(crate) bytes: u64,
-    /// The number of keys that never expire, neither by themselves nor with their object.
-    pub(crate) permanent_keys: u64,
-    /// The sum of the hashes of those keys. The others may expire at any time, so they cannot be compared.
-    #[serde(with = "hexadecimal")]
-    pub(crate) digest: u128,
-    /// The last object, and whether its own value expires.
-    #[serde(skip)]
-    last: Option<(ObjectId, bool)>,
-}
-
-impl Tally {
-    /// Adds a key. The keys of an object must be added consecutively, with its own value first.
-    pub(crate) fn add(&mut self, write: &Write) {
-        let Write { key, value: Some(value), expiry_ms } = write else { return };
-        if self.last.as_ref().is_none_or(|(last, _)| *last != key.object) {
-            self.last = Some((key.object.clone(), key.entry.is_none() && *expiry_ms > 0));
-            self.objects += 1;
-        }
-        self.keys += 1;
-        self.bytes += value.payload.len() as u64;
-        if *expiry_ms > 0 || self.last.as_ref().is_some_and(|(_, expires)| *expires) {
-            return;
-        }
-        let (mut hasher, entry) = (Xxh3::new(), key.entry.as_ref().map_or("", |entry| entry.as_str()));
-        let names = [key.object.as_str(), entry, &value.encoding].map(str::as_bytes);
-        for field in
-            names.into_iter().chain([&*value.payload, value.attachment.as_deref().unwrap_or_default()])
-        {
-            hasher.update(&(field.len() as u64).to_le_bytes());
-            hasher.update(field);
-        }
-        self.permanent_keys += 1;
-        self.digest = self.digest.wrapping_add(hasher.digest128());
-    }
-
-    /// Returns the tally of the keys of several partitions.
-    pub(crate) fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Tally {
-        tallies.into_iter().fold(Tally::default(), |sum, tally| Tally {
-            objects: sum.objects + tally.objects,
-            keys: sum.keys + tally.keys,
-            bytes: sum.bytes + tally.bytes,
-            permanent_keys: sum.permanent_keys + tally.permanent_keys,
-            digest: sum.digest.wrapping_add(tally.digest),
-            last: None,
-        })
-    }
-}
-
-impl PartialEq for Tally {
-    fn eq(&self, other: &Self) -> bool {
-        let fields = |it: &Tally| (it.objects, it.keys, it.bytes, it.permanent_keys, it.digest);
-        fields(self) == fields(other)
-    }
-}
-
-impl Eq for Tally {}
-
-mod hexadecimal {
-    use serde::{Deserialize, Deserializer, Serializer};
-
-    pub(super) fn serialize<S: Serializer>(digest: &u128, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&format!("{digest:032x}"))
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
-        u128::from_str_radix(&String::deserialize(deserializer)?, 16).map_err(serde::de::Error::custom)
-    }
 }

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::arguments::{Collection, Node, Shard, ShardArgument};
 use super::health::{self, ClusterStatus};
 use super::objects::read;
-use super::{aligned, description};
+use super::{aligned, description, repartition};
 use crate::availability::{Availability, listed};
 use crate::output::{self, Failure, Format};
 use crate::terminal;
@@ -78,6 +78,9 @@ pub(super) async fn collection(
             change_collection(client, &name, "update", rid, Some(body)).await?
         }
         Collection::Delete { name, rid, .. } => change_collection(client, &name, "delete", rid, None).await?,
+        Collection::Repartition { name, partitions } => {
+            return repartition::run(client, format, &name, partitions).await;
+        }
         Collection::Describe { name } => {
             client.admin(&format!("collections/{name}"), None, &[], None).await?
         }

@@ -64,7 +64,7 @@ fn is_status(name: &str, key: &str, value: &Value) -> bool {
         "collection" => value == name,
         "hash" => value == "crc32",
         "shards" => value.is_array(),
-        "incarnation" | "rid_window_ms" | "restore" => true,
+        "incarnation" | "rid_window_ms" | "restore" | "repartition" => true,
         _ => false,
     }
 }

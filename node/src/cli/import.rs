@@ -19,16 +19,17 @@ use std::time::Instant;
 
 use odgm_shard::client::GridClient;
 use odgm_shard::client::copy::{CopyOptions, Loader, Write};
+use odgm_shard::cluster::collection::EventsSpec;
 use odgm_shard::cluster::limits::LimitsSpec;
-use odgm_shard::object::CollectionName;
-use serde_json::json;
+use serde::Deserialize;
+use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use self::objects::Grouper;
 use self::record::Problem;
-use self::source::Source;
-use super::arguments::{Common, Import};
+use self::source::{Contents, Source};
+use super::arguments::{Common, Import, ImportHistory};
 use super::progress::{self, Stream, Unit, counted};
 use super::session::Connected;
 use crate::output::{self, Failure, Format};
@@ -53,7 +54,10 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
         name => name,
     };
     client.meta(&collection).await?;
-    let limit = value_limit(client, &collection).await;
+    // A login without `admin` may not read the description.
+    let described =
+        client.admin(&format!("collections/{collection}"), None, &[], None).await.unwrap_or_default();
+    let (limit, history) = (value_limit(&described), arguments.history);
     let checking = tokio::task::spawn_blocking(move || {
         let mut source = Source::open(&arguments)?;
         source.check(limit).map(|contents| (source, contents))
@@ -70,7 +74,17 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
 
     let mut expired = 0;
     if !is_dry_run {
-        let mut loader = Loader::new(client, &collection, CopyOptions::default()).await?;
+        let mut options = CopyOptions::default();
+        options.history = match history {
+            ImportHistory::Auto if exceeds_history(&described, &contents) => {
+                say(
+                    "the file is larger than the collection's history, which is therefore discarded; see --history",
+                );
+                false
+            }
+            history => history != ImportHistory::Never,
+        };
+        let mut loader = Loader::new(client, &collection, options).await?;
         expired = load(&mut loader, source, contents.keys).await.inspect_err(|_| {
             let stored = counted(loader.stored(), "key");
             say(&format!("the import is incomplete after at least {stored}; it is safe to run it again"));
@@ -96,14 +110,21 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     progress::summary(format, Stream::Stdout, started, &text, fields)
 }
 
-/// Returns the size limit of the collection's values, as far as this login may read it.
-async fn value_limit(client: &GridClient, collection: &CollectionName) -> u64 {
-    let described = client.admin(&format!("collections/{collection}"), None, &[], None).await;
-    let limits = described.ok().and_then(|described| described.get("limits").cloned());
-    let limits = limits.and_then(|limits| serde_json::from_value::<LimitsSpec>(limits).ok());
-    limits
-        .and_then(|limits| limits.value_bytes)
-        .map_or(MAX_VALUE_BYTES, |size| size.bytes().min(MAX_VALUE_BYTES))
+/// Returns the size limit of the collection's values.
+fn value_limit(described: &Value) -> u64 {
+    let limit = LimitsSpec::deserialize(&described["limits"]).ok().and_then(|limits| limits.value_bytes);
+    limit.map_or(MAX_VALUE_BYTES, |size| size.bytes().min(MAX_VALUE_BYTES))
+}
+
+/// Returns whether the changes of an import would displace the collection's whole history.
+fn exceeds_history(described: &Value, contents: &Contents) -> bool {
+    let events = EventsSpec::deserialize(&described["events"]).ok().filter(|events| events.enabled);
+    events.zip(described["partitions"].as_u64().filter(|count| *count > 0)).is_some_and(
+        |(events, partitions)| {
+            contents.keys / partitions > events.retain.count
+                || contents.bytes / partitions > events.retain.bytes.bytes()
+        },
+    )
 }
 
 /// Writes the keys of a checked source. Returns the number of those that were skipped because they had expired.

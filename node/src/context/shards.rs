@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use odgm_shard::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
 use odgm_shard::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
+use odgm_shard::repartition::ChangeTracker;
 use odgm_shard::replication::{Opened, Role, ShardStatus};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_shard::shard::{Limits, ObjectShard};
@@ -15,6 +16,8 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
+
+use super::repartitions::Sending;
 
 /// The history that a partition keeps while the disk is nearly full.
 const TRIMMED_HISTORY_BYTES: u64 = 1 << 20;
@@ -35,6 +38,9 @@ pub(crate) struct RunningReplica {
     pub(crate) object: Arc<ObjectShard<CoreRuntime>>,
     pub(crate) settings: watch::Sender<Settings>,
     pub(crate) limits: watch::Sender<Limits>,
+    pub(crate) tracker: Arc<ChangeTracker>,
+    /// The progress of its copy into new partitions.
+    pub(crate) sending: Mutex<Option<Sending>>,
     pub(crate) stop: CancellationToken,
     pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -54,6 +60,11 @@ impl RunningReplica {
     /// Like `serving`, for a status of this replica that the caller has already read.
     pub(crate) fn serving_in(&self, status: &ShardStatus) -> Option<NodeId> {
         status.serving.filter(|_| status.role != Role::Serving || self.object.answers())
+    }
+
+    /// Returns whether clients can reach the partition. During a repartition, one layout is hidden.
+    pub(crate) fn is_visible(&self) -> bool {
+        self.limits.borrow().mode.is_visible()
     }
 
     /// See [`ObjectShard::refuse_adds`].
@@ -118,6 +129,11 @@ impl Shards {
     pub(crate) fn all(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
         let running = self.running.lock().unpoisoned();
         running.iter().map(|(group, shard)| (*group, shard.clone())).collect()
+    }
+
+    /// Returns the running replicas of the partitions that clients can reach.
+    pub(crate) fn visible(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
+        self.all().into_iter().filter(|(_, running)| running.is_visible()).collect()
     }
 
     /// Returns the number of running replicas.

@@ -103,6 +103,7 @@ fn records(collection: &CollectionName) -> ClusterMap {
         shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],
         capture: Vec::new(),
         restore: None,
+        repartition: None,
     };
     ClusterMap {
         counters: Some(Revised { revision: 1, record: Counters::after_bootstrap(MEMBERS.len()) }),

@@ -28,15 +28,13 @@ pub(super) async fn subscribe(
         .map(|(name, collection)| (name, collection.record.capture.iter().filter_map(usable).collect()))
         .collect();
     // A replica that is moving away may still be serving.
-    let here = map
-        .shards()
-        .filter(|(.., shard)| wanted.contains_key(&shard.group) || context.shards.get(shard.group).is_some());
-    let replicas = here.map(|(name, collection, partition, shard)| CapturingReplica {
-        group: shard.group,
-        collection: name.clone(),
-        partition,
-        partitions: collection.spec.partitions,
-        captures: captures.get(name).cloned().unwrap_or_default(),
+    let is_here = |group| wanted.contains_key(&group) || context.shards.get(group).is_some();
+    let replicas = map.placed().filter(|placed| is_here(placed.shard.group)).map(|placed| CapturingReplica {
+        group: placed.shard.group,
+        collection: placed.name.clone(),
+        partition: placed.partition,
+        partitions: placed.partitions,
+        captures: captures.get(placed.name).cloned().unwrap_or_default(),
     });
     let (replicas, context) = (replicas.collect::<Vec<_>>(), context.clone());
     let routed = tokio::task::spawn_blocking(move || {

@@ -26,9 +26,8 @@ fn wanted(map: &ClusterMap, group: GroupId) -> Vec<ReplicaRecord> {
     if group == SYSTEM_GROUP {
         return map.system_replicas();
     }
-    map.shards()
-        .find(|(_, _, _, shard)| shard.group == group)
-        .map_or_else(Vec::new, |(_, _, _, shard)| shard.replicas.clone())
+    let shard = map.placed().map(|placed| placed.shard).find(|shard| shard.group == group);
+    shard.map_or_else(Vec::new, |shard| shard.replicas.clone())
 }
 
 fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {

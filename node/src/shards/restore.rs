@@ -323,8 +323,11 @@ pub(super) async fn after_reconcile(
     if !system.raft.has_caught_up() || map.counters.is_none() {
         return context.was_removed.load(Ordering::Relaxed);
     }
-    let here = map.shards().filter(|(.., shard)| shard.replicas.iter().any(|one| one.node == context.node));
-    let placed: BTreeSet<GroupId> = here.map(|(.., shard)| shard.group).chain([SYSTEM_GROUP]).collect();
+    let here = map
+        .placed()
+        .map(|placed| placed.shard)
+        .filter(|shard| shard.replicas.iter().any(|one| one.node == context.node));
+    let placed: BTreeSet<GroupId> = here.map(|shard| shard.group).chain([SYSTEM_GROUP]).collect();
     for group in recovery.rebuilding.difference(&placed).filter(|group| !recovery.discard.contains(group)) {
         volume.set_rejoined(*group);
     }

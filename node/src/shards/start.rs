@@ -4,8 +4,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Context;
+use odgm_shard::cluster::records::replica_incarnation;
 use odgm_shard::cluster::{ReplicaRecord, Replication, ShardRecord};
 use odgm_shard::object::{CollectionName, GroupId, Partition};
+use odgm_shard::repartition::ChangeTracker;
 use odgm_shard::replication::ReplicaParts;
 use odgm_shard::replication::raft::ReplicaData;
 use odgm_shard::shard::{EventManager, Limits, ShardParts};
@@ -44,8 +46,7 @@ impl WantedReplica {
             Replication::Raft => self.incarnation_bytes,
             _ if matches!(data, ReplicaData::Exported(_)) => *Uuid::new_v4().as_bytes(),
             Replication::Mst | Replication::Eventual | Replication::None => {
-                let collection = Uuid::from_bytes(self.incarnation_bytes);
-                *Uuid::new_v5(&collection, &self.record.replica.0.to_be_bytes()).as_bytes()
+                replica_incarnation(self.incarnation_bytes, self.record.replica)
             }
         }
     }
@@ -64,7 +65,8 @@ pub(super) async fn start(
     }
     let events = EventManager::new(wanted.settings.history.is_some());
     let inbox = context.captures.inbox(group, &wanted.collection);
-    let (stores, sink) = (context.stores.clone(), inbox.sink(events.sink()));
+    let tracker = Arc::<ChangeTracker>::default();
+    let (stores, sink) = (context.stores.clone(), tracker.sink(inbox.sink(events.sink())));
     let replica = wanted.record.replica;
     let opening =
         move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
@@ -108,6 +110,8 @@ pub(super) async fn start(
         object,
         settings,
         limits,
+        tracker,
+        sending: Mutex::default(),
         stop: stop.clone(),
         tasks: Mutex::default(),
     });

@@ -36,7 +36,7 @@ pub(super) async fn stop_when_released(
     group: GroupId,
     running: Arc<RunningReplica>,
 ) -> bool {
-    if let Some((.., shard)) = map.shards().find(|(.., shard)| shard.group == group)
+    if let Some(shard) = map.placed().map(|placed| placed.shard).find(|shard| shard.group == group)
         && !is_released(context, shard, &running).await
     {
         return false;
@@ -83,7 +83,7 @@ pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
 pub(super) async fn find_unwanted(context: &NodeContext, map: &ClusterMap) -> bool {
     let Some(counters) = &map.counters else { return false };
     let wanted: BTreeMap<GroupId, &ShardRecord> =
-        map.shards().map(|(.., shard)| (shard.group, shard)).collect();
+        map.placed().map(|placed| (placed.shard.group, placed.shard)).collect();
     let used_ids = GroupId(1)..GroupId(counters.record.next_group);
     let stores = context.stores.clone();
     match tokio::task::spawn_blocking(move || stores.replicas()).await {

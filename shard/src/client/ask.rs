@@ -3,13 +3,15 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
 
 use super::permissions::Action;
-use super::{ClientError, GridClient, Result};
-use crate::object::CollectionName;
+use super::{ClientError, GridClient, Result, wire};
+use crate::object::{CollectionName, partition_of};
+use crate::protocol::refusal::former_partition;
 use crate::protocol::reply::{Answer, decode};
-use crate::protocol::{Code, Effect, Refusal};
+use crate::protocol::{Code, Effect, Plane, Refusal};
 
 /// Initial delay between retries.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -43,6 +45,8 @@ pub(super) struct Question {
 enum Attempt {
     Answered(Box<Sample>),
     Refused(Refusal),
+    /// The object belongs to another partition, to which the request is sent next.
+    Misdirected(Refusal),
     Nothing,
 }
 
@@ -50,8 +54,8 @@ impl GridClient {
     /// Retries a request until its outcome is known, the deadline passes, or the nodes may have forgotten its
     /// id.
     pub(super) async fn ask(&self, question: &Question) -> Result<Sample> {
-        let key = &question.call.key;
-        if let Some(forbidden) = self.permissions.refusal(Action::Query, key).await {
+        let mut key = question.call.key.clone();
+        if let Some(forbidden) = self.permissions.refusal(Action::Query, &key).await {
             return Err(ClientError::Refused(forbidden));
         }
         let start = Instant::now();
@@ -66,9 +70,18 @@ impl GridClient {
             if left.is_zero() {
                 break;
             }
-            let mut call = question.call.clone();
-            call.timeout = left.min(question.call.timeout);
-            match self.attempt(call).await? {
+            let call =
+                Call { key: key.clone(), timeout: left.min(question.call.timeout), ..question.call.clone() };
+            let (mut attempt, mut is_gone) = (self.attempt(call).await?, None);
+            if let Attempt::Nothing | Attempt::Refused(Refusal { code: Code::WrongPartition, .. }) = attempt
+                && let Some(collection) = &question.collection
+            {
+                unknown |= question.changes && matches!(attempt, Attempt::Nothing);
+                is_gone = self.refresh(collection, deadline).await.err();
+                attempt = self.relocate(collection, &mut key, attempt);
+            }
+            match attempt {
+                Attempt::Misdirected(refused) => last = Some(refused),
                 Attempt::Answered(sample) => return Ok(*sample),
                 Attempt::Refused(refused) => {
                     unknown |= refused.code.applied() == Effect::Unknown && question.changes;
@@ -77,12 +90,13 @@ impl GridClient {
                         Code::NoCollection | Code::ReadOnly | Code::Quota if repeats < REPEATS => {
                             repeats += 1
                         }
-                        Code::Internal if unknown => {
+                        // An earlier attempt may have been applied before a repartition.
+                        Code::Internal | Code::WrongPartition if unknown => {
                             last = Some(refused);
                             break;
                         }
                         _ => {
-                            if let (Some(collection), Code::WrongPartition | Code::NoCollection) =
+                            if let (Some(collection), Code::NoCollection) =
                                 (&question.collection, refused.code)
                             {
                                 self.forget(collection);
@@ -94,7 +108,7 @@ impl GridClient {
                 }
                 Attempt::Nothing => {
                     unknown |= question.changes;
-                    if let Some(forbidden) = self.permissions.current_refusal(Action::Query, key).await {
+                    if let Some(forbidden) = self.permissions.current_refusal(Action::Query, &key).await {
                         // A change may have been applied just before the permission was revoked.
                         return Err(match unknown {
                             true => ClientError::Unknown {
@@ -105,7 +119,7 @@ impl GridClient {
                             false => ClientError::Refused(forbidden),
                         });
                     }
-                    if let Some(refused) = self.is_gone(question, deadline).await {
+                    if let Some(refused) = is_gone {
                         repeats += 1;
                         if repeats >= REPEATS {
                             return Err(ClientError::Refused(refused));
@@ -151,17 +165,39 @@ impl GridClient {
         Ok(worst.map_or(Attempt::Nothing, Attempt::Refused))
     }
 
-    /// Returns the `NO_COLLECTION` refusal if a missing collection explains the lack of a reply.
-    async fn is_gone(&self, question: &Question, deadline: Instant) -> Option<Refusal> {
-        let collection = question.collection.as_ref()?;
+    /// Makes one attempt to update the cached metadata. Fails only with `NO_COLLECTION`.
+    async fn refresh(&self, collection: &CollectionName, deadline: Instant) -> Result<(), Refusal> {
         let left = deadline.saturating_duration_since(Instant::now());
-        let call = self.meta_call(collection, left.min(Duration::from_secs(1)));
-        match self.attempt(call).await {
+        match self.attempt(self.meta_call(collection, left.min(Duration::from_secs(1)))).await {
+            Ok(Attempt::Answered(sample)) => {
+                drop(wire::json(&sample).map(|meta| self.remember(collection, meta)))
+            }
             Ok(Attempt::Refused(refused)) if refused.code == Code::NoCollection => {
                 self.forget(collection);
-                Some(refused)
+                return Err(refused);
             }
-            _ => None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Follows a change of the number of partitions, after an attempt got `WRONG_PARTITION` or no reply.
+    fn relocate(&self, collection: &CollectionName, key: &mut KeyExpr<'static>, attempt: Attempt) -> Attempt {
+        let Some(partitions) = self.known_partitions(collection) else { return attempt };
+        let keys = &self.options.keys;
+        let parse = |plane| keys.parse(plane, key.as_str()).map(|(.., object)| (plane, object));
+        let Some((plane, object)) = parse(Plane::Data).or_else(|| parse(Plane::Command)) else {
+            // A request to a whole partition has no other destination.
+            let partition = key.rsplit('/').next().and_then(|partition| partition.parse::<u32>().ok());
+            let is_former =
+                matches!(attempt, Attempt::Nothing) && partition.is_some_and(|it| it >= partitions);
+            return if is_former { Attempt::Refused(former_partition(partitions)) } else { attempt };
+        };
+        *key = keys.object(plane, collection, partition_of(&object.object, partitions), &object);
+        match attempt {
+            // The metadata may be older or newer than the partition that replied, so this is never final.
+            Attempt::Refused(refused) => Attempt::Misdirected(refused),
+            other => other,
         }
     }
 

@@ -48,7 +48,9 @@ impl Request {
     ) -> Result<(Reply, End), Failed> {
         let error = match self.reply(pages, partition).await {
             Ok((reply, end)) if end.partitions == partitions => return Ok((reply, end)),
-            Ok(_) => ClientError::Refused(Refusal::new(Code::Compacted, "the collection was created again")),
+            Ok(_) => {
+                ClientError::Refused(Refusal::new(Code::Compacted, "the number of partitions has changed"))
+            }
             Err(error) => error,
         };
         let Pages { client, selected, .. } = pages;

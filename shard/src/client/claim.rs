@@ -71,9 +71,9 @@ impl PendingClaim {
     async fn run(self) -> Result<Option<Claim>> {
         let (Queue { client, collection, .. }, started) = (&self.queue, Instant::now());
         let left = || self.wait.saturating_sub(started.elapsed());
-        let partitions = client.partitions(collection).await?;
         let mut events = None;
         loop {
+            let partitions = client.recent_partitions(collection, POLL).await?;
             // A request can wait in one partition only, because waiting in several could claim several objects.
             let wait = if partitions == 1 { left().min(WAIT) } else { Duration::ZERO };
             let first = rand::random_range(0..partitions);
@@ -83,7 +83,10 @@ impl PendingClaim {
                 }
             }
             match &mut events {
-                _ if left().is_zero() => return Ok(None),
+                _ if left().is_zero() && client.meta(collection).await?.partitions == partitions => {
+                    return Ok(None);
+                }
+                _ if left().is_zero() => {}
                 _ if partitions == 1 => {}
                 // Work may have arrived before the subscription, so all partitions are tried again first.
                 None => events = Some(client.watch(collection, "**")?),
@@ -104,7 +107,9 @@ impl PendingClaim {
             let key = client.options.keys.partition(Plane::Command, collection, partition);
             let request = Request { parameters, body, wait };
             let reply = match client.send(collection, key, request, &wire::generated_rid()).await {
-                Err(error) if error.code() == Some(Code::NotFound) => return Ok(None),
+                Err(error) if error.code() == Some(Code::NotFound) || error.is_misdirected() => {
+                    return Ok(None);
+                }
                 reply => reply?,
             };
             let claimed = decode_claimed(&reply);

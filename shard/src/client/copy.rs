@@ -19,6 +19,7 @@ pub use self::reader::Reader;
 use super::{Found, Listed};
 use crate::object::Value;
 pub use crate::protocol::bulk::Write;
+pub use crate::protocol::tally::Tally;
 
 /// The options of a [`Reader`] or [`Loader`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,11 +29,14 @@ pub struct CopyOptions {
     pub max_outage: Duration,
     /// Whether the requests belong to the restore of the collection, which is closed to all others.
     pub restoring: bool,
+    /// Whether a [`Loader`] adds its writes to the history; the default. Without it they cost about a third
+    /// less, but the earlier history is discarded, so watches and mirrors have to list again.
+    pub history: bool,
 }
 
 impl Default for CopyOptions {
     fn default() -> Self {
-        CopyOptions { max_outage: Duration::from_secs(120), restoring: false }
+        CopyOptions { max_outage: Duration::from_secs(120), restoring: false, history: true }
     }
 }
 

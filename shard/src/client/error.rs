@@ -38,6 +38,11 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns whether the last reply was `WRONG_PARTITION`.
+    pub(super) fn is_misdirected(&self) -> bool {
+        matches!(self, ClientError::Refused(last) | ClientError::Unknown { last: Some(last), .. } if last.code == Code::WrongPartition)
+    }
+
     /// Returns the error code if the grid refused the request.
     pub fn code(&self) -> Option<Code> {
         match self {

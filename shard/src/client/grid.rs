@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::Call;
@@ -17,12 +18,15 @@ use crate::protocol::parameters;
 /// `limits.rid_window`.
 const RID_WINDOW_MS: u64 = 60_000;
 
+/// The cached metadata, with the time at which it was fetched.
+type Known = HashMap<CollectionName, (Instant, Arc<CollectionMeta>)>;
+
 /// A client over one session. Calls run concurrently. A clone is cheap, and shares the session and the cached metadata.
 #[derive(Debug, Clone)]
 pub struct GridClient {
     pub(super) session: Arc<dyn Session>,
     pub(super) options: Arc<ClientOptions>,
-    known: Arc<Mutex<HashMap<CollectionName, Arc<CollectionMeta>>>>,
+    known: Arc<Mutex<Known>>,
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
     pub(super) permissions: Arc<Permissions>,
@@ -56,7 +60,18 @@ impl GridClient {
         self.lock().remove(collection);
     }
 
-    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<CollectionName, Arc<CollectionMeta>>> {
+    pub(super) fn remember(&self, collection: &CollectionName, meta: CollectionMeta) -> Arc<CollectionMeta> {
+        let meta = Arc::new(meta);
+        self.lock().insert(collection.clone(), (Instant::now(), meta.clone()));
+        meta
+    }
+
+    /// Returns the cached number of partitions.
+    pub(super) fn known_partitions(&self, collection: &CollectionName) -> Option<u32> {
+        self.lock().get(collection).map(|(_, meta)| meta.partitions.max(1))
+    }
+
+    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
         // The map is consistent between calls, so poisoning can be ignored.
         self.known.lock().unpoisoned()
     }

@@ -6,8 +6,8 @@ use std::ops::Range;
 use super::ordered::Ordered;
 use super::page::{Find, Page, Pages, Selected};
 use super::{ClientError, GridClient, Result};
-use crate::object::Partition;
-use crate::protocol::Code;
+use crate::object::{ObjectKey, Partition, partition_of};
+use crate::protocol::{Code, cursor};
 use crate::state::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
 
 /// A list in progress. Call its builder methods before the first page is fetched.
@@ -33,14 +33,32 @@ pub struct Lister<'a> {
     invalid: Option<String>,
     /// `None` until the first page is requested.
     progress: Option<Progress>,
+    /// The number of partitions that `progress` refers to.
+    partitions: u32,
+    returned: Vec<Returned>,
 }
 
 #[derive(Debug)]
 enum Progress {
     /// The remaining partitions, and the cursor in the first of them.
     InTurn(Range<u32>, Option<String>),
-    /// The number of partitions if no page was returned yet, and their merge.
-    Ordered(Option<u32>, Ordered),
+    /// Whether no page was returned yet, and the merge of the partitions.
+    Ordered(bool, Ordered),
+}
+
+/// The part of a list that was returned before the collection was repartitioned.
+#[derive(Debug)]
+struct Returned {
+    partitions: u32,
+    /// The partition in progress, and its last returned key.
+    position: (Partition, Option<ObjectKey>),
+}
+
+impl Returned {
+    fn contains(&self, key: &ObjectKey) -> bool {
+        let (partition, last) = &self.position;
+        (partition_of(&key.object, self.partitions), Some(key)) <= (*partition, last.as_ref())
+    }
 }
 
 /// The aggregates of a list. Each is `None` unless it was requested.
@@ -65,6 +83,8 @@ impl GridClient {
             pages: Pages::new(self.clone(), selected),
             invalid: None,
             progress: None,
+            partitions: 0,
+            returned: Vec::new(),
         }
     }
 
@@ -135,35 +155,49 @@ impl Lister<'_> {
     /// Returns the next page, or `None` at the end. A page may be empty. Cancel-safe.
     ///
     /// The partitions are listed in turn, each in key order. An index query is instead ordered by indexed
-    /// value across all partitions, so its pages are short: each ends where another partition continues.
+    /// value across all partitions, so its pages are short: each ends where another partition continues. If the
+    /// collection is repartitioned meanwhile, the list continues with the keys that it has not returned.
     ///
     /// # Errors
     /// Fails if an argument of a builder method was invalid, if the grid refuses the request, or with
     /// [`ClientError::Unknown`] if no complete page arrives in time.
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
         loop {
+            match self.advance().await {
+                Err(error) if error.is_misdirected() && self.has_other_layout().await? => {
+                    self.start_again(error).await?
+                }
+                page => return page,
+            }
+        }
+    }
+
+    async fn advance(&mut self) -> Result<Option<Page>> {
+        loop {
             match &mut self.progress {
                 None => {
                     let partitions = self.partitions().await?;
+                    self.partitions = partitions.end;
                     self.progress = Some(match self.pages.selected.find {
-                        Some(_) if partitions.len() > 1 => {
-                            Progress::Ordered(Some(partitions.end), Ordered::new(partitions.end))
+                        Some(_) if self.pages.selected.partition.is_none() && partitions.len() > 1 => {
+                            Progress::Ordered(true, Ordered::new(partitions.end, None))
                         }
                         _ => Progress::InTurn(partitions, None),
                     });
                 }
-                Some(Progress::Ordered(unstarted, ordered)) => {
-                    match (ordered.next_page(&self.pages).await, *unstarted) {
-                        (Err(ClientError::Refused(refused)), Some(partitions))
-                            if refused.code == Code::InvalidParameter
+                Some(Progress::Ordered(is_unstarted, ordered)) => {
+                    match ordered.next_page(&self.pages).await {
+                        Err(ClientError::Refused(refused))
+                            if *is_unstarted
+                                && refused.code == Code::InvalidParameter
                                 && refused.message.contains("\"indexed\"") =>
                         {
                             tracing::warn!(
                                 "a node runs an earlier version; listing each partition in its own index order"
                             );
-                            self.progress = Some(Progress::InTurn(0..partitions, None));
+                            self.progress = Some(Progress::InTurn(0..self.partitions, None));
                         }
-                        (page, _) => return page.inspect(|_| *unstarted = None),
+                        page => return page.inspect(|_| *is_unstarted = false),
                     }
                 }
                 Some(Progress::InTurn(partitions, _)) if partitions.start == partitions.end => {
@@ -171,9 +205,14 @@ impl Lister<'_> {
                 }
                 Some(Progress::InTurn(partitions, cursor)) => {
                     let (partition, limit) = (Partition(partitions.start), self.pages.selected.page);
-                    let (objects, end) = self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
+                    let (mut objects, end) =
+                        self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
+                    self.pages.check_layout(&end, self.partitions)?;
                     partitions.start += u32::from(end.next.is_none());
                     *cursor = end.next;
+                    objects.retain(|listed| {
+                        !self.returned.iter().any(|returned| returned.contains(&listed.key))
+                    });
                     return Ok(Some(Page {
                         partition,
                         revision: end.revision,
@@ -185,21 +224,60 @@ impl Lister<'_> {
         }
     }
 
+    async fn has_other_layout(&self) -> Result<bool> {
+        Ok(self.pages.selected.partition.is_none() && self.partitions().await?.end != self.partitions)
+    }
+
+    /// Continues in the new partitions of the collection, without the keys that were returned.
+    async fn start_again(&mut self, cause: ClientError) -> Result<()> {
+        let partitions = self.partitions().await?.end;
+        self.progress = Some(match (&self.progress, &self.pages.selected.find) {
+            (Some(Progress::Ordered(_, ordered)), _) => {
+                Progress::Ordered(false, Ordered::new(partitions, ordered.cursor()))
+            }
+            (Some(Progress::InTurn(_, cursor)), Some(_)) => {
+                Progress::Ordered(false, Ordered::new(partitions, cursor.clone()))
+            }
+            (Some(Progress::InTurn(remaining, cursor)), None) => {
+                let position = (Partition(remaining.start), cursor.as_deref().and_then(cursor::decode));
+                self.returned.push(Returned { partitions: self.partitions, position });
+                Progress::InTurn(0..partitions, None)
+            }
+            (None, _) => return Err(cause),
+        });
+        self.partitions = partitions;
+        Ok(())
+    }
+
     /// Counts and aggregates the whole list on the nodes, without transferring any key. A partition that
     /// takes more than half of the client's deadline is evaluated in several views.
     ///
     /// # Errors
     /// As [`Lister::next_page`].
     pub async fn totals(&self) -> Result<Totals> {
+        let mut partitions = self.partitions().await?;
+        loop {
+            let before = partitions.clone();
+            match self.totals_of(partitions).await {
+                Err(error) if error.is_misdirected() => {
+                    partitions = Some(self.partitions().await?).filter(|now| *now != before).ok_or(error)?;
+                }
+                totals => return totals,
+            }
+        }
+    }
+
+    async fn totals_of(&self, partitions: Range<u32>) -> Result<Totals> {
         let unlimited = u64::MAX.to_string();
         let mut parameters = vec![("count", "1")];
         // A limit allows the node to reply with a cursor instead of timing out.
         parameters.extend(self.pages.evaluates().then_some(("limit", unlimited.as_str())));
         let (mut count, mut totals, mut has_overflowed) = (0, Accumulator::default(), false);
-        for partition in self.partitions().await?.map(Partition) {
+        for partition in partitions.clone().map(Partition) {
             let mut cursor = None;
             loop {
                 let (_, end) = self.pages.request(partition, cursor.as_deref(), &parameters).await?;
+                self.pages.check_layout(&end, partitions.end)?;
                 count += end.count;
                 has_overflowed |= end.sum == Some(None);
                 totals.add([end.sum, end.min, end.max].map(Option::flatten));

@@ -29,7 +29,7 @@ impl PageRevisions {
 }
 
 /// Identifies a version of a key: its incarnation, commit time and expiry time.
-type Version = ([u8; 16], Option<u64>, u64);
+pub(super) type Version = ([u8; 16], Option<u64>, u64);
 
 /// The keys of a partition that have a value according to the changes that a watch has returned.
 #[derive(Debug, Default)]
@@ -40,6 +40,15 @@ pub(super) struct KnownKeys {
 }
 
 impl KnownKeys {
+    pub(super) fn into_all(mut self) -> BTreeMap<ObjectKey, Version> {
+        self.start_list();
+        self.unconfirmed
+    }
+
+    pub(super) fn add(&mut self, key: ObjectKey, version: Version) {
+        self.current.insert(key, version);
+    }
+
     /// Notes that a list starts.
     pub(super) fn start_list(&mut self) {
         self.unconfirmed.append(&mut self.current);

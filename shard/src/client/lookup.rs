@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use serde::Deserialize;
 
@@ -22,9 +23,7 @@ impl GridClient {
     /// # Errors
     /// `NO_COLLECTION` if the collection does not exist.
     pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
-        let meta = Arc::new(self.ask_meta(collection).await?);
-        self.lock().insert(collection.clone(), meta.clone());
-        Ok(meta)
+        Ok(self.remember(collection, self.ask_meta(collection).await?))
     }
 
     /// Returns the partition of an object. Queries `@meta` once per collection.
@@ -37,9 +36,19 @@ impl GridClient {
 
     /// Returns the number of partitions, at least 1. Queries `@meta` once per collection.
     pub(super) async fn partitions(&self, collection: &CollectionName) -> Result<u32> {
-        let known = self.lock().get(collection).cloned();
+        self.recent_partitions(collection, Duration::MAX).await
+    }
+
+    /// Returns the number of partitions as of at most `max_age` ago. A request that names no object cannot
+    /// learn from its reply that there are more partitions now.
+    pub(super) async fn recent_partitions(
+        &self,
+        collection: &CollectionName,
+        max_age: Duration,
+    ) -> Result<u32> {
+        let known = self.lock().get(collection).filter(|(fetched, _)| fetched.elapsed() <= max_age).cloned();
         let meta = match known {
-            Some(meta) => meta,
+            Some((_, meta)) => meta,
             None => self.meta(collection).await?,
         };
         Ok(meta.partitions.max(1))

@@ -13,7 +13,7 @@ pub struct CollectionMeta {
     pub hash: String,
     /// The replication kind.
     pub replication: String,
-    /// The incarnation, which changes when the collection is deleted and created again.
+    /// The incarnation, which changes when the collection is repartitioned, or deleted and created again.
     pub incarnation: String,
     /// The replicas and the serving node of each partition.
     pub shards: Vec<ShardMeta>,

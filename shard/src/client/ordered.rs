@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::page::{Listed, Page, Pages};
 use super::{ClientError, Result};
 use crate::object::{ObjectKey, Partition};
+use crate::protocol::cursor;
 use crate::protocol::end::Indexed;
 use crate::protocol::request::MAX_INDEXED_KEYS;
 
@@ -15,6 +16,8 @@ const MIN_KEYS: usize = 16;
 #[derive(Debug)]
 pub(super) struct Ordered {
     partitions: usize,
+    /// The cursor after the last returned key.
+    cursor: Option<String>,
     /// The partitions that need another page before any key can be returned, with their cursors.
     exhausted: Vec<(Partition, Option<String>)>,
     /// The remaining pages, by their first keys.
@@ -32,9 +35,15 @@ struct Run {
 }
 
 impl Ordered {
-    pub(super) fn new(partitions: u32) -> Self {
-        let exhausted = (0..partitions).rev().map(|partition| (Partition(partition), None)).collect();
-        Ordered { partitions: partitions as usize, exhausted, runs: BTreeMap::new() }
+    /// Starts a merge after a cursor, which is valid in every partition.
+    pub(super) fn new(partitions: u32, cursor: Option<String>) -> Self {
+        let exhausted =
+            (0..partitions).rev().map(|partition| (Partition(partition), cursor.clone())).collect();
+        Ordered { partitions: partitions as usize, cursor, exhausted, runs: BTreeMap::new() }
+    }
+
+    pub(super) fn cursor(&self) -> Option<String> {
+        self.cursor.clone()
     }
 
     /// Returns the next keys, up to the first one that belongs to another partition. Cancel-safe.
@@ -45,6 +54,7 @@ impl Ordered {
         while let Some((partition, cursor)) = self.exhausted.last().cloned() {
             let (objects, end) =
                 pages.fetch(partition, cursor.as_deref(), limit, &[("indexed", "1")]).await?;
+            pages.check_layout(&end, self.partitions as u32)?;
             let values = end.indexed.filter(|values| values.len() == objects.len());
             let values =
                 values.ok_or_else(|| ClientError::Malformed("END lacks the indexed values".to_owned()))?;
@@ -63,6 +73,8 @@ impl Ordered {
         let count = run
             .keys
             .partition_point(|(value, listed)| bound.is_none_or(|bound| (value, &listed.key) <= bound));
+        let last = run.keys.get(count.saturating_sub(1));
+        self.cursor = last.map(|(value, listed)| cursor::encode_hit(&value.0, &listed.key));
         let objects = run.keys.drain(..count.max(1)).map(|(_, listed)| listed).collect();
         let page = Page {
             partition: run.partition,

@@ -10,7 +10,8 @@ use super::permissions::Action;
 use super::watch::unpack;
 use super::{ClientError, Consistency, Found, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Partition};
-use crate::protocol::parameters::{MAX_TIMEOUT, duration_text};
+use crate::protocol::parameters::{MAX_TIMEOUT, duration_text, hex_16};
+use crate::protocol::refusal::former_partition;
 use crate::protocol::reply::{Answer, End, decode};
 use crate::protocol::{Effect, Plane, Refusal};
 use crate::state::{Aggregates, Filter};
@@ -88,6 +89,15 @@ impl Pages {
         !self.filter.is_empty() || !self.aggregates.is_empty()
     }
 
+    /// Fails with `WRONG_PARTITION` if a list of all partitions, which began with `partitions`, has reached
+    /// another layout.
+    pub(super) fn check_layout(&self, end: &End, partitions: u32) -> Result<()> {
+        if self.selected.partition.is_none() && end.partitions != partitions {
+            return Err(ClientError::Refused(former_partition(end.partitions)));
+        }
+        Ok(())
+    }
+
     /// Fetches up to `limit` keys after `cursor`.
     pub(super) async fn fetch(
         &self,
@@ -143,7 +153,14 @@ impl Pages {
             call.timeout = left;
             let key = call.key.clone();
             match self.attempt(call).await? {
-                Ok(page) => return Ok(page),
+                Ok((objects, end)) => {
+                    // While a collection switches to new partitions, the old ones may still reply.
+                    let is_known =
+                        client.known_partitions(collection).is_none_or(|known| known == end.partitions);
+                    if is_known || client.meta(collection).await?.partitions == end.partitions {
+                        return Ok((objects, end));
+                    }
+                }
                 Err(Some(refused)) if refused.code.retry() || refused.code.applied() == Effect::Unknown => {
                     last = Some(refused)
                 }
@@ -152,11 +169,13 @@ impl Pages {
                     if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
                         return Err(ClientError::Refused(forbidden));
                     }
-                    if let Err(ClientError::Refused(refused)) = client.meta(collection).await {
-                        no_collection += 1;
-                        if no_collection > 1 {
-                            return Err(ClientError::Refused(refused));
+                    match client.meta(collection).await {
+                        Ok(meta) if partition.0 >= meta.partitions => {
+                            return Err(ClientError::Refused(former_partition(meta.partitions)));
                         }
+                        Err(refused @ ClientError::Refused(_)) if no_collection > 0 => return Err(refused),
+                        Err(ClientError::Refused(_)) => no_collection += 1,
+                        _ => {}
                     }
                 }
             }
@@ -170,7 +189,13 @@ impl Pages {
         let mut replies = self.client.session.call(call)?;
         let (mut objects, mut refusal) = (Vec::new(), None);
         while let Some(reply) = replies.next().await {
-            match decode(reply) {
+            let answer = decode(reply);
+            if let Answer::End(end) = &answer {
+                // An old and a new partition with the same number may both be replying.
+                let incarnation = hex_16(&end.incarnation);
+                objects.retain(|listed: &Listed| Some(listed.found.incarnation) == incarnation);
+            }
+            match answer {
                 Answer::Sample(sample) if is_packed => {
                     let keys = unpack(&self.client.options.keys, Plane::Data, &sample)?;
                     objects.extend(keys.map(|event| Listed { key: event.key, found: event.found }));

@@ -34,13 +34,21 @@ impl GridClient {
     /// # Errors
     /// `UNSUPPORTED` if the collection has no events; [`ClientError::Unknown`] if no complete reply arrives.
     pub async fn history(&self, collection: &CollectionName, key: &ObjectKey) -> Result<Vec<Event>> {
-        let partition = self.partition(collection, &key.object).await?;
-        let replayed = self.replay(collection, partition, &key.to_string(), &[]).await;
-        if replayed.is_err() {
-            // The collection may have been created again with another number of partitions.
-            self.forget(collection);
+        loop {
+            let partition = self.partition(collection, &key.object).await?;
+            match self.replay(collection, partition, &key.to_string(), &[]).await {
+                Ok((events, _)) => return Ok(events),
+                Err(error) => {
+                    // The collection may have another number of partitions now.
+                    self.forget(collection);
+                    let may_have_moved =
+                        matches!(error.code(), Some(Code::WrongPartition | Code::NoCollection));
+                    if !may_have_moved || self.partition(collection, &key.object).await? == partition {
+                        return Err(error);
+                    }
+                }
+            }
         }
-        Ok(replayed?.0)
     }
 
     /// Retries a replay until a complete page arrives.

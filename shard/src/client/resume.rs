@@ -63,7 +63,7 @@ impl Collection<'_> {
     /// Watches the changes after this call. Unlike [`Collection::watch`], it replays the events that a lost
     /// connection or a slow reader would miss.
     ///
-    /// If they are no longer retained, or the collection was created again, [`Resumed::next`] returns
+    /// If they are no longer retained, or the collection was repartitioned or created again, [`Resumed::next`] returns
     /// `COMPACTED` once and the watch continues. It needs only the permission `events`. A partition that is
     /// unavailable during this call is watched from its first reply or event.
     ///
@@ -88,7 +88,7 @@ impl Collection<'_> {
 
     /// Returns the current values as puts, marked [`Seen::Listed`], and then every later change once.
     ///
-    /// If changes are no longer retained, or the collection was created again, the watch lists again and
+    /// If changes are no longer retained, or the collection was repartitioned or created again, the watch lists again and
     /// returns the differences, including a delete for each key that is gone. For this it remembers the name
     /// of every matching key. It needs the permissions `read` and `events`.
     ///
@@ -314,7 +314,9 @@ impl Resumed<'_> {
         match (&error, self.start) {
             (ClientError::Refused(refused), Start::Now) if refused.code == Code::Compacted => {
                 self.live.reset(partition);
-                match track.skip(refused, &mut self.ready) {
+                // After a new incarnation, which was reported, a track has no position yet.
+                let had_position = track.place.incarnation.is_some();
+                match track.skip(refused, &mut self.ready) && had_position {
                     true => Err(ClientError::Refused(refused.clone().with("partition", partition.0))),
                     false => Ok(()),
                 }
@@ -337,19 +339,21 @@ impl Resumed<'_> {
         }
     }
 
-    /// Starts again in a new collection of the same name, whose partitions may differ.
+    /// Starts again in a new incarnation of the collection, whose partitions may differ.
     fn recreated(&mut self, meta: Arc<CollectionMeta>) -> Result<()> {
-        for track in self.tracks.values_mut() {
-            track.list();
-            track.delete_unlisted(0, &mut self.ready);
-        }
+        let known: Vec<_> = self.tracks.values_mut().flat_map(Track::take_known).collect();
         self.meta = meta;
         if self.start == Start::Now {
             self.track_partitions(Start::Revision(1));
-            let message = "the collection was deleted and created again";
+            let message = "the collection was repartitioned, or deleted and created again";
             return Err(ClientError::Refused(Refusal::new(Code::Compacted, message)));
         }
         self.track_partitions(self.start);
+        for (key, version) in known {
+            if let Some(track) = self.tracks.get_mut(&partition_of(&key.object, self.meta.partitions)) {
+                track.add_known(key, version);
+            }
+        }
         self.tracks.values_mut().for_each(Track::list);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The state of a watch in one partition: which events it returns, and which request it needs next. Sends
 //! nothing and reads no clock.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::Event;
 use super::catch_up::{Place, Reply, Request};
-use super::listed::{KnownKeys, PageRevisions};
+use super::listed::{KnownKeys, PageRevisions, Version};
 use super::page::Listed;
-use crate::object::Partition;
+use crate::object::{ObjectKey, Partition};
 use crate::protocol::parameters::hex_16;
 use crate::protocol::{End, Refusal};
 
@@ -267,10 +267,19 @@ impl Track {
     }
 
     /// Returns a delete for each known key that the list since [`Track::list`] lacks.
-    pub(super) fn delete_unlisted(&mut self, revision: u64, ready: &mut Ready) {
+    fn delete_unlisted(&mut self, revision: u64, ready: &mut Ready) {
         if let Some(keys) = &mut self.keys {
             ready.extend(keys.end_list(self.partition, revision).map(|event| (Seen::Listed, event)));
         }
+    }
+
+    /// Removes and returns the keys that the watch has returned, so that other partitions can take them over.
+    pub(super) fn take_known(&mut self) -> BTreeMap<ObjectKey, Version> {
+        self.keys.take().map(KnownKeys::into_all).unwrap_or_default()
+    }
+
+    pub(super) fn add_known(&mut self, key: ObjectKey, version: Version) {
+        self.keys.iter_mut().for_each(|keys| keys.add(key.clone(), version));
     }
 
     /// Starts again with a list.

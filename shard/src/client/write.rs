@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::ask::{Question, Repeats};
 use super::{ClientError, ClientOptions, GridClient, Result, wire};
-use crate::object::{CollectionName, ObjectKey, Partition};
+use crate::object::{CollectionName, ObjectId, ObjectKey, Partition, partition_of};
 use crate::protocol::encode::condition_parameter;
 use crate::protocol::limits::check_encoding;
 use crate::protocol::parameters::duration_text;
@@ -253,10 +253,27 @@ impl GridClient {
         rid: Option<&str>,
     ) -> Result<Value> {
         let rid = rid.map_or_else(wire::generated_rid, str::to_owned);
-        let key = self.options.keys.partition(Plane::Command, collection, partition);
-        let body = Body { payload: Some(body.into()), encoding: JSON.into(), attachment: None };
-        let request = Request { parameters: vec![("op", "txn".to_owned())], body, wait: Duration::ZERO };
-        wire::json(&self.send(collection, key, request, &rid).await?)
+        let (payload, before) = (Bytes::from(body), self.known_partitions(collection));
+        let send = async |partition| {
+            let key = self.options.keys.partition(Plane::Command, collection, partition);
+            let body = Body { payload: Some(payload.clone()), encoding: JSON.into(), attachment: None };
+            let request = Request { parameters: vec![("op", "txn".to_owned())], body, wait: Duration::ZERO };
+            wire::json(&self.send(collection, key, request, &rid).await?)
+        };
+        let first = match send(partition).await {
+            Err(error) if error.is_misdirected() => error,
+            done => return done,
+        };
+        // Follow a repartition, if the caller chose the right partition of the earlier layout.
+        let object = first_object(&payload)
+            .filter(|object| before.is_some_and(|it| partition_of(object, it) == partition));
+        let Some((object, now)) = object.zip(self.known_partitions(collection)) else { return Err(first) };
+        if Some(now) == before {
+            return Err(first);
+        }
+        send(partition_of(&object, now))
+            .await
+            .map_err(|error| if error.is_misdirected() { first } else { error })
     }
 
     /// Sends a command on one key.
@@ -310,4 +327,15 @@ impl GridClient {
         client.options = Arc::new(ClientOptions { deadline, attempt, keys: self.options.keys.clone() });
         client
     }
+}
+
+/// Returns the first object that the body of a transaction names.
+fn first_object(body: &[u8]) -> Option<ObjectId> {
+    let body: Value = serde_json::from_slice(body).ok()?;
+    ["if", "then", "else"].into_iter().find_map(|list| {
+        // A check names its object directly. A step names it below the name of its operation.
+        let first = &body[list][0];
+        let mut candidates = std::iter::once(first).chain(first.as_object()?.values());
+        ObjectId::parse(candidates.find_map(|candidate| candidate["object"].as_str())?).ok()
+    })
 }

@@ -114,7 +114,7 @@ fn is_pointer(path: &str) -> bool {
     escapes && (path.is_empty() || path.starts_with('/'))
 }
 
-/// The specification of a collection, given at its creation. The number of partitions never changes.
+/// The specification of a collection, given at its creation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CollectionSpec {
@@ -154,7 +154,7 @@ pub(super) fn default_partitions() -> u32 {
 pub struct CollectionUpdate {
     /// The name. If given, it must equal the current name.
     pub name: Option<String>,
-    /// Fixed at creation. If given, it must equal the current value.
+    /// If given, it must equal the current value. A [repartition](super::repartition) changes it.
     pub partitions: Option<u32>,
     /// Number of replicas per partition.
     pub replicas: Option<u32>,
@@ -184,7 +184,7 @@ impl CollectionUpdate {
         }
         if self.partitions.is_some_and(|partitions| partitions != to.partitions) {
             return Err(SpecError::Invalid(format!(
-                "partitions are fixed at creation; this collection has {}",
+                "an update cannot change partitions, which is {}; use `odgm collection repartition`",
                 to.partitions
             )));
         }
@@ -371,7 +371,7 @@ mod tests {
         let source = IndexSource::Entry(EntryName::parse("b").unwrap());
         assert_eq!(after.settings().indexes, [IndexSpec { name: "b".into(), source }]);
         for (json, expected) in [
-            (r#"{"partitions":8}"#, "fixed at creation"),
+            (r#"{"partitions":8}"#, "odgm collection repartition"),
             (r#"{"replication":"none"}"#, "fixed at creation"),
             (r#"{"replicas":9}"#, "must be 1 to 7"),
             (r#"{"name":"v"}"#, "cannot change"),

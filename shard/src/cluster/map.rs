@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::Result;
 use crate::cluster::answers::Answers;
 pub use crate::cluster::records::Revised;
-use crate::cluster::records::{self, Counters};
+use crate::cluster::records::{self, Counters, Phase};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord};
 use crate::object::{CollectionName, NodeId, Partition};
-use crate::state::{ObjectView, Selection};
+use crate::state::{Mode, ObjectView, Selection};
 
 /// All records of the system shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,6 +26,25 @@ pub struct ClusterMap {
     /// Recent replies to administrative requests that had a request id, if any. Not sent between nodes.
     #[serde(skip)]
     pub answers: Option<Revised<Answers>>,
+}
+
+/// A shard of either layout of a collection.
+#[derive(Debug, Clone, Copy)]
+pub struct PlacedShard<'a> {
+    /// The name of the collection.
+    pub name: &'a CollectionName,
+    /// The collection.
+    pub collection: &'a Revised<CollectionRecord>,
+    /// The partition.
+    pub partition: Partition,
+    /// The number of partitions of the shard's layout.
+    pub partitions: u32,
+    /// The incarnation of the shard's layout.
+    pub incarnation: &'a str,
+    /// The mode that the record prescribes.
+    pub mode: Mode,
+    /// The group and its replicas.
+    pub shard: &'a ShardRecord,
 }
 
 impl ClusterMap {
@@ -100,12 +119,37 @@ impl ClusterMap {
         })
     }
 
+    /// Returns every shard that must run: those of [`ClusterMap::shards`], and those of the other layout of a
+    /// [repartition](super::repartition).
+    pub fn placed(&self) -> impl Iterator<Item = PlacedShard<'_>> {
+        self.collections.iter().flat_map(|(name, collection)| {
+            let (record, running) = (&collection.record, collection.record.repartitioning());
+            let (own_mode, other_mode) = match running.map(|running| running.phase) {
+                None | Some(Phase::Copying) => (Mode::Open, Mode::Filling),
+                Some(Phase::Sealing) => (Mode::Sealed, Mode::Filling),
+                Some(Phase::Switched) => (Mode::Sealed, Mode::Sealed),
+                Some(Phase::Retiring) => (Mode::Sealed, Mode::Retired),
+            };
+            let other = running.map(|running| (&running.shards, &running.incarnation, other_mode));
+            let layouts = [(&record.shards, &record.incarnation, own_mode)].into_iter().chain(other);
+            layouts.flat_map(move |(shards, incarnation, mode)| {
+                let partitions = shards.len() as u32;
+                (0..).map(Partition).zip(shards).map(move |(partition, shard)| PlacedShard {
+                    name,
+                    collection,
+                    partition,
+                    partitions,
+                    incarnation,
+                    mode,
+                    shard,
+                })
+            })
+        })
+    }
+
     /// Returns the number of replicas assigned to a node.
     pub fn replicas_on(&self, node: NodeId) -> usize {
-        self.shards()
-            .flat_map(|(_, _, _, shard)| &shard.replicas)
-            .filter(|replica| replica.node == node)
-            .count()
+        self.placed().flat_map(|placed| &placed.shard.replicas).filter(|replica| replica.node == node).count()
     }
 
     /// Returns the replicas of the system shard, one per node.

@@ -50,6 +50,7 @@ pub fn replace_node(
     let mut then = Vec::new();
     for (name, collection) in &map.collections {
         let mut moved = collection.record.clone();
+        moved.end_repartition();
         for replica in moved.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
             if replica.node == old.id {
                 *replica = ReplicaRecord { replica: next.replica(), node: new };
@@ -110,9 +111,7 @@ pub fn keep_replica(map: &ClusterMap, group: GroupId, kept: ReplicaRecord) -> Op
             .filter(|shard| shard.group == group)
             .flat_map(|shard| &mut shard.replicas);
         *replicas.into_iter().find(|replica| replica.node == kept.node && **replica != kept)? = kept;
-        let key = records::collection_key(name);
-        let check = records::unchanged(key.clone(), Some(collection.revision));
-        Some(txn(vec![check], vec![records::put(key, &record)]))
+        Some(records::replace(name, collection.revision, &record))
     })
 }
 

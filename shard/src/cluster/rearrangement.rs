@@ -5,6 +5,7 @@ use crate::cluster::error::Refused;
 use crate::cluster::map::ClusterMap;
 use crate::cluster::placement::place;
 use crate::cluster::records::{self, Counters, txn};
+use crate::cluster::repartition::{self, Phase};
 use crate::cluster::votes::{PlacementLimits, check_replica_limit};
 use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, Replication, ShardRecord};
 use crate::object::{CollectionName, NodeId, Partition};
@@ -43,6 +44,13 @@ impl<'a> Rearrangement<'a> {
             let before = &self.map.collections[name].record;
             self.load.begin_collection(before.shards.iter().flat_map(ShardRecord::nodes));
             collection.record = self.collection(name, before, limits)?;
+            // The new partitions were placed for the earlier nodes and replica count.
+            if self.resized.as_ref().is_none_or(|(resized, _)| *resized == name) {
+                if before.repartitioning().is_some_and(|running| running.phase >= Phase::Switched) {
+                    return Err(repartition::switching(name));
+                }
+                collection.record.end_repartition();
+            }
         }
         // Moves in one collection can unbalance the overall load, so that another collection must move again.
         let mut is_even = self.resized.is_some();
@@ -155,13 +163,7 @@ impl<'a> Rearrangement<'a> {
             }
             shards.push(settled);
         }
-        Ok(CollectionRecord {
-            spec,
-            shards,
-            incarnation: before.incarnation.clone(),
-            capture: before.capture.clone(),
-            restore: before.restore.clone(),
-        })
+        Ok(CollectionRecord { spec, shards, ..before.clone() })
     }
 
     /// An unreplicated partition cannot be moved, so a node that holds one cannot be removed.

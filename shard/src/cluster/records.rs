@@ -11,6 +11,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use uuid::Uuid;
 
 use crate::cluster::CollectionSpec;
 use crate::cluster::capture::CaptureSpec;
@@ -95,6 +96,46 @@ pub struct CollectionRecord {
     /// The restore that fills or filled the collection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRecord>,
+    /// Present once a partition of the collection may have been closed for a repartition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repartition: Option<RepartitionRecord>,
+}
+
+/// The repartitions of a collection.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RepartitionRecord {
+    /// The repartition in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub running: Option<Repartition>,
+    /// The incarnations of the partitions of the last few layouts, oldest first. Objects kept their revisions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherited: Vec<Vec<String>>,
+}
+
+/// A repartition in progress, with the layout that is not the collection's own: the new one before the switch,
+/// and the old one after it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repartition {
+    /// The phase.
+    pub phase: Phase,
+    /// The incarnation of the other layout.
+    pub incarnation: String,
+    /// The shards of the other layout, in order.
+    pub shards: Vec<ShardRecord>,
+}
+
+/// The phases of a [repartition](super::repartition), in order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// The old partitions serve, and are copied.
+    Copying,
+    /// The old partitions reject writes, and send their last changes.
+    Sealing,
+    /// The new layout is the collection's own. Both layouts serve reads, and have the same contents.
+    Switched,
+    /// The old partitions stop serving reads. After that, the new ones accept writes.
+    Retiring,
 }
 
 /// The restore of a collection from a backup.
@@ -112,10 +153,48 @@ impl CollectionRecord {
         self.restore.as_ref().is_some_and(|restore| !restore.complete)
     }
 
+    /// Returns the repartition in progress.
+    pub fn repartitioning(&self) -> Option<&Repartition> {
+        self.repartition.as_ref()?.running.as_ref()
+    }
+
+    /// Drops the other layout of a repartition in progress: before the switch this cancels it, and after the
+    /// switch completes it.
+    pub(super) fn end_repartition(&mut self) {
+        if let Some(repartition) = &mut self.repartition {
+            repartition.running = None;
+        }
+    }
+
+    /// Replaces the incarnation, because changes may have been lost and their revisions will be used again.
+    pub(super) fn renew(&mut self, incarnation: [u8; 16]) {
+        self.incarnation = hexadecimal(incarnation);
+        self.repartition = self.repartition.take().map(|_| RepartitionRecord::default());
+    }
+
     /// Returns the incarnation as 16 bytes.
     pub fn incarnation_bytes(&self) -> [u8; 16] {
-        u128::from_str_radix(&self.incarnation, 16).unwrap_or_default().to_be_bytes()
+        incarnation_bytes(&self.incarnation)
     }
+}
+
+pub(super) fn hexadecimal(incarnation: [u8; 16]) -> String {
+    format!("{:032x}", u128::from_be_bytes(incarnation))
+}
+
+/// Converts an incarnation in a record to bytes.
+pub fn incarnation_bytes(incarnation: &str) -> [u8; 16] {
+    u128::from_str_radix(incarnation, 16).unwrap_or_default().to_be_bytes()
+}
+
+/// Returns the incarnation of a replica that numbers its changes independently of other replicas.
+pub fn replica_incarnation(collection: [u8; 16], replica: ReplicaId) -> [u8; 16] {
+    *Uuid::new_v5(&Uuid::from_bytes(collection), &replica.0.to_be_bytes()).as_bytes()
+}
+
+/// Returns the transaction that replaces the record of a collection, if it still has this revision.
+pub(super) fn replace(name: &CollectionName, revision: u64, record: &CollectionRecord) -> Operation {
+    txn(vec![unchanged(collection_key(name), Some(revision))], vec![put(collection_key(name), record)])
 }
 
 /// Number of deleted collection names that are remembered; the oldest are dropped first.

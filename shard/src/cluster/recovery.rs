@@ -37,7 +37,9 @@ pub fn keep_only(
     ));
     for (name, collection) in &map.collections {
         let mut record = collection.record.clone();
-        record.incarnation = format!("{:032x}", u128::from_be_bytes(incarnation()));
+        record.renew(incarnation());
+        // A partition may have been closed for a repartition that these records do not know of.
+        record.repartition.get_or_insert_default();
         record.spec.replicas = record.spec.replicas.filter(|replicas| *replicas == 1);
         for shard in &mut record.shards {
             *shard = match kept.get(&shard.group) {

@@ -5,7 +5,7 @@ use super::description::CollectionDescription;
 use super::error::Refused;
 use super::moves::PlacementLimits;
 use super::program::APPLICATION_COMMANDS;
-use super::records::{self, RestoreRecord, txn};
+use super::records::{self, RestoreRecord};
 use super::{ClusterMap, CollectionRecord, formats, transaction};
 use crate::object::CollectionName;
 use crate::state::Operation;
@@ -43,9 +43,10 @@ pub fn begin(
     if !existing.record.capture.is_empty() {
         return Err(Refused::Exists(format!("collection {name}, which captures keys,")));
     }
-    let (key, record) =
-        (records::collection_key(&name), CollectionRecord { restore, ..existing.record.clone() });
-    Ok(txn(vec![records::unchanged(key.clone(), Some(existing.revision))], vec![records::put(key, &record)]))
+    if existing.record.repartitioning().is_some() {
+        return Err(Refused::Exists(format!("collection {name}, which is being repartitioned,")));
+    }
+    Ok(records::replace(&name, existing.revision, &CollectionRecord { restore, ..existing.record.clone() }))
 }
 
 /// Opens a collection to clients, and updates it in the same step. With a `source`, records that the restore

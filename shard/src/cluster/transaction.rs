@@ -3,7 +3,6 @@
 //! Each transaction checks the revision of every record that it was computed from. If another change
 //! committed first, its `then` does not run, and the caller reads the records again and recomputes it.
 
-use crate::cluster::balance::{self, Load};
 use crate::cluster::capture::{self, CaptureSpec};
 use crate::cluster::collection::CollectionUpdate;
 use crate::cluster::description::CollectionDescription;
@@ -12,10 +11,9 @@ use crate::cluster::formats;
 use crate::cluster::map::{ClusterMap, Revised};
 use crate::cluster::moves::{self, PlacementLimits};
 use crate::cluster::program::{APPLICATION_COMMANDS, Program};
-use crate::cluster::records::{self, Counters, RestoreRecord, txn};
-use crate::cluster::votes::check_replica_limit;
-use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, ReplicaRecord, ShardRecord, placement};
-use crate::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
+use crate::cluster::records::{self, Counters, RestoreRecord, hexadecimal, txn};
+use crate::cluster::{CollectionRecord, CollectionSpec, NodeRecord, layout};
+use crate::object::{CollectionName, GroupId, NodeId, ReplicaId};
 use crate::state::{Operation, Step};
 
 /// Creates the initial records of a cluster; takes effect only once.
@@ -96,35 +94,13 @@ pub(super) fn create(
     all_read(map, spec)?;
     let capture = claim_keys(map, &name, capture)?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
-    let nodes = map.node_records();
-    let replicas = spec.replicas_on(nodes.len())?;
+    let replicas = spec.replicas_on(map.nodes.len())?;
     let mut next = counters.record.clone();
     next.create(&name);
-    let mut load = Load::of_all(map.shards().flat_map(|(.., shard)| shard.nodes()));
-    let mut shards: Vec<ShardRecord> = (0..spec.partitions)
-        .map(|partition| {
-            let placed: Vec<ReplicaRecord> =
-                placement::place(&name, Partition(partition), &nodes, replicas, &[], &load)
-                    .into_iter()
-                    .map(|node| ReplicaRecord { replica: next.replica(), node })
-                    .collect();
-            placed.iter().for_each(|replica| load.add(replica.node));
-            ShardRecord { group: next.group(), founders: placed.clone(), replicas: placed }
-        })
-        .collect();
-    let serving = map.shards().map(|(.., shard)| shard).chain(&shards).filter_map(ShardRecord::first);
-    let mut serving = Load::of_all(serving);
-    balance::even_serving(&mut shards, &mut serving, |id| {
-        nodes.iter().any(|node| node.id == id && !node.drained)
-    });
-    for node in &nodes {
-        let placed = shards.iter().flat_map(|shard| &shard.replicas);
-        let more = placed.filter(|replica| replica.node == node.id).count();
-        check_replica_limit(node, map.replicas_on(node.id) + more, replicas_per_node)?;
-    }
+    let shards = layout::place(map, &name, (spec.partitions, replicas), &mut next, replicas_per_node)?;
     let incarnation = hexadecimal(incarnation);
     let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };
-    let record = CollectionRecord { spec, incarnation, shards, capture, restore };
+    let record = CollectionRecord { spec, incarnation, shards, capture, restore, repartition: None };
     Ok(txn(
         vec![
             records::unchanged(records::counters_key(), Some(counters.revision)),
@@ -169,10 +145,6 @@ fn claim_keys(
     Ok(resolved)
 }
 
-fn hexadecimal(incarnation: [u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(incarnation))
-}
-
 /// Replaces the incarnation `known` of a group's collection. Used when the group continued without changes
 /// that it had acknowledged, so that their revisions are reused. Returns `None` if the incarnation was
 /// already replaced or the group no longer exists.
@@ -184,10 +156,9 @@ pub fn renew_incarnation(
 ) -> Option<Operation> {
     let (name, ..) = map.shards().find(|(.., shard)| shard.group == group)?;
     let collection = map.collections.get(name).filter(|collection| collection.record.incarnation == known)?;
-    let record = CollectionRecord { incarnation: hexadecimal(incarnation), ..collection.record.clone() };
-    let key = records::collection_key(name);
-    let check = records::unchanged(key.clone(), Some(collection.revision));
-    Some(txn(vec![check], vec![records::put(key, &record)]))
+    let mut record = collection.record.clone();
+    record.renew(incarnation);
+    Some(records::replace(name, collection.revision, &record))
 }
 
 /// Moves a replica to the first position, so that it is preferred for serving. Returns `None` if it is
@@ -198,9 +169,7 @@ pub fn prefer_replica(map: &ClusterMap, group: GroupId, replica: ReplicaId) -> O
     let collection = map.collections.get(name)?;
     let mut record = collection.record.clone();
     record.shards.get_mut(partition.0 as usize)?.replicas.swap(0, at);
-    let key = records::collection_key(name);
-    let check = records::unchanged(key.clone(), Some(collection.revision));
-    Some(txn(vec![check], vec![records::put(key, &record)]))
+    Some(records::replace(name, collection.revision, &record))
 }
 
 /// Updates the mutable settings of a collection. A change of the replica count moves as few replicas as

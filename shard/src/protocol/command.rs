@@ -91,9 +91,14 @@ pub fn command(
         ("txn", CommandTarget::Partition) => {
             let (is_packed, payload) = (parser.flag("pack")?, body.payload.unwrap_or_default());
             restoring = parser.flag("restoring")?;
+            let is_load = is_packed
+                && parser.parsed("history", "none", |text| (text == "none").then_some(()))?.is_some();
             parser.finish("op=txn")?;
             if is_packed {
-                txn::parse_packed(&payload, shard, value_limit)?
+                match txn::parse_packed(&payload, shard, value_limit)? {
+                    steps if is_load => Operation::Load(steps),
+                    then => Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() },
+                }
             } else {
                 txn::parse(&payload, shard, value_limit)?
             }

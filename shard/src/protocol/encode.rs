@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::bulk;
 use super::command::Body;
 use super::refusal::JSON;
 use super::{parameters, txn};
@@ -38,6 +39,19 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
         Operation::Claim { worker, ttl_ms } => (vec![op("claim"), ttl(ttl_ms)], body(worker)),
         // Clients may not send upkeep commands: a node rejects this operation name.
         Operation::Upkeep(_) => (vec![op("upkeep")], Body::default()),
+        Operation::Load(steps) => {
+            let write = |step| match step {
+                Step::Put { key, value, ttl_ms } => {
+                    bulk::Write { key, value: Some(value), expiry_ms: ttl_ms.unwrap_or(0) }
+                }
+                step => bulk::Write { key: step.key().clone(), value: None, expiry_ms: 0 },
+            };
+            let payload = Some(bulk::encode(&Vec::from_iter(steps.into_iter().map(write))));
+            (
+                vec![op("txn"), ("pack", "1".to_owned()), ("history", "none".to_owned())],
+                Body { payload, ..Body::default() },
+            )
+        }
         Operation::Txn { checks, then, otherwise } => {
             (vec![op("txn")], json(txn::encode(&checks, &then, &otherwise)))
         }

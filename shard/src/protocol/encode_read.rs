@@ -38,6 +38,7 @@ impl ReadParameters {
             flag("indexed", self.indexed),
             (!self.filter.is_empty()).then(|| ("where", self.filter.to_string())),
             flag("pack", self.packed),
+            flag("tally", self.tally),
             flag("restoring", self.restoring),
             self.view.map(|view| match view {
                 HeldView::New => ("view", "new".to_owned()),

@@ -7,6 +7,7 @@ use serde_json::value::RawValue;
 
 use super::keys::ShardAddress;
 use super::refusal::JSON;
+use super::tally::Tally;
 use crate::state::Number;
 
 const END: &str = "END";
@@ -45,6 +46,9 @@ pub struct End {
     /// The view in which the next page continues, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub view: Option<String>,
+    /// The counts and the digest of the keys, if they were requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tally: Option<Box<Tally>>,
     /// The indexed value of each key, if it was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) indexed: Option<Vec<Indexed>>,
@@ -98,6 +102,7 @@ impl End {
             max: None,
             deleting: None,
             view: None,
+            tally: None,
             indexed: None,
         }
     }

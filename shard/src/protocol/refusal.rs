@@ -285,6 +285,7 @@ impl From<state::Refusal> for Refusal {
             state::Refusal::QueueNotReady => {
                 Refusal::new(Code::Busy, "the objects of the partition are being ordered for the first claim")
             }
+            state::Refusal::Closed | state::Refusal::OutOfOrder => repartitioning(),
             state::Refusal::RidReused => Refusal::parameter("this rid was used for another command"),
             state::Refusal::Quota(state::Exceeded { share, used, .. }) => {
                 let message =
@@ -298,6 +299,18 @@ impl From<state::Refusal> for Refusal {
 /// Returns the refusal for a read or an `if_present` write of a key without a value.
 pub fn not_found(entries: u64) -> Refusal {
     Refusal::new(Code::NotFound, "the key has no value").with("entries", entries)
+}
+
+/// Returns the refusal for a request that arrives while the collection switches to new partitions.
+pub(crate) fn repartitioning() -> Refusal {
+    Refusal::new(Code::Busy, "the collection is switching to new partitions").with("repartitioning", true)
+}
+
+/// Returns the refusal for a request to a partition that a collection with `partitions` partitions no longer has.
+pub fn former_partition(partitions: u32) -> Refusal {
+    let message =
+        format!("the collection was repartitioned, and has partitions 0 to {}", partitions.saturating_sub(1));
+    Refusal::new(Code::WrongPartition, message).with("partitions", partitions)
 }
 
 pub(super) fn too_large(what: &str, bytes: u64, limit: u64) -> Refusal {

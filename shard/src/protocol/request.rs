@@ -48,6 +48,8 @@ pub struct ReadParameters {
     pub aggregates: Aggregates,
     /// `pack=1`: many keys per reply, in pages of bounded size.
     pub packed: bool,
+    /// `tally=1`: only the END record, with the counts and the digest of the keys.
+    pub tally: bool,
     /// `view`: the pages of a packed list share one view.
     pub view: Option<HeldView>,
     /// `restoring=1`: the read belongs to a restore.
@@ -139,6 +141,11 @@ pub fn read(
             "pack needs a key with wildcards, and no index, where, count or aggregate",
         ));
     }
+    if parameters.tally && (parameters.packed || !is_plain_list) {
+        return Err(Refusal::parameter(
+            "tally needs a key with wildcards, and no pack, index, where, count or aggregate",
+        ));
+    }
     if parameters.view.is_some() && !(parameters.packed && names_partition && plane == Plane::Data) {
         return Err(Refusal::parameter(
             "view needs pack and a concrete partition, and is not for near reads",
@@ -172,6 +179,7 @@ fn read_parameters(parser: &mut ParameterParser) -> Result<ReadParameters, Refus
         aggregates: Aggregates { sum: sum?, min: min?, max: max? },
         indexed: parser.flag("indexed")?,
         packed: parser.flag("pack")?,
+        tally: parser.flag("tally")?,
         view: parser.parsed("view", "new, or the view of an END record", |text| match text {
             "new" => Some(HeldView::New),
             id => hex_16(id).map(HeldView::Id),

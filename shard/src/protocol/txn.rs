@@ -59,7 +59,7 @@ pub(crate) fn parse(payload: &[u8], shard: &ShardAddress, limit: u64) -> Result<
 ///
 /// # Errors
 /// As [`parse`].
-pub(crate) fn parse_packed(payload: &Bytes, shard: &ShardAddress, limit: u64) -> Result<Operation, Refusal> {
+pub(crate) fn parse_packed(payload: &Bytes, shard: &ShardAddress, limit: u64) -> Result<Vec<Step>, Refusal> {
     within("the transaction", payload.len(), TXN_BYTES)?;
     let malformed =
         || Refusal::parameter(format!("the payload is not a pack of up to {} writes", bulk::MAX_WRITES));
@@ -76,7 +76,7 @@ pub(crate) fn parse_packed(payload: &Bytes, shard: &ShardAddress, limit: u64) ->
     let then = bulk::decode(payload).ok_or_else(malformed)?.into_iter().map(step);
     let then = then.collect::<Result<Vec<_>, Refusal>>()?;
     refuse_touched_twice("the transaction", &then)?;
-    Ok(Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() })
+    Ok(then)
 }
 
 fn read(payload: &[u8]) -> Result<TxnJson, String> {

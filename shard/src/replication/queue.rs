@@ -152,11 +152,13 @@ pub(crate) fn size(command: &Command) -> usize {
     let body = match &command.operation {
         Operation::Put { value, .. } | Operation::Claim { worker: value, .. } => bytes(value),
         Operation::Conditional { step: only, .. } => step(only),
+        Operation::Load(steps) => steps.iter().map(step).sum(),
         Operation::Lock(request) => request.payload.len() + PART_BYTES,
         Operation::Txn { then, otherwise, checks } => {
             then.iter().chain(otherwise).map(step).sum::<usize>() + checks.len() * PART_BYTES
         }
         Operation::Upkeep(Upkeep::Expire(due)) => due.len() * PART_BYTES,
+        Operation::Upkeep(Upkeep::Adopt(handoff)) => handoff.size(),
         _ => 0,
     };
     body + COMMAND_BYTES

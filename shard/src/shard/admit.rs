@@ -124,7 +124,8 @@ impl<R: Runtime> RequestHandler<R> {
             // The replica may not know of the restore yet. After the restore, this would overwrite newer data.
             return Err(refusal::busy("the collection is not being restored"));
         }
-        self.check_incarnation(request.incarnation)?;
+        let is_inherited = |wanted: &[u8; 16]| self.limits.borrow().inherited.contains(wanted);
+        self.check_incarnation(request.incarnation.filter(|wanted| !is_inherited(wanted)))?;
         self.check_formats(&request.command)?;
         self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;

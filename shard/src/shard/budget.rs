@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::quota::Quota;
+use crate::state::Mode;
 
 /// Maximum number of lists that a node streams concurrently, excluding slow lists.
 pub const STREAMS: usize = 16;
@@ -33,6 +34,11 @@ pub struct Limits {
     pub list_timeout: Duration,
     /// Whether the collection is being restored, in which case only the requests of the restore are served.
     pub is_restoring: bool,
+    /// The mode that the collection's record prescribes. It decides whether the shard declares its keys and
+    /// stores captured samples; the [`Gate`](crate::state::Gate) decides on each request.
+    pub mode: Mode,
+    /// The incarnations before a repartition. Objects kept their revisions, so commands may name these.
+    pub inherited: Arc<[[u8; 16]]>,
 }
 
 impl Default for Limits {
@@ -43,7 +49,16 @@ impl Default for Limits {
             timeout: Duration::from_secs(5),
             list_timeout: Duration::from_secs(60),
             is_restoring: false,
+            mode: Mode::Open,
+            inherited: Arc::default(),
         }
+    }
+}
+
+/// Completes when the mode in `limits` is no longer `mode`.
+pub(super) async fn mode_changed(limits: &mut watch::Receiver<Limits>, mode: Mode) {
+    if limits.wait_for(|limits| limits.mode != mode).await.is_err() {
+        std::future::pending::<()>().await;
     }
 }
 

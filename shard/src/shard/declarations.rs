@@ -6,6 +6,8 @@
 //! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to reply `UNAVAILABLE` |
 //! | any, until it stops, unless it is quarantined | `@near` |
 //!
+//! A replica whose [mode](crate::state::Mode) hides it from clients declares nothing.
+//!
 //! Declaring may block on the network, so it never runs on zenoh's receiving threads or on the runtime's
 //! threads.
 
@@ -15,10 +17,11 @@ use std::time::Duration;
 
 use odgm_transport::session::{Declaration, QueryHandler, SampleHandler};
 use odgm_transport::{KeyExpr, Session};
-use openraft_rt::Instant as _;
+use openraft_rt::{Instant as _, Select2};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::budget::Budget;
+use super::budget::{Budget, Limits, mode_changed};
 use super::events::EventManager;
 use super::intake::Intake;
 use super::metrics::ShardMetrics;
@@ -47,6 +50,7 @@ pub(super) struct KeyDeclarations {
     pub(super) state: Arc<dyn ShardState>,
     pub(super) intake: Arc<Intake>,
     pub(super) budget: Arc<Budget>,
+    pub(super) limits: watch::Receiver<Limits>,
     pub(super) events: Arc<EventManager>,
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) election_timeout: Duration,
@@ -58,13 +62,14 @@ impl KeyDeclarations {
     /// Runs until `stop` is cancelled or the replica stops. All keys are undeclared on return.
     pub(super) async fn run<R: Runtime>(self, stop: CancellationToken) {
         let refusal_delay = self.election_timeout * 2;
-        let mut status = self.state.status();
+        let (mut status, mut limits) = (self.state.status(), self.limits.clone());
         let (mut near, mut answering, mut serving) = (Declared::new(), Declared::new(), Declared::new());
         let mut leaderless_since: Option<R::Instant> = None;
         let mut may_refuse = false;
         loop {
             let role = status.borrow_and_update().role;
-            let is_quarantined = status.borrow().is_quarantined();
+            let mode = limits.borrow().mode;
+            let is_hidden = status.borrow().is_quarantined() || !mode.is_visible();
             if role == Role::Leaderless {
                 leaderless_since.get_or_insert_with(R::Instant::now);
             } else {
@@ -76,12 +81,12 @@ impl KeyDeclarations {
                 || role != Role::Leaderless
                 || (is_overdue && self.budget.admits_refuser(R::uptime()));
             let wanted = match role {
-                Role::Serving => DeclaredKeys::Serving,
-                Role::Leaderless if is_overdue && may_refuse && !is_quarantined => DeclaredKeys::Refusing,
-                Role::Following | Role::Leaderless => DeclaredKeys::None,
+                Role::Serving if !is_hidden => DeclaredKeys::Serving,
+                Role::Leaderless if is_overdue && may_refuse && !is_hidden => DeclaredKeys::Refusing,
+                Role::Serving | Role::Following | Role::Leaderless => DeclaredKeys::None,
                 Role::Stopped => break,
             };
-            if is_quarantined {
+            if is_hidden {
                 undeclare::<R>(&mut near).await;
             } else if near.is_empty() {
                 near = self.declare::<R>(Self::declare_near).await;
@@ -102,10 +107,11 @@ impl KeyDeclarations {
             if wanted == DeclaredKeys::Serving && serving.is_empty() {
                 self.events.set_serving(true);
                 serving = self.declare::<R>(Self::declare_serving).await;
-                self.metrics.serving.set(1.0);
+                // An old and a new partition with the same number share the gauge.
+                self.metrics.serving.increment(f64::from(!serving.is_empty()));
             }
             self.answers.store(!answering.is_empty(), Ordering::Relaxed);
-            let failed = (near.is_empty() && !is_quarantined)
+            let failed = (near.is_empty() && !is_hidden)
                 || (wanted != DeclaredKeys::None && answering.is_empty())
                 || (wanted == DeclaredKeys::Serving && serving.is_empty());
             let retry_after = if failed || (is_overdue && !may_refuse) {
@@ -119,7 +125,8 @@ impl KeyDeclarations {
                     None => status.changed().await,
                 }
             };
-            if !matches!(stop.run_until_cancelled(changed).await, Some(Ok(()))) {
+            let changed = R::select2(changed, mode_changed(&mut limits, mode));
+            if let None | Some(Select2::First(Err(_))) = stop.run_until_cancelled(changed).await {
                 break;
             }
         }
@@ -143,7 +150,7 @@ impl KeyDeclarations {
 
     async fn stop_serving<R: Runtime>(&self, serving: &mut Declared) {
         self.events.set_serving(false);
-        self.metrics.serving.set(0.0);
+        self.metrics.serving.decrement(f64::from(!serving.is_empty()));
         undeclare::<R>(serving).await;
     }
 

@@ -19,10 +19,11 @@ use super::metrics::ShardMetrics;
 use super::quota::WriteRate;
 use super::share::ShareProposer;
 use super::waiters::Waiters;
+use crate::protocol::refusal::repartitioning;
 use crate::protocol::{Code, Plane, Refusal, ReplyEncoder};
 use crate::replication::{ShardState, ShardStatus};
 use crate::runtime::Runtime;
-use crate::state::Settings;
+use crate::state::{Horizon, Mode, ObjectView, Settings};
 
 /// The work on one or more requests, driven by the worker.
 pub(super) type Task = Pin<Box<dyn Future<Output = Finished> + Send>>;
@@ -67,6 +68,16 @@ impl<R: Runtime> RequestHandler<R> {
         self.metrics.refused(plane.name(), refused.code.name());
         let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
         query.respond(reply);
+    }
+
+    /// Returns the view for reads, unless new partitions have taken over.
+    pub(super) fn view(&self, horizon: Option<Horizon>) -> Result<ObjectView, Refusal> {
+        let view = self.state.view();
+        if view.gate().mode == Mode::Retired {
+            Err(repartitioning())
+        } else {
+            Ok(view.hiding_expired(horizon))
+        }
     }
 
     /// Returns the refusal for a request that is outside the retained history.

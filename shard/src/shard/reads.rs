@@ -87,11 +87,17 @@ impl<R: Runtime> RequestHandler<R> {
                     return Finished::default();
                 };
                 let mut streamed = Box::pin(R::blocking(move || {
-                    let view = this.state.view().hiding_expired(horizon);
+                    let view = match this.view(horizon) {
+                        Ok(view) => view,
+                        Err(refused) => return this.refuse(plane, query, refused),
+                    };
                     match kind {
                         ReadKind::Point(point) => this.answer_point(&view, plane, &point, query),
                         ReadKind::List(list) if list.packed => {
                             this.stream_packed(view, plane, &list, query, streamed_until)
+                        }
+                        ReadKind::List(list) if list.tally => {
+                            this.answer_tally(&view, plane, &list, query, streamed_until)
                         }
                         ReadKind::List(list) => this.stream_list(&view, plane, &list, query, streamed_until),
                         ReadKind::Cache(cache) => this.stream_cache(&view, &cache, query, streamed_until),
@@ -110,9 +116,12 @@ impl<R: Runtime> RequestHandler<R> {
             let this = self;
             tasks.push(Box::pin(async move {
                 R::seldom_blocking(move || {
-                    let view = this.state.view().hiding_expired(horizon);
+                    let view = this.view(horizon);
                     for (plane, point, query, arrived, reservation) in points {
-                        this.answer_point(&view, plane, &point, query);
+                        match &view {
+                            Ok(view) => this.answer_point(view, plane, &point, query),
+                            Err(refused) => this.refuse(plane, query, refused.clone()),
+                        }
                         this.metrics.read_seconds.record(arrived.elapsed());
                         drop(reservation);
                     }

@@ -67,6 +67,8 @@ pub(super) struct ListRead {
     pub(super) limit: Option<u64>,
     /// Whether the keys are sent in packs.
     pub(super) packed: bool,
+    /// Whether to send only the END record, with a tally of the keys.
+    pub(super) tally: bool,
     /// The held view of a packed list.
     pub(super) view: Option<HeldView>,
     /// Whether to omit payloads.
@@ -89,7 +91,7 @@ impl ListRead {
 /// Classifies a parsed read.
 pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
     let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
-    let ReadParameters { indexed, filter, aggregates, packed, view, .. } = parameters;
+    let ReadParameters { indexed, filter, aggregates, packed, tally, view, .. } = parameters;
     let end = end || count_only || indexed || !aggregates.is_empty();
     let (selection, concrete) = match asked {
         DataQuery::Concrete(key) if !end && filter.is_empty() => {
@@ -109,6 +111,7 @@ pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKin
         aggregates,
         limit,
         packed,
+        tally,
         view,
         keys_only,
         count_only,

@@ -98,6 +98,10 @@ impl<R: Runtime> RequestHandler<R> {
                 self.write_rate.give_back(writes);
                 Err(self.limits.borrow().quota.refusal(exceeded))
             }
+            Outcome::Refused(closed @ state::Refusal::Closed) => {
+                self.write_rate.give_back(writes);
+                Err(closed.into())
+            }
             outcome => Ok(outcome),
         }
     }
@@ -170,6 +174,7 @@ fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
             let keys = checks.iter().map(|check| &check.key).chain(operation.steps().map(Step::key));
             (keys.collect(), of_objects.map(|check| &check.key.object).collect())
         }
+        Operation::Load(steps) => (steps.iter().map(Step::key).collect(), Vec::new()),
         // A claim skips expired objects by itself.
         Operation::Claim { .. } | Operation::Upkeep(_) => (Vec::new(), Vec::new()),
     };

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
 use crate::object::{ObjectId, ObjectKey, Value};
-use crate::state::{Due, Settings, Share};
+use crate::state::{Due, Gate, Handoff, Settings, Share};
 
 /// The precondition of a command on one key.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -175,6 +175,9 @@ pub enum Operation {
         /// The time to live of the entry, in milliseconds.
         ttl_ms: u64,
     },
+    /// Puts and deletes of distinct keys, applied atomically, whose changes are not added to the history. A history has
+    /// no gaps, so its earlier changes are discarded. The outcome has no results for the steps.
+    Load(Vec<Step>),
 }
 
 /// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
@@ -200,6 +203,10 @@ pub enum Upkeep {
     Limit(Share),
     /// Remove the next entries of deleted objects.
     RemoveEntries,
+    /// Sets the gate, unless the partition has a newer one.
+    Gate(Gate),
+    /// Stores a handoff from an old partition. No quota applies.
+    Adopt(Box<Handoff>),
 }
 
 /// A command as submitted by a client.
@@ -262,9 +269,10 @@ impl Operation {
             | Operation::Increment { .. }
             | Operation::Touch { .. }
             | Operation::Lock(_)
-            | Operation::Claim { .. } => true,
+            | Operation::Claim { .. }
+            | Operation::Upkeep(Upkeep::Adopt(_)) => true,
             Operation::Delete { .. } | Operation::Upkeep(_) => false,
-            Operation::Txn { .. } | Operation::Conditional { .. } => {
+            Operation::Txn { .. } | Operation::Conditional { .. } | Operation::Load(_) => {
                 self.steps().any(|step| !matches!(step, Step::Delete { .. }))
             }
         }
@@ -274,7 +282,10 @@ impl Operation {
     /// [`APPLICATION_COMMANDS`](crate::cluster::program::APPLICATION_COMMANDS) can apply the operation.
     pub fn is_application_command(&self) -> bool {
         match self {
-            Operation::Conditional { .. } | Operation::Lock(_) | Operation::Claim { .. } => true,
+            Operation::Conditional { .. }
+            | Operation::Lock(_)
+            | Operation::Claim { .. }
+            | Operation::Load(_) => true,
             Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
             Operation::Txn { checks, .. } => {
                 checks.iter().any(|check| matches!(check.kind, CheckKind::Created(_)))
@@ -292,6 +303,7 @@ impl Operation {
     pub(crate) fn steps(&self) -> impl Iterator<Item = &Step> {
         let (first, second): (&[Step], &[Step]) = match self {
             Operation::Txn { then, otherwise, .. } => (then, otherwise),
+            Operation::Load(steps) => (steps, &[]),
             Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
             _ => (&[], &[]),
         };

@@ -6,7 +6,7 @@
 //! | `cs` | version byte 2, then bincode of [`Coordination`] |
 //! | `cl` object | version byte 2, then bincode of the ids of the lock's waiters, first come first |
 //! | `cw` object `00` waiter id (16, big-endian) | version byte 2, then bincode of a [`Waiter`] |
-//! | `cu` first revision (8, big-endian) | the id of an unclaimed object |
+//! | `cu` first revision (8, big-endian) object | empty: the object is unclaimed. After a repartition, objects may share a first revision |
 //! | `cb` | the id of the last object that was examined for its `cu` row, until all were |
 
 use bytes::Bytes;
@@ -86,14 +86,16 @@ pub(super) fn waiter_key(object: &ObjectId, waiter: u128) -> Bytes {
     [b"cw", object.as_str().as_bytes(), &[0], &waiter.to_be_bytes()].concat().into()
 }
 
-pub(super) fn unclaimed_key(created_revision: u64) -> Bytes {
-    [UNCLAIMED, &created_revision.to_be_bytes()].concat().into()
+/// Returns the key of an unclaimed object. With an empty id, returns the lower bound of such keys.
+pub(super) fn unclaimed_key(created_revision: u64, object: &str) -> Bytes {
+    [UNCLAIMED, &created_revision.to_be_bytes(), object.as_bytes()].concat().into()
 }
 
-/// Returns the first revision in the key of an unclaimed object.
-pub(super) fn parse_unclaimed_key(key: &[u8]) -> Result<u64> {
-    let number = key.strip_prefix(UNCLAIMED).and_then(|number| number.try_into().ok());
-    number.map(u64::from_be_bytes).ok_or_else(|| damaged(key))
+/// Returns the first revision and the id in the key of an unclaimed object.
+pub(super) fn parse_unclaimed_key(key: &[u8]) -> Result<(u64, ObjectId)> {
+    let parts = key.strip_prefix(UNCLAIMED).and_then(|rest| rest.split_first_chunk());
+    let (number, object) = parts.ok_or_else(|| damaged(key))?;
+    Ok((u64::from_be_bytes(*number), parse_object(object)?))
 }
 
 pub(super) fn parse_object(row: &[u8]) -> Result<ObjectId> {

@@ -6,12 +6,16 @@ use odgm_storage::data::{DataView, Keyspace};
 use serde::{Deserialize, Serialize};
 
 use super::coordination::Coordination;
+use super::gate::{Gate, Mode};
 use super::layout::{self, COMBINED, RowFormat, VERSION, decode_record};
+use super::settings::Retain;
 use super::usage::{Share, Usage};
 use crate::{Result, codec};
 
 /// The first byte of the counters of a partition that has [`Limits`].
 const LIMITED: u8 = 4;
+/// The first byte of the counters of a partition whose [`Gate`] has been set.
+const GATED: u8 = 5;
 
 /// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
 pub type Position = odgm_storage::log::LogPosition;
@@ -35,6 +39,9 @@ pub(crate) struct Counters {
     /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored after the other fields.
     #[serde(skip)]
     pub(crate) limits: Option<Limits>,
+    /// Stored after `limits`, once it has been set.
+    #[serde(skip)]
+    pub(crate) gate: Gate,
     /// Stored in a separate row. Only the writer of a partition loads it into this field.
     #[serde(skip)]
     pub(crate) usage: Usage,
@@ -47,6 +54,11 @@ impl Counters {
     /// Returns the usage that counts against the share, in which the waiters for locks reserve their values.
     pub(super) fn charged(&self) -> Usage {
         Usage { bytes: self.usage.bytes + self.coordination.waiting_bytes, ..self.usage }
+    }
+
+    /// Returns the retention in effect, given that of the collection.
+    pub(crate) fn retention<'a>(&self, configured: Option<&'a Retain>) -> Option<&'a Retain> {
+        configured.filter(|_| self.gate.mode != Mode::Filling)
     }
 
     /// Returns whether entries of deleted objects remain to be removed.
@@ -109,8 +121,12 @@ pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
 }
 
 pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
+    let combines_rows = counters.format == RowFormat::Combined;
+    if counters.gate != Gate::default() {
+        return codec::encode_versioned(GATED, &(counters, combines_rows, counters.limits, counters.gate))
+            .into();
+    }
     if let Some(limits) = &counters.limits {
-        let combines_rows = counters.format == RowFormat::Combined;
         return codec::encode_versioned(LIMITED, &(counters, combines_rows, limits)).into();
     }
     let version = match counters.format {
@@ -121,9 +137,12 @@ pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
 }
 
 pub(crate) fn decode_counters(row: &[u8]) -> Result<Counters> {
+    let format = |combines_rows| if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
+    if let Some((counters, combines_rows, limits, gate)) = codec::decode_versioned(GATED, row) {
+        return Ok(Counters { format: format(combines_rows), limits, gate, ..counters });
+    }
     if let Some((counters, combines_rows, limits)) = codec::decode_versioned(LIMITED, row) {
-        let format = if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
-        return Ok(Counters { format, limits: Some(limits), ..counters });
+        return Ok(Counters { format: format(combines_rows), limits: Some(limits), ..counters });
     }
     match codec::decode_versioned(COMBINED, row) {
         Some(counters) => Ok(Counters { format: RowFormat::Combined, ..counters }),

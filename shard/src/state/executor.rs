@@ -1,6 +1,7 @@
 //! The executor runs one operation on an overlay: it checks the conditions, assigns revisions and collects
 //! the changes.
 
+mod adopt;
 mod claim;
 mod keys;
 mod lock;
@@ -17,7 +18,7 @@ use super::overlay::Overlay;
 use crate::Result;
 use crate::object::{ObjectId, ObjectKey, Value};
 use crate::planted::{Bug, planted};
-use crate::state::{Change, Condition, Done, LockRequest, Operation, Outcome, Refusal, Share, Step};
+use crate::state::{Change, Condition, Done, LockRequest, Mode, Operation, Outcome, Refusal, Share, Step};
 
 /// Bytes of existing values that merges and touches may rewrite in one log entry, and in one transaction. Such a
 /// command is small, but its change holds the entire value. Changing the limit requires a new format.
@@ -39,6 +40,12 @@ type Tried<T> = Result<std::result::Result<T, Refusal>>;
 impl Executor<'_, '_> {
     /// Runs one command. A rejected command changes no object.
     pub(crate) fn command(&mut self, operation: Operation) -> Result<Outcome> {
+        if let Operation::Upkeep(_) = operation {
+            return self.operation(operation);
+        }
+        if self.counters.gate.mode != Mode::Open {
+            return Ok(Outcome::Refused(Refusal::Closed));
+        }
         if self.overlay.rewritten_bytes >= REWRITTEN_BYTES && operation.steps().any(Step::rewrites) {
             return Ok(Outcome::Refused(Refusal::TooManyRewrites));
         }
@@ -89,10 +96,15 @@ impl Executor<'_, '_> {
             Operation::Increment { key, by } => (Step::Increment { key, by }, Condition::None),
             Operation::Touch { key, ttl_ms } => (Step::Touch { key, ttl_ms }, Condition::None),
             Operation::Conditional { step, condition } => (step, condition),
-            Operation::Upkeep(upkeep) => return self.upkeep(upkeep).map(Outcome::Done),
+            Operation::Upkeep(upkeep) => {
+                return Ok(self.upkeep(upkeep)?.map_or_else(Outcome::Refused, Outcome::Done));
+            }
             Operation::Txn { checks, then, otherwise } => {
                 let tried = self.transaction(&checks, then, otherwise)?;
                 return Ok(tried.map_or_else(Outcome::Refused, Outcome::Txn));
+            }
+            Operation::Load(steps) => {
+                return Ok(self.load(steps)?.map_or_else(Outcome::Refused, Outcome::Txn));
             }
             Operation::Lock(request) => {
                 return Ok(self.lock(request)?.map_or_else(Outcome::Refused, Outcome::Done));

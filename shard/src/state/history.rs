@@ -71,7 +71,7 @@ impl History {
         retain: Option<&Retain>,
         sweep: u64,
     ) {
-        match retain {
+        match counters.retention(retain) {
             Some(retain) => {
                 for change in changes {
                     self.append(batch, counters, change, retain);

@@ -8,6 +8,7 @@
 //! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of the [outcome](super::requests), in order of age |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Index` | `63` … | locks and work queues, see [`coordination`](super::coordination) |
+//! | `Index` | `72` … | the last [handoff](super::handoff) from each old partition |
 //! | `Meta` | `counters` | version byte 2, then bincode of the [counters](super::counters) |
 //! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [usage](super::usage) at that revision |
 //! | `Meta` | `deletion/` object | version byte 2, then bincode of a [deletion](super::deletion) |

@@ -123,6 +123,32 @@ pub enum Refusal {
     NothingToClaim,
     /// The order of the existing objects is still being recorded. Each claim continues that work.
     QueueNotReady,
+    /// The [`Gate`](crate::state::Gate) of the partition does not admit the command.
+    Closed,
+    /// A [`Handoff`](crate::state::Handoff) does not follow the last one from its partition.
+    OutOfOrder,
+}
+
+/// The outcome of a command that had a request id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Remembered {
+    pub(crate) rid: Bytes,
+    /// xxh3-128 of the operation's encoding.
+    pub(crate) operation: u128,
+    /// The log time at which the command was applied, NTP64.
+    pub(crate) time: u64,
+    pub(crate) outcome: Outcome,
+}
+
+impl Remembered {
+    /// Returns the approximate size in bytes.
+    pub(crate) fn size(&self) -> usize {
+        const RESULT_BYTES: usize = 256;
+        match &self.outcome {
+            Outcome::Txn(done) => RESULT_BYTES * (1 + done.results.len()),
+            Outcome::Done(_) | Outcome::Refused(_) | Outcome::Claimed(_) => RESULT_BYTES,
+        }
+    }
 }
 
 impl Refusal {
@@ -136,6 +162,7 @@ impl Refusal {
                 | Refusal::TooManyWaiters
                 | Refusal::NothingToClaim
                 | Refusal::QueueNotReady
+                | Refusal::Closed
         )
     }
 }

@@ -13,33 +13,22 @@ use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
-use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::counters::Counters;
 use super::executor::Executor;
 use super::layout;
+use super::outcome::Remembered;
 use super::sequence::{Sequence, SequenceWriter};
 use crate::ntp::ntp64_ms;
 use crate::planted::{Bug, planted};
-use crate::state::{Command, Operation, Outcome, Refusal, Step};
+use crate::state::{Command, Mode, Operation, Outcome, Refusal, Step, Upkeep};
 use crate::{Error, Result, codec};
 
 /// Outcomes removed per command. Greater than one, so that removal outpaces insertion.
 const FORGET_PER_COMMAND: usize = 2;
 
 const ANSWERS: Sequence = Sequence { keyspace: Keyspace::Index, prefix: b"q" };
-
-/// The outcome of a command that had a request id.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Remembered {
-    rid: Bytes,
-    /// xxh3-128 of the operation's encoding.
-    operation: u128,
-    /// The log time at which the command was applied, NTP64.
-    time: u64,
-    outcome: Outcome,
-}
 
 /// The positions of the outcomes in the queue.
 #[derive(Debug)]
@@ -75,16 +64,24 @@ impl Requests {
     pub(crate) fn run(
         &mut self,
         executor: &mut Executor<'_, '_>,
-        command: Command,
+        mut command: Command,
         window_ms: u64,
     ) -> Result<Outcome> {
         let cutoff = executor.counters.log_time.saturating_sub(ntp64_ms(window_ms));
         self.forget(executor, cutoff);
         let first_change = executor.changes.len();
+        let adopted = match &mut command.operation {
+            Operation::Upkeep(Upkeep::Adopt(handoff)) => std::mem::take(&mut handoff.outcomes),
+            _ => Vec::new(),
+        };
         let outcome = match command.rid {
             Some(rid) => self.run_once(executor, rid, command.operation, cutoff)?,
             None => executor.command(command.operation)?,
         };
+        for first in adopted.into_iter().filter(|_| matches!(outcome, Outcome::Done(_))) {
+            self.forget(executor, cutoff);
+            self.remember(executor, first.rid, first.operation, first.outcome);
+        }
         // A grant is the outcome of the waiter's request, though another command caused it.
         for (request, done) in executor.coordinate(first_change)? {
             let rid = request.ticket.clone();
@@ -108,6 +105,9 @@ impl Requests {
         {
             return Ok(match operation {
                 _ if first.operation != fingerprint => Outcome::Refused(Refusal::RidReused),
+                Operation::Lock(_) if executor.counters.gate.mode != Mode::Open => {
+                    Outcome::Refused(Refusal::Closed)
+                }
                 Operation::Lock(request) if !planted(Bug::RepeatFirstGrant) => {
                     executor.repeat_lock(&request)?.map_or_else(Outcome::Refused, Outcome::Done)
                 }
@@ -172,6 +172,17 @@ impl Requests {
     }
 }
 
+/// Iterates lazily over the outcomes in the queue from position `from` on, with their positions.
+pub(crate) fn outcomes<'a>(
+    view: &'a dyn DataView,
+    counters: &Counters,
+    from: u64,
+) -> impl Iterator<Item = Result<(u64, Remembered)>> + use<'a> {
+    let places = from.max(counters.requests_start)..=counters.requests_end;
+    let found = ANSWERS.read(view, places, Direction::Forward);
+    found.map(|found| found.and_then(|(place, record)| Ok((place, decode(&record)?))))
+}
+
 fn decode(record: &[u8]) -> Result<Remembered> {
     layout::decode_record("remembered request", record)
 }
@@ -195,7 +206,7 @@ fn fingerprint(operation: &Operation) -> u128 {
 /// Clears what may differ between the attempts of one request: the time to wait for a lock, and the size limit
 /// of the node that accepted a merge.
 fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
-    if !operation.is_application_command() {
+    if !operation.is_application_command() || matches!(operation, Operation::Load(_)) {
         return Cow::Borrowed(operation);
     }
     let clear = |step: &mut Step| {

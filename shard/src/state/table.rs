@@ -265,12 +265,14 @@ fn run(
                         Operation::Upkeep(Upkeep::Sweep) => history::REMOVE_PER_SWEEP,
                         _ => 0,
                     };
-                    let before = applied.changes.len();
+                    let (before, is_load) =
+                        (applied.changes.len(), matches!(command.operation, Operation::Load(_)));
                     let changes = &mut applied.changes;
                     let now_ms = unix_ms(counters.log_time);
                     let mut executor = Executor { overlay, counters, settings, changes, now_ms };
                     outcomes.push(requests.run(&mut executor, command, batch.rid_window_ms)?);
                     let (batch, retain) = (overlay.derived(), settings.history.as_ref());
+                    let retain = retain.filter(|_| !is_load || applied.changes.len() == before);
                     history.update(batch, counters, &applied.changes[before..], retain, sweep);
                 }
                 rewritten_bytes += overlay.rewritten_bytes;

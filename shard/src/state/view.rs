@@ -14,7 +14,7 @@ use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
 use super::{expiry, plan, usage};
 use crate::object::{ObjectId, ObjectKey};
-use crate::state::{Change, Due, Filter, Held, Horizon, IndexSource, Selection, Settings, Usage};
+use crate::state::{Change, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
 pub use super::layout::Head;
@@ -48,6 +48,7 @@ pub struct ObjectView {
     view: Box<dyn DataView>,
     /// Read eagerly, so that every read reports a failure instead of treating it as revision 0.
     revision: Result<u64>,
+    gate: Gate,
     visibility: Visibility,
 }
 
@@ -56,8 +57,9 @@ impl ObjectView {
     pub fn new(view: Box<dyn DataView>) -> Self {
         let counters = read_counters(view.as_ref());
         let has_deletions = counters.as_ref().is_ok_and(Counters::has_deletions);
+        let gate = counters.as_ref().map(|counters| counters.gate).unwrap_or_default();
         let revision = counters.map(|counters| counters.revision);
-        ObjectView { view, revision, visibility: Visibility { has_deletions, horizon: None } }
+        ObjectView { view, revision, gate, visibility: Visibility { has_deletions, horizon: None } }
     }
 
     /// Returns this view with the keys hidden that have expired at `horizon` but are not yet deleted.
@@ -102,7 +104,12 @@ impl ObjectView {
         self.revision.as_ref().copied().unwrap_or(0)
     }
 
-    fn healthy(&self) -> Result<&dyn DataView> {
+    /// Returns the gate of the partition.
+    pub fn gate(&self) -> Gate {
+        self.gate
+    }
+
+    pub(crate) fn healthy(&self) -> Result<&dyn DataView> {
         self.revision.as_ref().map_err(Error::clone)?;
         Ok(self.view.as_ref())
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
-use odgm_shard::client::{ClientError, Consistency, GridClient, Selected};
+use anyhow::{Context, bail, ensure};
+use odgm_shard::client::{Cache, ClientError, Consistency, GridClient, Listed, Selected};
 use odgm_shard::sim::history::{Action, Answer, Operation};
 use odgm_shard::sim::linearize::{Verdict, check};
 
@@ -110,8 +110,9 @@ async fn everything(client: &GridClient, shared: &Shared) -> Result<Everything, 
         page: PAGE,
         find: None,
     });
-    let (mut objects, mut revisions) = (BTreeMap::new(), vec![0; shared.workload.partitions as usize]);
+    let (mut objects, mut revisions) = (BTreeMap::new(), Vec::new());
     while let Some(page) = lister.next_page().await? {
+        revisions.resize(revisions.len().max(page.partition.0 as usize + 1), 0);
         revisions[page.partition.0 as usize] = page.revision;
         for listed in page.objects {
             let value = String::from_utf8_lossy(&listed.found.value).into_owned();
@@ -162,6 +163,30 @@ pub(crate) async fn read_all(
         shared.record.violated(format!("{object} exists but was never written"));
     }
     Ok((revisions, count))
+}
+
+/// Compares a cache with the objects of the collection.
+pub(crate) async fn compare_cache(
+    shared: &Shared,
+    client: &GridClient,
+    cache: &Cache,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let start = Instant::now();
+    while let Err(error) = cache.sync().await {
+        ensure!(start.elapsed() < timeout, "it does not catch up: {error}");
+    }
+    let entry = |listed: Listed| {
+        let value = String::from_utf8_lossy(&listed.found.value).into_owned();
+        (listed.key.object.as_str().to_owned(), (value, listed.found.revision))
+    };
+    let cached: BTreeMap<_, _> = cache.snapshot().into_iter().map(entry).collect();
+    let (listed, _) = everything(client, shared).await?;
+    let differing =
+        cached.keys().chain(listed.keys()).find(|object| cached.get(*object) != listed.get(*object));
+    differing.map_or(Ok(()), |object| {
+        bail!("{object} is {:?}, expected {:?}", cached.get(object), listed.get(object))
+    })
 }
 
 /// Waits until the watchers have seen these revisions. Returns whether they have.

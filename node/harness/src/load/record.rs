@@ -51,6 +51,8 @@ pub(crate) type Acknowledged = Vec<u64>;
 
 #[derive(Debug, Default)]
 struct Facts {
+    /// Whether the partitions here are only those of the first layout, whose objects may later share a revision.
+    is_repartitioned: bool,
     pending: HashMap<String, (Vec<Operation>, Versions)>,
     acknowledged: Vec<Acknowledged>,
     /// Changes that may have happened, but for which no reply gave a revision.
@@ -182,6 +184,10 @@ impl Record {
         (facts.acknowledged.clone(), facts.possible.clone())
     }
 
+    pub(crate) fn expect_repartitions(&self) {
+        self.facts().is_repartitioned = true;
+    }
+
     /// Returns whether each of these partitions acknowledged a change after `at`.
     pub fn is_served_since(&self, at: Instant, partitions: &[u32]) -> bool {
         let facts = self.facts();
@@ -248,6 +254,9 @@ impl Facts {
 
     fn acknowledge(&mut self, partition: u32, revision: u64, object: &str, value: &str) -> Option<String> {
         self.note(partition);
+        if self.is_repartitioned {
+            return None;
+        }
         let acknowledged = &mut self.acknowledged[partition as usize];
         let Some(index) = revision.checked_sub(1).map(|index| index as usize) else {
             return Some(format!("{object}: a change was given revision 0"));

@@ -256,7 +256,7 @@ fn indexes_are_created_queried_and_dropped() {
     let by_age = ["list", "people", "--index", "age", "--eq", "30"];
     until("the index is gone", || stderr(&node.run(&by_age)).contains("INVALID_PARAMETER"));
     let fixed = node.run_with(&["collection", "update", "people", "--file", "-"], r#"{"partitions": 3}"#);
-    assert!(stderr(&fixed).contains("fixed at creation"), "{}", stderr(&fixed));
+    assert!(stderr(&fixed).contains("odgm collection repartition"), "{}", stderr(&fixed));
 }
 
 #[test]

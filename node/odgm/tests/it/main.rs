@@ -48,6 +48,7 @@ mod ready;
 mod records;
 mod recover;
 mod released;
+mod repartition;
 mod replace;
 mod replica_moves;
 mod restore;

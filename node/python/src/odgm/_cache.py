@@ -21,7 +21,7 @@ class Cache(Mapping[str, Item]):
 
     The changes of a partition are applied one key at a time and in order. While the cluster is unreachable the cache
     keeps its values, and `is_current` turns false. It catches up by itself, also after the history was compacted or
-    the collection was created again. A key that expires stays until its delete event arrives.
+    the collection was repartitioned or created again. A key that expires stays until its delete event arrives.
     """
 
     def __init__(self, client: Client, collection: str, pattern: str) -> None:

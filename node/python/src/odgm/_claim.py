@@ -14,7 +14,7 @@ from . import _decode, _encode, _transaction
 from ._attempt import Request
 from ._channel import Subscription
 from ._client import CLEANUP_TIMEOUT, Client
-from ._errors import Conflict, Error, NotFound
+from ._errors import Conflict, Error, NotFound, OutcomeUnknown, WrongPartition
 from ._transaction import Check, Delete, Step
 from ._values import Duration, Item, Value
 
@@ -143,7 +143,7 @@ class Queue:
         deadline = time.monotonic() + wait
         with contextlib.ExitStack() as stack:
             events: Subscription | None = None
-            partitions = self.client.partitions(self.collection)
+            partitions = self.client.partitions(self.collection, _POLL)
             while True:
                 # A request can wait in one partition only, because waiting in several could claim several objects.
                 wait = (
@@ -155,7 +155,7 @@ class Queue:
                 for partition in (*range(first, partitions), *range(first)):
                     if (claim := self._claim_in(partition, wait)) is not None:
                         return claim
-                # The collection may have been created again with more partitions.
+                # The collection may have been repartitioned.
                 tried, partitions = (
                     partitions,
                     self.client.fetch_partitions(self.collection),
@@ -184,8 +184,13 @@ class Queue:
                 reply = self.client.command(
                     self.collection, partition, "", request, wait=wait
                 )
-            except NotFound:
+            except (NotFound, WrongPartition):
                 return None
+            except OutcomeUnknown:
+                # A claim in a partition that was removed meanwhile expires.
+                if partition >= self.client.partitions(self.collection):
+                    return None
+                raise
             claimed = json.loads(reply.payload.to_bytes())
             # The object may have been deleted since.
             if (item := self._get(claimed["object"])) is not None:

@@ -1,6 +1,7 @@
 """Routes a request to its partition, and retries it until its outcome is known."""
 
 import json
+import math
 import time
 import uuid
 from collections.abc import Callable
@@ -44,14 +45,17 @@ class Client:
         self.root_chunks = root.count("/") + 1
         self.permissions = Permissions(channel, root)
         self._partitions: dict[str, int] = {}
+        self._fetched: dict[str, float] = {}
         self._rid_window = 60.0
 
     def start(self, key: str, request: Request, timeout: float) -> Attempt:
         return Attempt(self.channel, key, request, timeout, self.root_chunks)
 
-    def partitions(self, collection: str) -> int:
-        """Returns the cached number of partitions."""
-        return self._partitions.get(collection) or self.fetch_partitions(collection)
+    def partitions(self, collection: str, max_age: float = math.inf) -> int:
+        """Returns the cached number of partitions, unless it is older than `max_age`."""
+        is_recent = time.monotonic() - self._fetched.get(collection, 0) <= max_age
+        known = self._partitions.get(collection) if is_recent else None
+        return known or self.fetch_partitions(collection)
 
     def fetch_partitions(self, collection: str) -> int:
         return self._remember(
@@ -74,6 +78,7 @@ class Client:
     def _remember(self, collection: str, attempt: Attempt) -> int:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
         self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
+        self._fetched[collection] = time.monotonic()
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions
 
@@ -121,6 +126,7 @@ class Client:
             collection,
             timeout=timeout + wait,
             attempt_timeout=attempt + wait,
+            names_object=bool(path),
         ).samples[0]
 
     def ask(
@@ -131,6 +137,7 @@ class Client:
         *,
         timeout: float | None = None,
         attempt_timeout: float | None = None,
+        names_object: bool = False,
     ) -> Attempt:
         """Returns the attempt that succeeded. `locate` returns the key, which changes with the number of partitions."""
         key, started = locate(), time.monotonic()
@@ -161,7 +168,10 @@ class Client:
                 break  # The write may have been applied just before the permission was revoked.
             if isinstance(refusal, WrongPartition) and collection is not None:
                 self.refresh(collection)
-                if locate() == key:
+                # For a key with an object, the metadata may only be older or newer than the reply.
+                if locate() == key and not names_object:
+                    if is_unknown and request.rid is not None:
+                        break  # An earlier attempt may have been applied before a repartition.
                     raise refusal
             elif isinstance(refusal, NoCollection | ReadOnly | Quota):
                 repeats += 1

@@ -58,7 +58,10 @@ class Collection:
         request = Request({"cons": "local" if local else None})
         try:
             reply = client.ask(
-                lambda: client.key("", self.name, name, key), request, self.name
+                lambda: client.key("", self.name, name, key),
+                request,
+                self.name,
+                names_object=True,
             )
         except NotFound:
             return None

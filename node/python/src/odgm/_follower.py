@@ -291,16 +291,17 @@ class Follower:
             self._lost = loss
 
     def _recreated(self, partitions: int) -> None:
-        """Starts again in a new collection of the same name, in which keys belong to other partitions."""
+        """Starts again in a new layout of the collection, in which keys belong to other partitions."""
         if not self._lists:
             self._lost = Compacted(
-                f"collection {self._collection} was deleted and created again"
+                f"collection {self._collection} was repartitioned, or deleted and created again"
             )
             return
-        for track in self._tracks.values():
-            track.start_list()
-            track.delete_unlisted(0)
+        known = [pair for track in self._tracks.values() for pair in track.known_keys()]
         self.partitions = partitions
         with contextlib.suppress(NoCollection):
             self._client.refresh(self._collection)
         self.start()
+        for key, version in known:
+            owner = _encode.partition_of(key.partition("/")[0], partitions)
+            self._tracks[owner].inherit(key, version)

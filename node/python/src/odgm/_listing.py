@@ -9,7 +9,7 @@ from typing import Any, TypeAlias, TypedDict
 from . import _decode, _encode
 from ._attempt import Attempt, Request
 from ._client import Client
-from ._errors import Compacted, InvalidParameter
+from ._errors import InvalidParameter, WrongPartition
 from ._values import Event, Item, key_order
 
 Scalar: TypeAlias = str | int | float | bool | None
@@ -67,7 +67,7 @@ class Listing:
             _encode.pattern(pattern),
         )
         self._parameters = _parameters(selection)
-        # A cached number would omit partitions if the collection was created again.
+        # A cached number would omit partitions if the collection was repartitioned.
         self._count = client.fetch_partitions(collection)
         self._partitions = _encode.partitions_of(self._pattern, self._count)
 
@@ -79,25 +79,53 @@ class Listing:
         if limit is not None and limit < 0:
             raise InvalidParameter(f"limit must be 0 or more, not {limit}")
         size = min(page_size, limit or page_size)
-        if "index" not in self._parameters or len(self._partitions) == 1:
-            parameters = {"limit": size, "keys": keys_only}
-            pages = (
-                page
-                for partition in self._partitions
-                for page in self._pages(partition, parameters)
-            )
-            return itertools.islice(
-                (item for page in pages for item in self._items(page)), limit
-            )
-        # The merge holds one page of each partition.
-        size = min(size, max(2 * size // len(self._partitions), 16))
-        runs = [
-            self._indexed(partition, {"limit": size, "keys": keys_only})
-            for partition in self._partitions
-        ]
-        return itertools.islice(
-            (item for _, item in heapq.merge(*runs, key=lambda pair: pair[0])), limit
-        )
+        listed = self._in_index_order if "index" in self._parameters else self._in_turn
+        return itertools.islice(listed(size, keys_only), limit)
+
+    def _in_turn(self, size: int, keys_only: bool) -> Iterator[Item]:
+        returned: list[tuple[int, tuple[int, tuple[str, str]]]] = []
+        """For each earlier layout: its number of partitions, and the partition and the key that were reached."""
+        while True:
+            reached = (0, ("", ""))
+            try:
+                for partition in self._partitions:
+                    reached = (partition, ("", ""))
+                    for page in self._pages(
+                        partition, {"limit": size, "keys": keys_only}
+                    ):
+                        for item in self._items(page):
+                            order = key_order(item)
+                            reached = (partition, order)
+                            if all(
+                                (_encode.partition_of(order[0], count), order) > last
+                                for count, last in returned
+                            ):
+                                yield item
+                return
+            except WrongPartition:
+                returned.append((self._count, reached))
+                self._follow_repartition()
+
+    def _in_index_order(self, size: int, keys_only: bool) -> Iterator[Item]:
+        last: tuple[Any, ...] = ()
+        while True:
+            # The merge holds one page of each partition.
+            share = min(size, max(2 * size // len(self._partitions), 16))
+            parameters = {"limit": share, "keys": keys_only}
+            runs = [self._indexed(number, parameters) for number in self._partitions]
+            try:
+                for position, item in heapq.merge(*runs, key=lambda pair: pair[0]):
+                    if position > last:
+                        last = position
+                        yield item
+                return
+            except WrongPartition:
+                self._follow_repartition()
+
+    def _follow_repartition(self) -> None:
+        """Adopts the present number of partitions. While the nodes switch, it may not have changed yet."""
+        self._count = self._client.fetch_partitions(self._collection)
+        self._partitions = _encode.partitions_of(self._pattern, self._count)
 
     def _indexed(
         self, partition: int, parameters: Mapping[str, object]
@@ -119,11 +147,16 @@ class Listing:
         ):
             # With a limit, the node ends a long scan with a cursor instead of a timeout.
             parameters["limit"] = _UNLIMITED
-        ends = [
-            page.end
-            for partition in self._partitions
-            for page in self._pages(partition, parameters)
-        ]
+        while True:
+            try:
+                ends = [
+                    page.end
+                    for partition in self._partitions
+                    for page in self._pages(partition, parameters)
+                ]
+                break
+            except WrongPartition:
+                self._follow_repartition()
         sums = [end.get("sum", 0) for end in ends]
         if None in sums:
             raise OverflowError(
@@ -172,18 +205,21 @@ class Listing:
         self, plane: str, partition: int, parameters: Mapping[str, object]
     ) -> Attempt:
         client = self._client
-        key = client.key(plane, self._collection, partition, self._pattern)
+
+        def locate() -> str:
+            if client.partitions(self._collection) != self._count:
+                raise WrongPartition(f"collection {self._collection} was repartitioned")
+            return client.key(plane, self._collection, partition, self._pattern)
+
         request = Request(
             {**parameters, "end": True, "timeout": _encode.millis(client.timeout)}
         )
         # A page may take the whole timeout. Only an attempt that ends without a result is worth repeating.
         page = client.ask(
-            lambda: key, request, self._collection, attempt_timeout=client.timeout
+            locate, request, self._collection, attempt_timeout=client.timeout
         )
         if page.end["partitions"] != self._count:
-            raise Compacted(
-                f"collection {self._collection} was created again during the list"
-            )
+            raise WrongPartition(f"collection {self._collection} was repartitioned")
         return page
 
 

@@ -40,6 +40,10 @@ class Mark:
 Ready: TypeAlias = deque[Event | Mark]
 
 
+Version = tuple[str, datetime | None, int]
+"""The incarnation, the commit time and a hash of the value of a key."""
+
+
 class Phase(Enum):
     UNPLACED = auto()
     """The current revision is needed."""
@@ -65,7 +69,7 @@ class Track:
         self._page_ends: list[tuple[str, str]] = []
         self._page_revisions: list[int] = []
         """The revision of each page of the list. Later pages already reflect some of the replayed changes."""
-        self._known: dict[str, tuple[str, datetime | None, int]] | None = None
+        self._known: dict[str, Version] | None = None
         """The versions of the keys that were returned, if the watch lists."""
         self._unconfirmed: set[str] = set()
         """The known keys that the list in progress has not returned yet."""
@@ -158,6 +162,15 @@ class Track:
         self._pending.clear()
         self.due = self._asked + _GAP_PAUSE
         self._mark(None)
+
+    def known_keys(self) -> list[tuple[str, Version]]:
+        return list((self._known or {}).items())
+
+    def inherit(self, key: str, version: Version) -> None:
+        """Takes over a key from another layout, for the list in progress to confirm."""
+        if self._known is not None:
+            self._known[key] = version
+            self._unconfirmed.add(key)
 
     def delete_unlisted(self, revision: int) -> None:
         """Returns a delete for each known key that the list lacks."""

@@ -58,6 +58,9 @@ pub(crate) enum Kind {
     MixedTiming,
     /// Starts a node on an earlier copy of its data directory.
     RestoredVolume,
+    /// Changes the number of partitions: to 16, to 2, and back to 4. Injected only if it is named, because the
+    /// events of single partitions cannot be checked then.
+    Repartition,
 }
 
 impl Kind {

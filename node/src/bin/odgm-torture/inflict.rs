@@ -33,6 +33,7 @@ impl Nemesis {
             | Kind::RollingRestart
             | Kind::FillDisks
             | Kind::Resize
+            | Kind::Repartition
             | Kind::IdleSessions => usize::MAX,
             Kind::KillAny
             | Kind::Freeze
@@ -103,6 +104,7 @@ impl Nemesis {
             Kind::HangingDisk => self.hang_disk(hit).await,
             Kind::RestoredVolume => self.restore_volume(hit).await,
             Kind::Resize => self.resize().await,
+            Kind::Repartition => self.repartition(leader).await,
             Kind::ClockBack => self.set_clock_back(hit).await,
             Kind::HeldAnswers => self.hold_answers(hit).await,
             Kind::Suspend => self.suspend(hit).await,

@@ -11,6 +11,7 @@ mod idle_clients;
 mod inflict;
 mod lease_faults;
 mod nemesis;
+mod repartition;
 mod report;
 mod restored_volume;
 mod run;

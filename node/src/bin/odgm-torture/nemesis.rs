@@ -24,7 +24,7 @@ pub(crate) struct Nemesis {
     pub(crate) grid: Grid,
     pub(crate) shared: Arc<Shared>,
     pub(crate) random: StdRng,
-    kinds: Vec<Kind>,
+    pub(crate) kinds: Vec<Kind>,
     pub(crate) fired: BTreeMap<Kind, u64>,
     pub(crate) gaps: BTreeMap<Kind, Vec<Gap>>,
     /// Notes that explain the results, with their counts.

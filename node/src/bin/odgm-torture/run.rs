@@ -58,6 +58,7 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     let mut kinds = options.faults.clone();
     if kinds.is_empty() {
         kinds = Kind::value_variants().to_vec();
+        kinds.retain(|kind| *kind != Kind::Repartition);
     }
     let wants_disks = options.availability.is_none() && kinds.iter().any(|kind| kind.needs_disk());
     let (disks, denied) = if wants_disks { disks(&dir) } else { (Vec::new(), None) };
@@ -92,6 +93,9 @@ async fn torture(options: &Options) -> anyhow::Result<bool> {
     let mut load = Load::start(grid.endpoints(), &dir, load).context("failed to create the history")?;
     if options.availability.is_none() {
         load.coordinate(options.seed);
+    }
+    if kinds.contains(&Kind::Repartition) {
+        load.expect_repartitions().await;
     }
     let vanishing = options.encrypted.then(|| crate::vanishing::start(grid.endpoints()));
     let shared = load.shared().clone();

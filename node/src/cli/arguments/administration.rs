@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use odgm_shard::cluster::collection::IndexRecord;
+use odgm_shard::cluster::collection::{IndexRecord, MAX_PARTITIONS};
 use odgm_shard::object::CollectionName;
 
 use super::keys::{ShardArgument, collection};
@@ -19,7 +19,7 @@ pub enum Collection {
         /// File with the full description, in JSON or YAML; - reads stdin.
         #[arg(long, conflicts_with_all = ["partitions", "replicas", "replication", "capture", "index"])]
         file: Option<PathBuf>,
-        /// Number of partitions. Cannot be changed later.
+        /// Number of partitions. `odgm collection repartition` changes it later.
         #[arg(long)]
         partitions: Option<u32>,
         /// Number of replicas per partition.
@@ -49,6 +49,18 @@ pub enum Collection {
         /// Request id. A retry with the same id returns the original reply.
         #[arg(long)]
         rid: Option<String>,
+    },
+    /// Change the number of partitions while the collection is in use.
+    ///
+    /// The nodes copy the data, so the repartition continues if this command is interrupted. Run it again to
+    /// follow the progress, or with the present number of partitions to cancel.
+    Repartition {
+        /// The name of the collection.
+        #[arg(value_parser = collection)]
+        name: CollectionName,
+        /// The new number of partitions.
+        #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS)))]
+        partitions: u32,
     },
     /// List the collections.
     List,

@@ -48,6 +48,7 @@ const EXAMPLES: &[&str] = &[
     "collection create users --file users.yaml",
     "collection create fleet --capture 'fleet/**' --index battery=/battery",
     "collection update users --file users.yaml",
+    "collection repartition users 16",
     "collection list",
     "collection describe users > users.yaml",
     "collection delete users",

@@ -25,6 +25,17 @@ pub enum Charset {
     Latin1,
 }
 
+/// Whether an import adds its changes to the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ImportHistory {
+    /// Unless the history could not retain all of them anyway.
+    Auto,
+    /// Always.
+    Always,
+    /// Never.
+    Never,
+}
+
 /// `odgm import`.
 #[derive(Debug, Args)]
 pub struct Import {
@@ -49,6 +60,10 @@ pub struct Import {
     /// CSV: numbers are written like 1.234,5.
     #[arg(long)]
     pub decimal_comma: bool,
+    /// Whether the changes are added to the collection's history. Without it the import is faster, but the earlier
+    /// history is discarded, so watches and mirrors list the collection again.
+    #[arg(long, value_enum, default_value_t = ImportHistory::Auto)]
+    pub history: ImportHistory,
     /// Only check the file.
     #[arg(long)]
     pub dry_run: bool,

@@ -38,6 +38,8 @@ enum Reader {
 pub(super) struct Contents {
     pub(super) objects: u64,
     pub(super) keys: u64,
+    /// The total size of the keys and values.
+    pub(super) bytes: u64,
     /// The decisions about the input that the user should know of.
     pub(super) notes: Vec<String>,
 }
@@ -65,7 +67,9 @@ impl Source {
     pub(super) fn check(&mut self, limit: u64) -> Result<Contents, Problem> {
         let (bar, mut all) =
             (progress::bar("checking", Some(self.text.bytes()), Unit::Bytes), Keys::default());
+        let mut bytes = 0;
         let notes = self.read(&bar, &mut |line, write| {
+            bytes += write.size() as u64;
             all.add(&write.key);
             check_value(&write, limit).map_err(|cause| Problem::Line(line, cause))
         })?;
@@ -78,7 +82,7 @@ impl Source {
             })?;
         }
         suspects.finish()?;
-        Ok(Contents { objects, keys, notes })
+        Ok(Contents { objects, keys, bytes, notes })
     }
 
     /// Visits all keys, and advances the bar by the bytes read. The values are final only after [`Source::check`].

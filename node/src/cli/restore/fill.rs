@@ -1,4 +1,4 @@
-//! Fills closed collections from a backup, and reads them back to compare.
+//! Fills closed collections from a backup, and compares their digests with it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,7 +8,6 @@ use indicatif::ProgressBar;
 use odgm_shard::client::GridClient;
 use odgm_shard::client::copy::{Loader, Reader, Write};
 use odgm_shard::object::Partition;
-use odgm_shard::protocol::Code;
 
 use super::target::{Target, restoring};
 use crate::backup::{Backup, Tally};
@@ -16,7 +15,7 @@ use crate::cli::backup::tally_of;
 use crate::cli::progress::{self, Unit};
 use crate::output::Failure;
 
-/// Number of frames that are read ahead, and of partitions that are read back concurrently.
+/// Number of frames that are read ahead, and of partitions that are compared concurrently.
 const CONCURRENCY: usize = 4;
 
 /// Writes the keys of a backup.
@@ -105,18 +104,12 @@ async fn tally(
 ) -> Result<Tally, Failure> {
     let (mut reader, mut tally) =
         (Reader::new(client, &target.name, partition, "**", restoring()), Tally::default());
-    loop {
-        match reader.next_page().await {
-            Ok(Some(page)) => {
-                bar.inc(page.objects.len() as u64);
-                page.objects.into_iter().for_each(|listed| tally.add(&listed.into()));
-            }
-            Ok(None) => return Ok(tally),
-            // A closed collection does not change, so the next page may come from another view.
-            Err(error) if error.code() == Some(Code::Compacted) => {}
-            Err(error) => return Err(error.into()),
-        }
+    // A closed collection does not change, so the pages may come from different views.
+    while let Some(page) = reader.next_tally().await? {
+        bar.inc(page.keys);
+        tally = Tally::sum([&tally, &page]);
     }
+    Ok(tally)
 }
 
 fn bar_of(activity: &str, backup: &Backup, targets: &[&Target]) -> ProgressBar {

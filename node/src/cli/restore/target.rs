@@ -21,6 +21,7 @@ const POLL: Duration = Duration::from_millis(20);
 pub(super) fn restoring() -> CopyOptions {
     let mut options = CopyOptions::default();
     options.restoring = true;
+    options.history = false;
     options
 }
 

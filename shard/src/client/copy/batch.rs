@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::object::ObjectKey;
+use crate::object::{ObjectKey, Partition, partition_of};
 use crate::protocol::bulk::Write;
 
 /// Writes whose effect equals that of all added writes in order.
@@ -42,6 +42,17 @@ impl Batch {
         self.added += 1;
         self.bytes += write.size();
         self.writes.insert(write.key.clone(), (self.added, write));
+    }
+
+    /// Returns the writes of each partition of a layout.
+    pub(super) fn split(&self, partitions: u32) -> BTreeMap<Partition, Batch> {
+        let mut parts: BTreeMap<Partition, Batch> = BTreeMap::new();
+        for (key, (number, write)) in &self.writes {
+            let part = parts.entry(partition_of(&key.object, partitions)).or_default();
+            part.writes.insert(key.clone(), (*number, write.clone()));
+            (part.added, part.bytes) = (part.added + 1, part.bytes + write.size());
+        }
+        parts
     }
 
     /// Returns the writes in order, with deadlines converted to times to live. An expired key is deleted

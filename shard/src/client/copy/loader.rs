@@ -39,6 +39,8 @@ struct Target {
     client: GridClient,
     collection: CollectionName,
     options: CopyOptions,
+    /// The number of lanes.
+    partitions: u32,
     stored: AtomicU64,
 }
 
@@ -65,8 +67,13 @@ impl Loader {
             pace: Pace::up_to(BATCH_KEYS),
             sending: None,
         };
-        let target =
-            Target { client: client.clone(), collection: collection.clone(), options, stored: 0.into() };
+        let target = Target {
+            client: client.clone(),
+            collection: collection.clone(),
+            options,
+            partitions,
+            stored: 0.into(),
+        };
         Ok(Loader {
             target: Arc::new(target),
             lanes: (0..partitions).map(Partition).map(lane).collect(),
@@ -126,7 +133,7 @@ impl Lane {
                 (target.clone(), self.partition, std::mem::take(&mut self.batch));
             self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
                 let started = Instant::now();
-                target.store(partition, &batch).await?;
+                target.store_anywhere(partition, &batch).await?;
                 target.stored.fetch_add(batch.len() as u64, Ordering::Relaxed);
                 Ok((batch.len(), started.elapsed()))
             })));
@@ -146,6 +153,26 @@ impl Lane {
 }
 
 impl Target {
+    /// Stores the batch of a lane. After a repartition, its writes belong to other partitions.
+    async fn store_anywhere(&self, lane: Partition, batch: &Batch) -> Result<()> {
+        let started = Instant::now();
+        'layouts: loop {
+            let partitions = self.client.known_partitions(&self.collection).unwrap_or(self.partitions);
+            let split = (partitions != self.partitions).then(|| batch.split(partitions));
+            let whole = split.is_none().then_some((&lane, batch));
+            for (partition, part) in split.iter().flatten().chain(whole) {
+                match self.store(*partition, part).await {
+                    Err(error) if error.is_misdirected() && started.elapsed() < self.options.max_outage => {
+                        tokio::time::sleep(RETRY_DELAY).await;
+                        continue 'layouts;
+                    }
+                    stored => stored?,
+                }
+            }
+            return Ok(());
+        }
+    }
+
     /// Sends a batch until it is acknowledged.
     async fn store(&self, partition: Partition, batch: &Batch) -> Result<()> {
         let options = self.client.options();
@@ -162,11 +189,13 @@ impl Target {
             });
             let mut parameters = vec![("op", "txn".to_owned()), ("pack", "1".to_owned())];
             parameters.extend(self.options.restoring.then(|| ("restoring", "1".to_owned())));
+            parameters.extend((!self.options.history).then(|| ("history", "none".to_owned())));
             let body =
                 Body { payload: Some(payload.clone()), encoding: pack::ENCODING.into(), attachment: None };
             let request = Request { parameters, body, wait: Duration::ZERO };
             match client.send(&self.collection, key.clone(), request, &rid).await {
                 Ok(_) => return Ok(()),
+                Err(error) if error.is_misdirected() => return Err(error),
                 // The fact `limit` marks a limit on the write rate, which only slows the copy down.
                 Err(ClientError::Refused(refused))
                     if refused.code == Code::Busy && refused.facts.contains_key("limit") =>

@@ -5,9 +5,10 @@ use std::time::Instant;
 use super::CopyOptions;
 use super::pace::Pace;
 use crate::client::page::Pages;
-use crate::client::{ClientError, Consistency, GridClient, Page, Result, Selected};
+use crate::client::{ClientError, Consistency, GridClient, Listed, Page, Result, Selected};
 use crate::object::{CollectionName, Partition};
-use crate::protocol::Code;
+use crate::protocol::tally::Tally;
+use crate::protocol::{Code, End};
 
 /// Maximum number of keys per page. The node also ends a page after 4 MiB.
 const MAX_KEYS: usize = 16_384;
@@ -54,17 +55,45 @@ impl Reader {
     /// minutes. Call [`Reader::restart`] for a consistent copy; otherwise the next call continues after the
     /// last key in a new view. Other errors are those of [`Lister::next_page`](crate::client::Lister::next_page).
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        let partition = self.partition;
+        let page = |(objects, end): (_, End)| Page {
+            partition,
+            revision: end.revision,
+            incarnation: end.incarnation,
+            objects,
+        };
+        Ok(self.fetch("pack").await?.map(page))
+    }
+
+    /// Like [`Reader::next_page`], but the node sends only the tally of the keys. Each page has its own view.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`](crate::client::Lister::next_page).
+    pub async fn next_tally(&mut self) -> Result<Option<Tally>> {
+        let Some((_, end)) = self.fetch("tally").await? else { return Ok(None) };
+        Ok(Some(*end.tally.ok_or_else(|| ClientError::Malformed("END lacks the tally".to_owned()))?))
+    }
+
+    /// `form` is the parameter that selects the form of the page.
+    async fn fetch(&mut self, form: &str) -> Result<Option<(Vec<Listed>, End)>> {
         let first_attempt = Instant::now();
+        if self.cursor.is_none() && !self.is_finished {
+            // With the number of partitions known, a reply from a replaced partition is recognized. A failure
+            // recurs below.
+            drop(self.pages.client.partitions(&self.pages.selected.collection).await);
+        }
         while !self.is_finished {
-            let mut parameters = vec![("pack", "1"), ("view", self.view.as_deref().unwrap_or("new"))];
+            let mut parameters = vec![(form, "1")];
+            parameters.extend((form == "pack").then(|| ("view", self.view.as_deref().unwrap_or("new"))));
             parameters.extend(self.options.restoring.then_some(("restoring", "1")));
             let (started, keys) = (Instant::now(), self.pace.keys());
             match self.pages.fetch(self.partition, self.cursor.as_deref(), keys, &parameters).await {
                 Ok((objects, end)) => {
-                    self.pace.record(objects.len(), started.elapsed());
-                    (self.is_finished, self.cursor, self.view) = (end.next.is_none(), end.next, end.view);
-                    let (partition, revision, incarnation) = (self.partition, end.revision, end.incarnation);
-                    return Ok(Some(Page { partition, revision, incarnation, objects }));
+                    let count = end.tally.as_ref().map_or(objects.len(), |tally| tally.keys as usize);
+                    self.pace.record(count, started.elapsed());
+                    (self.is_finished, self.cursor, self.view) =
+                        (end.next.is_none(), end.next.clone(), end.view.clone());
+                    return Ok(Some((objects, end)));
                 }
                 Err(ClientError::Unknown { last, .. })
                     if first_attempt.elapsed() >= self.options.max_outage =>

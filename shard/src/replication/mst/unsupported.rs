@@ -31,6 +31,6 @@ pub fn unsupported(command: &Command) -> Option<&'static str> {
         Operation::Conditional { .. } => Some(CONDITION),
         Operation::Lock(_) | Operation::Claim { .. } => Some(EXCLUSIVE),
         Operation::Txn { checks, .. } if !checks.is_empty() => Some(IF),
-        Operation::Txn { .. } => command.operation.steps().find_map(of_step),
+        Operation::Txn { .. } | Operation::Load(_) => command.operation.steps().find_map(of_step),
     }
 }

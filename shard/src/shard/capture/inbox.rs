@@ -15,8 +15,8 @@ use crate::cluster::capture::Capture;
 use crate::object::{CollectionName, ObjectKey, Value};
 use crate::replication::{ChangeSink, Role, ShardStatus};
 use crate::runtime::{CoreRuntime, Runtime};
-use crate::shard::budget::{Budget, Reservation};
-use crate::state::{Change, ChangeKind};
+use crate::shard::budget::{Budget, Limits, Reservation};
+use crate::state::{Change, ChangeKind, Mode};
 
 /// Budget used by a sample in addition to its value.
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
@@ -69,8 +69,8 @@ pub struct CaptureInbox {
     pub(super) filled: Notify,
     budgets: Budgets,
     items: Mutex<VecDeque<Item>>,
-    /// The status of the replica, while its task runs.
-    status: RwLock<Option<watch::Receiver<ShardStatus>>>,
+    /// The status and the mode of the replica, while its task runs.
+    status: RwLock<Option<(watch::Receiver<ShardStatus>, watch::Receiver<Limits>)>>,
     /// When capturing began, NTP64; `u64::MAX` without captures. Earlier changes, such as those of a replayed
     /// log, belong to no sample that this replica receives.
     since: AtomicU64,
@@ -102,7 +102,7 @@ impl CaptureInbox {
     }
 
     /// Connects the inbox to a running replica, or disconnects it.
-    pub(super) fn attach(&self, status: Option<watch::Receiver<ShardStatus>>) {
+    pub(super) fn attach(&self, status: Option<(watch::Receiver<ShardStatus>, watch::Receiver<Limits>)>) {
         *self.status.write().unpoisoned() = status;
     }
 
@@ -119,7 +119,10 @@ impl CaptureInbox {
     }
 
     pub(super) fn role(&self) -> Role {
-        self.status.read().unpoisoned().as_ref().map_or(Role::Leaderless, |status| status.borrow().role)
+        let attached = self.status.read().unpoisoned();
+        let Some((status, limits)) = &*attached else { return Role::Leaderless };
+        let role = status.borrow().role;
+        writing_role(role, limits.borrow().mode)
     }
 
     /// Reserves memory for a sample. One that does not fit is lost only if no other replica stores it.
@@ -212,6 +215,12 @@ impl CaptureInbox {
     pub(super) fn take(&self) -> VecDeque<Item> {
         std::mem::take(&mut *self.items.lock().unpoisoned())
     }
+}
+
+/// During a repartition, the replicas that may not write hold their samples as followers do. Those of the layout
+/// that opens next write the samples that the other layout has not stored.
+pub(super) fn writing_role(role: Role, mode: Mode) -> Role {
+    if mode == Mode::Open { role } else { Role::Following }
 }
 
 fn now() -> Arrival {

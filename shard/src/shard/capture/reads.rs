@@ -74,9 +74,11 @@ impl<R: Runtime> RequestHandler<R> {
             gets.into_iter().partition(|get| get.key.is_some() && time_parameter(&get.query).is_none());
         if !points.is_empty() {
             let (this, horizon) = (self.clone(), horizon.clone());
-            R::seldom_blocking(move || {
-                let view = this.state.view().hiding_expired(horizon);
-                points.into_iter().for_each(|get| this.answer_captured_key(&view, get));
+            R::seldom_blocking(move || match this.view(horizon) {
+                Ok(view) => points.into_iter().for_each(|get| this.answer_captured_key(&view, get)),
+                Err(refused) => {
+                    points.into_iter().for_each(|get| this.refuse(Plane::Data, get.query, refused.clone()))
+                }
             })
             .await;
         }
@@ -116,10 +118,12 @@ impl<R: Runtime> RequestHandler<R> {
         let deadline = R::uptime() + limits.list_timeout;
         let mut streamed = Box::pin(R::blocking(move || {
             let Get { capture, query, _reservation, .. } = get;
-            let (view, keys) = (self.state.view().hiding_expired(horizon), query.key.clone());
+            let (view, keys) = (self.view(horizon), query.key.clone());
             let replies = query.stream();
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
-            match self.send_captured(&view, (&capture, &keys), window, &replies, is_over) {
+            match view
+                .and_then(|view| self.send_captured(&view, (&capture, &keys), window, &replies, is_over))
+            {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
                 Err(refused) => {
                     self.metrics.refused(Plane::Data.name(), refused.code.name());

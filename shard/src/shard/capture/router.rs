@@ -50,8 +50,8 @@ struct Subscription {
 #[derive(Debug)]
 struct Route {
     capture: Arc<Capture>,
-    partitions: u32,
-    inboxes: HashMap<Partition, Arc<CaptureInbox>>,
+    /// The inboxes by number of partitions, of which there are two during a repartition.
+    layouts: BTreeMap<u32, HashMap<Partition, Arc<CaptureInbox>>>,
 }
 
 impl CaptureRouter {
@@ -81,9 +81,9 @@ impl CaptureRouter {
                 let route = routes.entry(capture.keys().to_string()).or_insert_with(|| {
                     // Alerts on the increase of a counter need its initial value.
                     DropReason::ALL.iter().for_each(|reason| reason.count(collection, 0));
-                    Route { capture: capture.clone(), partitions: *partitions, inboxes: HashMap::new() }
+                    Route { capture: capture.clone(), layouts: BTreeMap::new() }
                 });
-                route.inboxes.insert(*partition, inbox.clone());
+                route.layouts.entry(*partitions).or_default().insert(*partition, inbox.clone());
             }
             inboxes.insert(*group, inbox);
         }
@@ -115,21 +115,29 @@ impl CaptureRouter {
 }
 
 impl Route {
-    fn deliver(&self, Sample { key, payload, encoding, attachment, .. }: Sample) {
+    fn deliver<'a>(&'a self, Sample { key, payload, encoding, attachment, .. }: Sample) {
         let value = payload.map(|payload| Value { payload, encoding, attachment });
         if key.contains('*') {
             let offer = |inbox: &Arc<CaptureInbox>| {
                 inbox.offer_wildcard(self.capture.clone(), key.clone(), value.clone());
             };
-            return self.inboxes.values().for_each(offer);
+            return self.layouts.values().flat_map(HashMap::values).for_each(offer);
         }
         let Some(stored) = self.capture.stored_key(&key) else {
             // The key has no partition, and only one node should count it.
-            let counting = self.inboxes.get(&Partition(0)).filter(|inbox| inbox.role() != Role::Following);
-            return counting.iter().for_each(|inbox| DropReason::KeyTooLong.count(&inbox.collection, 1));
+            let first = self.layouts.values().filter_map(|inboxes| inboxes.get(&Partition(0)));
+            let counting = first.filter(|inbox| inbox.role() != Role::Following);
+            return counting.for_each(|inbox| DropReason::KeyTooLong.count(&inbox.collection, 1));
         };
-        if let Some(inbox) = self.inboxes.get(&partition_of(&stored.object, self.partitions)) {
-            inbox.offer_sample(&self.capture, stored, value);
+        let of_layout = |(partitions, inboxes): (&u32, &'a HashMap<_, _>)| {
+            inboxes.get(&partition_of(&stored.object, *partitions))
+        };
+        let mut inboxes = self.layouts.iter().filter_map(of_layout);
+        if let Some(first) = inboxes.next() {
+            inboxes.for_each(|inbox: &Arc<CaptureInbox>| {
+                inbox.offer_sample(&self.capture, stored.clone(), value.clone())
+            });
+            first.offer_sample(&self.capture, stored, value);
         }
     }
 }

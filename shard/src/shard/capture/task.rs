@@ -14,12 +14,13 @@ use odgm_transport::session::Declaration;
 use tokio_util::sync::CancellationToken;
 
 use super::backlog::{Backlog, Place};
-use super::inbox::{CaptureInbox, Get, Item, WildcardSample};
+use super::inbox::{CaptureInbox, Get, Item, WildcardSample, writing_role};
 use super::sample::{AppliedChange, DropReason, HOLD, HeldSample, fingerprint};
 use crate::cluster::capture::Capture;
 use crate::object::{ObjectKey, Value};
 use crate::replication::{MaintainedBy, Role};
 use crate::runtime::Runtime;
+use crate::shard::budget::mode_changed;
 use crate::shard::handler::RequestHandler;
 use crate::shard::metrics::CAPTURED;
 
@@ -47,7 +48,7 @@ pub(in crate::shard) async fn run<R: Runtime>(
     inbox: Arc<CaptureInbox>,
     stop: CancellationToken,
 ) {
-    inbox.attach(Some(handler.state.status()));
+    inbox.attach(Some((handler.state.status(), handler.limits.clone())));
     let mut captures = inbox.captures.subscribe();
     let has_captures = async move { captures.wait_for(|captures| !captures.is_empty()).await.is_ok() };
     if stop.run_until_cancelled(has_captures).await == Some(true) {
@@ -88,11 +89,14 @@ impl<R: Runtime> CaptureTask<R> {
     async fn run(mut self) {
         let (mut status, mut captures) = (self.handler.state.status(), self.inbox.captures.subscribe());
         let (mut was_serving, mut next_sweep) = (false, Duration::ZERO);
+        let mut limits = self.handler.limits.clone();
         while !self.stop.is_cancelled() {
             // Read before the inbox, which then has all changes that preceded this role.
-            let role = status.borrow_and_update().role;
-            let is_serving = role == Role::Serving;
-            let served = Some(captures.borrow_and_update().clone()).filter(|_| is_serving);
+            let (replica_role, mode) = (status.borrow_and_update().role, limits.borrow().mode);
+            let role = writing_role(replica_role, mode);
+            let (is_serving, answers) =
+                (role == Role::Serving, replica_role == Role::Serving && mode.is_visible());
+            let served = Some(captures.borrow_and_update().clone()).filter(|_| answers);
             let is_declared = self.declare(served.unwrap_or_default()).await;
             let gets = self.receive().await;
             let now = R::uptime();
@@ -114,7 +118,7 @@ impl<R: Runtime> CaptureTask<R> {
                 _ => Vec::new(),
             };
             let is_written = self.write(samples).await;
-            if is_serving && !gets.is_empty() {
+            if answers && !gets.is_empty() {
                 let answering = self.handler.clone().answer_captured(gets, self.stop.clone());
                 self.reads.push(R::spawn(answering));
             }
@@ -136,10 +140,11 @@ impl<R: Runtime> CaptureTask<R> {
             };
             // The role of a replica changes far less often than its status.
             let changed = async {
-                if status.wait_for(|status| status.role != role).await.is_err() {
+                if status.wait_for(|status| status.role != replica_role).await.is_err() {
                     std::future::pending::<()>().await;
                 }
             };
+            let changed = R::select2(changed, mode_changed(&mut limits, mode));
             let woken = R::select2(work, R::select2(changed, captures.changed()));
             self.stop.run_until_cancelled(woken).await;
         }

@@ -40,7 +40,8 @@ impl Executor<'_, '_> {
             if self.claimable(&object)? == Some(created_revision) {
                 self.enqueue(&object, created_revision);
             } else {
-                self.overlay.set_index_row(coordination::unclaimed_key(created_revision), None);
+                self.overlay
+                    .set_index_row(coordination::unclaimed_key(created_revision, object.as_str()), None);
             }
         }
         Ok(())
@@ -48,23 +49,18 @@ impl Executor<'_, '_> {
 
     /// Returns the oldest unclaimed object. Objects that have expired but are not yet deleted are skipped.
     fn oldest_unclaimed(&mut self) -> Result<Option<ObjectId>> {
-        let mut from = self.counters.coordination.oldest_unclaimed;
-        for examined in 0..STEP_OBJECTS {
-            let row = self.overlay.first_index_row(coordination::unclaimed_key(from), UNCLAIMED_END)?;
-            let Some((key, row)) = row else { break };
-            let created_revision = coordination::parse_unclaimed_key(&key)?;
-            if examined == 0 {
-                self.counters.coordination.oldest_unclaimed = created_revision;
-            }
-            let object = coordination::parse_object(&row)?;
+        let mut from = coordination::unclaimed_key(self.counters.coordination.oldest_unclaimed, "");
+        self.counters.coordination.oldest_unclaimed = self.counters.revision + 1;
+        for _ in 0..STEP_OBJECTS {
+            let Some((key, _)) = self.overlay.first_index_row(from, UNCLAIMED_END)? else { break };
+            let (created_revision, object) = coordination::parse_unclaimed_key(&key)?;
+            let oldest = &mut self.counters.coordination.oldest_unclaimed;
+            *oldest = created_revision.min(*oldest);
             let deadline = self.overlay.head(&object)?.map_or(0, |head| head.expires_unix_ms);
             if !(1..=self.now_ms).contains(&deadline) {
                 return Ok(Some(object));
             }
-            from = created_revision + 1;
-        }
-        if from == self.counters.coordination.oldest_unclaimed {
-            self.counters.coordination.oldest_unclaimed = self.counters.revision + 1;
+            from = [&key[..], &[0]].concat().into();
         }
         Ok(None)
     }
@@ -92,7 +88,10 @@ impl Executor<'_, '_> {
     }
 
     fn enqueue(&mut self, object: &ObjectId, created_revision: u64) {
-        self.overlay.set_index_row(coordination::unclaimed_key(created_revision), Some(id_bytes(object)));
+        self.overlay.set_index_row(
+            coordination::unclaimed_key(created_revision, object.as_str()),
+            Some(Bytes::new()),
+        );
         let oldest = &mut self.counters.coordination.oldest_unclaimed;
         *oldest = created_revision.min(*oldest);
     }

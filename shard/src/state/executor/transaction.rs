@@ -29,10 +29,25 @@ impl Executor<'_, '_> {
                 return Ok(Err(Refusal::TooLarge { what, bytes, limit: REWRITTEN_BYTES }));
             }
         }
-        let changed = self.counters.revision > before;
-        let time = self.counters.commit_time;
-        let time = if changed { time } else { time.max(self.counters.log_time) };
-        Ok(Ok(TxnDone { then: holds, revision: self.counters.revision, time, results }))
+        Ok(Ok(TxnDone { then: holds, results, ..self.summary(before) }))
+    }
+
+    /// Runs puts and deletes, which cannot be refused.
+    pub(super) fn load(&mut self, steps: Vec<Step>) -> Tried<TxnDone> {
+        let before = self.counters.revision;
+        for step in steps {
+            if let Err(refusal) = self.step(step)? {
+                return Ok(Err(refusal));
+            }
+        }
+        Ok(Ok(self.summary(before)))
+    }
+
+    /// Returns the result of the steps since revision `before`, without their own results.
+    fn summary(&self, before: u64) -> TxnDone {
+        let (revision, time) = (self.counters.revision, self.counters.commit_time);
+        let time = if revision > before { time } else { time.max(self.counters.log_time) };
+        TxnDone { then: true, revision, time, results: Vec::new() }
     }
 
     fn check(&mut self, check: &Check) -> Result<bool> {

@@ -2,14 +2,13 @@
 
 use odgm_storage::data::Keyspace;
 
-use super::Executor;
-use crate::Result;
+use super::{Executor, Tried};
 use crate::ntp::unix_ms;
 use crate::state::layout::{self, RowFormat};
-use crate::state::{Done, Due, Upkeep};
+use crate::state::{Done, Due, Mode, Upkeep};
 
 impl Executor<'_, '_> {
-    pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Result<Done> {
+    pub(super) fn upkeep(&mut self, upkeep: Upkeep) -> Tried<Done> {
         match upkeep {
             // The history performs the sweep, and also does a small part of it with every command.
             Upkeep::Sweep => {}
@@ -32,6 +31,13 @@ impl Executor<'_, '_> {
                     self.store_settings();
                 }
             }
+            Upkeep::Gate(gate) => {
+                if gate.supersedes(&self.counters.gate) {
+                    self.counters.gate = gate;
+                }
+            }
+            Upkeep::Adopt(handoff) => return self.adopt(*handoff),
+            Upkeep::Expire(_) if self.counters.gate.mode != Mode::Open => {}
             Upkeep::Expire(due) => {
                 let now_ms = unix_ms(self.counters.log_time);
                 for Due { key, expires_unix_ms } in due {
@@ -46,7 +52,7 @@ impl Executor<'_, '_> {
                 }
             }
         }
-        Ok(self.nothing_done(None))
+        Ok(Ok(self.nothing_done(None)))
     }
 
     fn store_settings(&mut self) {

@@ -27,6 +27,7 @@ fn every_parameter_round_trips() {
         after,
         find: None,
         indexed: false,
+        tally: false,
         filter: r#"[["/a;b","lt",0.30000000000000004],["","ne","ü"]]"#.parse().unwrap(),
         aggregates: Aggregates {
             sum: Pointer::parse("/a"),

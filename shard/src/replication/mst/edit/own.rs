@@ -15,7 +15,7 @@ use crate::state::deletion::RemovalBudget;
 use crate::state::executor::Executor;
 use crate::state::history::REMOVE_PER_SWEEP;
 use crate::state::layout::{self, Stored};
-use crate::state::{Change, ChangeKind, Command, Done, Due, Operation, Outcome, Step, Upkeep};
+use crate::state::{Change, ChangeKind, Command, Done, Due, Mode, Operation, Outcome, Step, Upkeep};
 
 impl Edit<'_> {
     /// Runs a client command with this replica's stamp, and returns the slots that it changed.
@@ -26,7 +26,9 @@ impl Edit<'_> {
         rid_window_ms: u64,
     ) -> Result<(Outcome, BTreeSet<Bytes>)> {
         let sweep = match &command.operation {
-            Operation::Upkeep(Upkeep::Expire(due)) => return self.expire_due(me, due),
+            Operation::Upkeep(Upkeep::Expire(due)) if self.counters.gate.mode == Mode::Open => {
+                return self.expire_due(me, due);
+            }
             Operation::Upkeep(Upkeep::Sweep) => REMOVE_PER_SWEEP,
             _ => 0,
         };
@@ -42,7 +44,8 @@ impl Edit<'_> {
             Operation::Touch { key, .. } if self.counters.has_deletions() => self.remove_if_covered(key)?,
             _ => {}
         }
-        let deleted = deleted(&command.operation);
+        let (deleted, is_load) =
+            (deleted(&command.operation), matches!(command.operation, Operation::Load(_)));
         let (has_rid, answers, first) =
             (command.rid.is_some(), self.counters.requests_end, self.changes.len());
         let mut executor = Executor {
@@ -58,7 +61,9 @@ impl Edit<'_> {
         if !is_repeat && !matches!(outcome, Outcome::Refused(_)) {
             self.stamp(me, first, &deleted, &mut slots)?;
         }
+        let retain = self.settings.history.take_if(|_| is_load && self.changes.len() > first);
         self.record(before, sweep)?;
+        self.settings.history = self.settings.history.or(retain);
         Ok((without_numbers(outcome), slots))
     }
 
@@ -222,7 +227,7 @@ fn deleted(operation: &Operation) -> Vec<ObjectKey> {
     };
     match operation {
         Operation::Delete { key, .. } => vec![key.clone()],
-        Operation::Txn { then, .. } => then.iter().filter_map(of_step).collect(),
+        Operation::Txn { then, .. } | Operation::Load(then) => then.iter().filter_map(of_step).collect(),
         Operation::Put { .. }
         | Operation::Increment { .. }
         | Operation::Touch { .. }
