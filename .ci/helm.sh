@@ -28,7 +28,8 @@ accepted default
 accepted single --set replicaCount=1
 accepted five --set replicaCount=5,fullnameOverride=objects,service.type=LoadBalancer
 accepted secret --set clusterSecret.name=grid-secret,persistence.storageClass=fast,podDisruptionBudget.enabled=false
-accepted monitor --set serviceMonitor.enabled=true,podLabels.team=a,priorityClassName=high
+accepted https --set httpTls.secret=grid-https,serviceMonitor.enabled=true,config.http.data=true
+accepted monitor --set serviceMonitor.enabled=true,prometheusRule.enabled=true,grafanaDashboard.enabled=true,podLabels.team=a,priorityClassName=high
 accepted config --set config.storage.log.sync=always,config.raft.heartbeat=200ms,config.node.zone=a
 
 accepted access --set 'access.enabled=true,access.users.alice={writer},access.passwords=grid-passwords'
@@ -102,6 +103,10 @@ PY
 tested() { helm template grid helm --show-only templates/tests/put-get.yaml "$@" | sed -n 's/^ *args: \[put, \([^,]*\),.*/\1/p'; }
 [[ $(tested) == default/helm-test && $(tested --set 'config.collections[0].name=robots') == robots/helm-test ]]
 echo "rendered: \`helm test\` uses a collection that there is"
+
+helm template grid helm --set backup.enabled=true,backup.claim=a --show-only templates/backup.yaml |
+    grep -cF '"--connect","tcp/grid-odgm:7447"' | grep -qx 2
+echo "rendered: the backup and the restore connect to the Service"
 
 with_access() { helm template grid helm --set access.enabled=true; }
 [[ $(with_access) == "$(with_access)" ]]

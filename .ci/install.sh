@@ -3,7 +3,7 @@
 # Then starts the program, and runs the client of docs/first-steps.md as a separate project. Tests only what is committed.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-export CARGO_TARGET_DIR=$1
+export CARGO_TARGET_DIR=$1 CARGO_PROFILE_DEV_DEBUG=false
 if ! git -C "$root" rev-parse --verify --quiet HEAD >/dev/null; then
     echo "no git repository here: not tried"
     exit 0
@@ -13,24 +13,23 @@ node=
 trap '[[ -z $node ]] || { kill "$node" && wait "$node"; } || true; rm -rf "$work"' EXIT
 
 cd "$work"
-cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm
+# The workspace optimizes two crates for its tests, which would only slow this build down.
+cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm \
+    --config profile.dev.package.odgm-shard.opt-level=0 --config profile.dev.package.odgm-storage.opt-level=0
 from-git/bin/odgm --version
 
 git clone --quiet "$root" clone
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
 cargo package --quiet --locked --workspace --exclude odgm-examples --no-verify --manifest-path clone/Cargo.toml
 mkdir packages
-# The packages are not in a registry, so they find each other through patches. The profile is the workspace's, so that
-# the dependencies are not built again.
-settings=(--config 'profile.dev.debug="line-tables-only"' --config 'profile.dev.package."*".debug=false')
+# The packages are not in a registry, so they find each other through patches.
+settings=()
 for package in "$CARGO_TARGET_DIR"/package/*.crate; do
     tar -xzf "$package" -C packages
     directory=$(basename "$package" .crate)
     [[ ${directory%-*} == odgm ]] || settings+=(--config "patch.crates-io.${directory%-*}.path='$work/packages/$directory'")
 done
 cargo install --quiet --locked --debug --path packages/odgm-[0-9]* --root . "${settings[@]}"
-bin/odgm start 2>node.log &
-node=$!
 
 cargo new --quiet first
 cd first
@@ -38,6 +37,12 @@ cargo add --quiet odgm --git "file://$root" --no-default-features
 cargo add --quiet tokio --features full
 awk '/^### With the client of odgm/ {here = 1} here && /^```$/ && code {exit} code {print} here && /^```rust/ {code = 1}' \
     "$root/docs/first-steps.md" >src/main.rs
+cargo build --quiet
+exec 9>"$CARGO_TARGET_DIR/ci-ports"
+flock 9
+(cd .. && exec bin/odgm start 2>node.log) &
+node=$!
+until curl --silent --fail --noproxy '*' http://127.0.0.1:8090/readyz; do kill -0 "$node" && sleep 0.2 || exit 1; done
 told=$(cargo run --quiet)
 echo "$told"
 [[ $told == "hello at revision "* ]]

@@ -126,6 +126,10 @@ app.kubernetes.io/component: tool
 {{- if .Values.httpToken.name }}
 - { name: ODGM_HTTP__TOKEN_FILE, value: /etc/odgm-http/token }
 {{- end }}
+{{- if (.Values.httpTls).secret }}
+- { name: ODGM_HTTP__CERTIFICATE_FILE, value: /etc/odgm-https/tls.crt }
+- { name: ODGM_HTTP__KEY_FILE, value: /etc/odgm-https/tls.key }
+{{- end }}
 - { name: ODGM_ZENOH__LISTEN, value: '["{{ $protocol }}/{{ .Values.listenAddress }}:{{ .Values.ports.client }}"{{ if include "odgm.usesQuic" . }}, "quic/{{ .Values.listenAddress }}:{{ .Values.ports.client }}"{{ end }}]' }
 - { name: ODGM_ZENOH__CONNECT, value: {{ include "odgm.endpoints" (list . .Values.ports.client $protocol) | squote }} }
 - { name: ODGM_HTTP__LISTEN, value: "{{ .Values.listenAddress }}:{{ .Values.ports.http }}" }
@@ -162,7 +166,7 @@ app.kubernetes.io/component: tool
 {{/* Aborts an installation or upgrade if `access` is incomplete or a referenced Secret lacks a key. An upgrade also aborts if
 the Secret is missing, because pods would wait for it; an installation allows it to be created later. Helm queries the cluster; `helm template` does not. */}}
 {{- define "odgm.checkSecrets" -}}
-{{- $needed := list (list "clusterSecret" .Values.clusterSecret.name (list .Values.clusterSecret.key)) (list "httpToken" .Values.httpToken.name (list .Values.httpToken.key)) -}}
+{{- $needed := list (list "clusterSecret" .Values.clusterSecret.name (list .Values.clusterSecret.key)) (list "httpToken" .Values.httpToken.name (list .Values.httpToken.key)) (list "httpTls" (.Values.httpTls).secret (list "tls.crt" "tls.key")) -}}
 {{- with .Values.access -}}
 {{- if .enabled -}}
 {{- if and .users (not .passwords) }}{{ fail "access.users need access.passwords, the name of a Secret with their passwords" }}{{ end -}}

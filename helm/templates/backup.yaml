@@ -35,7 +35,7 @@ spec:
           containers:
             - name: {{ $name }}
               {{- include "odgm.jobContainer" $ | nindent 14 }}
-              args: {{ concat $arguments (list "--connect" (include "odgm.clientEndpoint" $) "--timeout" "1m") | toJson }}
+              args: {{ concat $arguments (list "--connect" (include "odgm.clientEndpoint" $ | trimAll `"`) "--timeout" "1m") | toJson }}
               {{- with $.Values.backup.s3.secret }}
               envFrom: [{ secretRef: { name: {{ . | quote }} } }]
               {{- end }}

@@ -17,6 +17,12 @@ spec:
     - port: http
       path: /metrics
       interval: {{ .Values.serviceMonitor.interval }}
+      {{- with (.Values.httpTls).secret }}
+      scheme: https
+      tlsConfig:
+        ca: { secret: { name: {{ . | quote }}, key: ca.crt } }
+        serverName: {{ $.Values.httpTls.serverName | default (include "odgm.fullname" $) | quote }}
+      {{- end }}
       {{- with .Values.httpToken }}
       {{- if .name }}
       authorization: { credentials: { name: {{ .name | quote }}, key: {{ .key | quote }} } }

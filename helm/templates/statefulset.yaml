@@ -95,15 +95,15 @@ spec:
             - { name: cluster, containerPort: {{ .Values.ports.cluster }}, protocol: TCP }
             - { name: http, containerPort: {{ .Values.ports.http }} }
           startupProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
             terminationGracePeriodSeconds: {{ min 60 .Values.terminationGracePeriodSeconds }}
             {{- toYaml .Values.probes.startup | nindent 12 }}
           livenessProbe:
-            httpGet: { path: /livez, port: http }
+            httpGet: { path: /livez, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
             terminationGracePeriodSeconds: {{ min 60 .Values.terminationGracePeriodSeconds }}
             {{- toYaml .Values.probes.liveness | nindent 12 }}
           readinessProbe:
-            httpGet: { path: /readyz, port: http }
+            httpGet: { path: /readyz, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
             {{- toYaml .Values.probes.readiness | nindent 12 }}
           # Kubernetes removes the pod from the client service now, but the change takes time to reach every machine.
           {{- if include "odgm.usesApi" . }}
@@ -136,6 +136,9 @@ spec:
             {{- end }}
             {{- if .Values.httpToken.name }}
             - { name: http-token, mountPath: /etc/odgm-http, readOnly: true }
+            {{- end }}
+            {{- if (.Values.httpTls).secret }}
+            - { name: http-tls, mountPath: /etc/odgm-https, readOnly: true }
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -175,6 +178,9 @@ spec:
             secretName: {{ .Values.httpToken.name | quote }}
             defaultMode: 288
             items: [{ key: {{ .Values.httpToken.key | quote }}, path: token }]
+        {{- end }}
+        {{- with (.Values.httpTls).secret }}
+        - { name: http-tls, secret: { secretName: {{ . | quote }}, defaultMode: 288 } }
         {{- end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -65,6 +65,8 @@ def runs(args, place):
             if nodes > 1:
                 yield "failover", f"odgm {kind}", bind(original_keys.failover, start=start, rounds=rounds)
             yield "capture rate", f"odgm {kind}", bind(original_keys.rate, start=start, rounds=rounds)
+        start = lambda: Odgm(args.odgm, place(), 1, "raft", capture=True)
+        yield "capture rate", "odgm raft, one node", bind(original_keys.rate, start=start, rounds=rounds)
     if args.zenohd:
         for volume, name in (("rocksdb", "zenohd RocksDB"), ("fs", "zenohd files"), ("memory", "zenohd memory")):
             one = bind(zenohd, volume, 1)

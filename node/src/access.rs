@@ -9,6 +9,7 @@ mod aliases;
 mod captured;
 mod dictionary;
 mod keys;
+mod login;
 mod roles;
 mod rules;
 mod verdict;
@@ -29,6 +30,7 @@ use uuid::Uuid;
 use self::aliases::Classes;
 pub(crate) use self::captured::CapturedKeys;
 use self::dictionary::{Dictionary, Login};
+pub(crate) use self::login::User;
 pub(crate) use self::verdict::{Verdict, judge};
 use crate::config::secret::read_password;
 use crate::config::{AccessOptions, NodeConfig};
@@ -82,6 +84,11 @@ impl Access {
 
     pub(crate) fn identities(&self) -> &[NodeIdentity] {
         &self.identities
+    }
+
+    /// Returns the user with this name and password.
+    pub(crate) fn log_in(&self, root: &str, name: &str, password: &str) -> Option<User> {
+        User::verify(root, &self.options, &self.logins, (name, password))
     }
 
     /// Returns a copy for a new `access` section or changed password files. A user whose password cannot be

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::system::SYSTEM_GROUP;
 use crate::node_snapshot::NodeSnapshot;
+use crate::report::Problem;
 
 /// The name of the system shard in lists of shards.
 const SYSTEM_SHARD: &str = "@system/0";
@@ -121,28 +122,57 @@ impl Availability {
         self.without_majority.iter().any(|shard| shard == SYSTEM_SHARD)
     }
 
+    /// Returns the problems with their remedies, including absent nodes even if all shards have a majority.
+    pub(crate) fn diagnose(&self) -> Vec<Problem> {
+        if self.present.is_empty() {
+            let remedy = "Start the other nodes, and check cluster.peers and cluster.bootstrap.";
+            return self.problems.iter().map(|message| Problem::outage(message.clone(), remedy)).collect();
+        }
+        let mut problems = self.outages();
+        if self.without_majority.is_empty() && !self.absent.is_empty() {
+            let remedy =
+                "Start them. If a node has lost its data, start an empty one and run `odgm node replace`.";
+            problems.push(Problem::warning(format!("absent nodes: {}", listed(&self.absent)), remedy));
+        }
+        problems
+    }
+
     fn describe(&self) -> Vec<String> {
+        self.outages().into_iter().map(|problem| problem.message).collect()
+    }
+
+    fn outages(&self) -> Vec<Problem> {
         let (node, mut problems) = (&self.node, Vec::new());
         let absent = format!("absent nodes: {}", listed(&self.absent));
         let mut shards = self.without_majority.clone();
         shards.retain(|shard| shard != SYSTEM_SHARD);
         if self.lacks_majority() {
             let (present, all) = (self.present.len(), self.present.len() + self.absent.len());
-            problems.push(format!(
-                "the cluster has no majority: {node} reaches {present} of {all} nodes; {absent}"
+            problems.push(Problem::outage(
+                format!("the cluster has no majority: {node} reaches {present} of {all} nodes; {absent}"),
+                "Start the absent nodes or repair the network. If their data is lost, run `odgm recover`.",
             ));
         }
         if !shards.is_empty() {
             let cause = if self.lacks_majority() { String::new() } else { format!("; {absent}") };
-            problems.push(format!("shards without a majority of their replicas: {}{cause}", listed(&shards)));
+            problems.push(Problem::outage(
+                format!("shards without a majority of their replicas: {}{cause}", listed(&shards)),
+                "Start the absent nodes.",
+            ));
         }
         if !self.without_leader.is_empty() {
-            problems.push(format!("shards without a leader: {}", listed(&self.without_leader)));
+            problems.push(Problem::outage(
+                format!("shards without a leader: {}", listed(&self.without_leader)),
+                "An election takes about a second. If this lasts, check the logs, disks and network of the nodes.",
+            ));
         }
         if !self.unreachable_for_clients.is_empty() {
             let others = listed(&self.unreachable_for_clients);
-            problems.push(format!(
-                "clients of {node} cannot reach {others}: check the connections between the client ports"
+            problems.push(Problem::outage(
+                format!(
+                    "clients of {node} cannot reach {others}: check the connections between the client ports"
+                ),
+                "Open the client ports to the other nodes, or list them in zenoh.connect.",
             ));
         }
         problems

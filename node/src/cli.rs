@@ -16,6 +16,7 @@ mod import;
 mod kubernetes;
 mod list;
 mod lock;
+mod manual;
 mod mirror;
 mod objects;
 mod progress;
@@ -23,8 +24,10 @@ mod recover;
 mod repartition;
 mod restore;
 mod session;
+mod slow;
 mod snapshot;
 mod start;
+mod status;
 mod watch;
 
 use std::process::ExitCode;
@@ -96,6 +99,8 @@ async fn dispatch(cli: Cli) -> Result<u8, Failure> {
         Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
         Command::Access(Access::Test(test)) => return access::test(&test, common.output),
         Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
+        Command::Completions { shell } => manual::completions(shell)?,
+        Command::Man { dir } => manual::man(dir.as_deref())?,
         Command::Bench(bench) => bench::run(&common, bench).await?,
         Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
         Command::Backup(backup) => backup::run(&common, backup).await?,
@@ -153,7 +158,9 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         Command::Txn(txn) => objects::txn(client, format, txn).await,
         Command::Meta { collection } => administration::meta(client, format, &collection).await,
         Command::Collection(command) => administration::collection(client, format, command).await,
-        Command::Cluster(_) => administration::cluster_status(client, format).await,
+        Command::Cluster(Cluster::Status(arguments)) | Command::Status(arguments) => {
+            status::run(client, format, arguments).await
+        }
         Command::Node(command) => administration::node(client, format, command).await,
         Command::Shard(command) => administration::shard(client, format, command).await,
         Command::Snapshot(Snapshot::List { shard }) => snapshot::list(client, format, &shard).await,
@@ -169,6 +176,9 @@ async fn ask(connected: &session::Connected, common: &Common, command: Command) 
         | Command::Access(Access::Test(_))
         | Command::Kubernetes(_)
         | Command::Bench(_)
+        | Command::Cluster(Cluster::Check { .. })
+        | Command::Completions { .. }
+        | Command::Man { .. }
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Recover(_)

@@ -8,6 +8,7 @@
 //! When the node has to leave the client network, both are closed for good.
 
 mod declared;
+mod local;
 mod refusing;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use odgm_transport::session::{
 use odgm_transport::{Error, KeyExpr, Result, Session};
 
 use self::declared::{Declared, Kind, Redeclare, Slot};
+use self::local::{EndpointPublisher, LocalSubscribers};
 use self::refusing::RefusingSession;
 pub(crate) use self::refusing::refuse;
 
@@ -41,6 +43,7 @@ pub(crate) struct ClientEndpoint {
     /// The reason why the node left the client network.
     left: OnceLock<String>,
     refusing: Mutex<Option<RefusingSession>>,
+    local: Arc<LocalSubscribers>,
 }
 
 #[derive(Debug, Clone)]
@@ -76,6 +79,7 @@ impl ClientEndpoint {
             delegated: Mutex::default(),
             left: OnceLock::new(),
             refusing: Mutex::default(),
+            local: Arc::default(),
         })
     }
 
@@ -99,6 +103,15 @@ impl ClientEndpoint {
 
     pub(crate) fn set_delegated(&self, collections: BTreeSet<String>) {
         *self.delegated.lock().unpoisoned() = collections;
+    }
+
+    /// Like [`Session::subscribe`], but also for the samples that this endpoint publishes.
+    pub(crate) fn subscribe_everywhere(
+        &self,
+        key: &KeyExpr<'static>,
+        handler: SampleHandler,
+    ) -> Result<Box<dyn Declaration>> {
+        Ok(self.local.add(key.clone(), handler.clone(), self.subscribe(key, handler)?))
     }
 
     /// Returns the reason why the node left the client network, if it did.
@@ -253,6 +266,7 @@ impl Session for ClientEndpoint {
     }
 
     fn publish(&self, sample: Sample, priority: Priority, congestion: Congestion) -> Result<()> {
+        self.local.deliver(&sample);
         let listener = self.listener();
         if let Some(dialer) = self.dialer.as_ref().filter(|_| !listener.is_final()) {
             dialer.publish(sample.clone(), priority, congestion)?;
@@ -270,10 +284,14 @@ impl Session for ClientEndpoint {
         priority: Priority,
         congestion: Congestion,
     ) -> Result<Box<dyn Publisher>> {
-        let key = key.clone();
-        Ok(Box::new(
-            self.declare(Kind::Publisher, move |session| session.publisher(&key, priority, congestion))?,
-        ))
+        let declared = key.clone();
+        let remote =
+            self.declare(Kind::Publisher, move |session| session.publisher(&declared, priority, congestion))?;
+        Ok(Box::new(EndpointPublisher {
+            key: key.clone(),
+            remote: Box::new(remote),
+            local: self.local.clone(),
+        }))
     }
 
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {
@@ -288,6 +306,13 @@ impl Session for ClientEndpoint {
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
         Ok(Box::new(self.declare(Kind::Watch, declared::watch(key.clone(), handler))?))
+    }
+
+    fn connections(&self) -> usize {
+        match self.listener() {
+            Listener::Open(session) => session.connections(),
+            Listener::Replacing | Listener::Left | Listener::Closed => 0,
+        }
     }
 
     fn close(&self) -> Result<()> {

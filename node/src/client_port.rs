@@ -42,6 +42,8 @@ pub(crate) struct ClientPort {
     /// The endpoints of other nodes that are dialed in addition to `zenoh.connect`. Locked after `installed`.
     dialed: tokio::sync::Mutex<BTreeSet<String>>,
     installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
+    /// The users and roles in effect.
+    access: watch::Sender<Option<Access>>,
 }
 
 /// State shared by all sessions of the port.
@@ -84,8 +86,14 @@ impl ClientPort {
         let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
         endpoint.set_delegated(credentials.delegated_collections());
         endpoint.set_locators(opener.attach(&opened));
+        let access = watch::Sender::new(credentials.access.clone());
         let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
-        Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed })
+        Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed, access })
+    }
+
+    /// Returns the users and roles, which are `None` without access control.
+    pub(crate) fn access(&self) -> watch::Receiver<Option<Access>> {
+        self.access.subscribe()
     }
 
     pub(crate) fn endpoint(&self) -> Arc<ClientEndpoint> {
@@ -177,6 +185,9 @@ impl ClientPort {
         let options = self.opener.options(&next);
         if let Some(gateway) = &self.opener.gateway {
             gateway.configure(&options)?;
+        }
+        if next.access != installed.access {
+            self.access.send_replace(next.access.clone());
         }
         let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
         let zenoh_has_certificate = options.unrelayed_endpoints().0.iter().any(is_encrypted);

@@ -57,7 +57,7 @@ pub struct NodeConfig {
     /// Access control on the client port. Without this section, anyone who can reach the port has full
     /// access; with it, only what a role allows. Changes take effect without a restart.
     pub access: Option<AccessOptions>,
-    /// Probes, metrics, status.
+    /// Probes, metrics, status, the console, and access to the data.
     pub http: HttpOptions,
     /// The storage layers.
     pub storage: StorageOptions,
@@ -281,11 +281,27 @@ pub struct HttpOptions {
     /// A file with the token that remote callers must send as `Authorization: Bearer TOKEN` for everything
     /// except the probes, or empty for none.
     pub token_file: String,
+    /// Whether objects can be read and written over HTTP. By default they cannot, except that a node without a
+    /// configuration file and without `access`, whose HTTP port listens on localhost, lets them be read.
+    pub data: Option<bool>,
+    /// The host names under which the console and the data are served, besides `localhost` and IP addresses.
+    pub hosts: Vec<String>,
+    /// A PEM file with the certificate chain, or empty for HTTP without TLS. A renewed file needs no restart.
+    pub certificate_file: String,
+    /// A PEM file with the private key of the certificate.
+    pub key_file: String,
 }
 
 impl Default for HttpOptions {
     fn default() -> Self {
-        HttpOptions { listen: "127.0.0.1:8090".into(), token_file: String::new() }
+        HttpOptions {
+            listen: "127.0.0.1:8090".into(),
+            token_file: String::new(),
+            data: None,
+            hosts: Vec::new(),
+            certificate_file: String::new(),
+            key_file: String::new(),
+        }
     }
 }
 
@@ -322,6 +338,8 @@ pub struct LimitOptions {
     pub inflight_bytes: Size,
     /// How long replies are remembered by request id. Default 60 s.
     pub rid_window: Period,
+    /// The duration from which a request is kept for `odgm node slow`. Default 100 ms.
+    pub slow_request: Period,
     /// The maximum number of replicas on a node. Default 4,096, or one per 2 MiB of memory, but at least 256.
     pub replicas_per_node: u32,
 }
@@ -332,6 +350,7 @@ impl Default for LimitOptions {
             value_bytes: Size::mib(8),
             inflight_bytes: Size::mib(64),
             rid_window: Period::from_secs(60),
+            slow_request: Period::from_millis(100),
             replicas_per_node: 4_096,
         }
     }

@@ -1,6 +1,7 @@
 //! State shared by the components of a node, through which they find each other. This module runs no tasks.
 
 pub(crate) mod access_status;
+pub(crate) mod activity;
 pub(crate) mod client_reach;
 pub(crate) mod disks;
 pub(crate) mod other_clusters;
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::access_status::AccessStatus;
+use self::activity::Activity;
 use self::client_reach::ClientReach;
 use self::disks::LocalDisk;
 use self::other_clusters::OtherClusters;
@@ -89,6 +91,7 @@ pub(crate) struct NodeContext {
     pub(crate) consistency: Consistency,
     pub(crate) repartitions: Repartitions,
     pub(crate) budget: Arc<Budget>,
+    pub(crate) activity: Activity,
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
     /// Whether this node was removed from its cluster. It keeps running until no group needs it.
@@ -110,6 +113,8 @@ impl NodeContext {
     ) -> anyhow::Result<Self> {
         let (node, client) = (identity.node, clients.clone() as Arc<dyn Session>);
         let raft_router = RaftRouter::new(links.clone());
+        let budget = Budget::new(config.limits.inflight_bytes.bytes());
+        budget.traffic().keep_slower_than(config.limits.slow_request.duration());
         Ok(NodeContext {
             node,
             volume: stores.volume_guard(&raft_router)?,
@@ -135,7 +140,8 @@ impl NodeContext {
             shards: Shards::default(),
             consistency: Consistency::default(),
             repartitions: Repartitions::default(),
-            budget: Budget::new(config.limits.inflight_bytes.bytes()),
+            budget,
+            activity: Activity::default(),
             stop: CancellationToken::new(),
             was_removed: AtomicBool::new(false),
             system: OnceLock::new(),

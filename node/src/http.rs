@@ -1,32 +1,43 @@
-//! The HTTP port: probes, metrics and status. It is read-only and never waits for a quorum. Connections are
-//! limited in number and duration, so that clients that hold them open cannot block the probes.
+//! The HTTP port: probes, metrics, status, the console, and access to the data. This file has the routes that
+//! never wait for a quorum.
 
+mod browser;
+mod connection;
+mod console;
+mod data;
+mod error;
+mod events;
+mod lines;
+mod single;
+mod site;
+mod target;
+mod tls;
 mod token;
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{Extension, RawQuery, State};
+use axum::extract::{RawQuery, State};
 use axum::http::{StatusCode, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::token::Caller;
+use self::connection::Bounds;
+use self::site::Site;
+pub(crate) use self::site::{DataAccess, Settings};
+pub(crate) use self::tls::Tls;
 pub use self::token::TokenFile;
 use crate::checks::Check;
+use crate::node::Node;
 
 /// Maximum number of concurrent status reads.
 const STATUS_READS: usize = 16;
@@ -76,11 +87,41 @@ impl HttpServer {
         Self::bounded(listen, router, Bounds::default()).await
     }
 
+    /// Serves the views, the console and the data of a node.
+    pub(crate) async fn start_for(
+        node: &Node,
+        views: Views,
+        mut settings: Settings,
+    ) -> std::io::Result<Self> {
+        let (context, access) = node.parts();
+        let listener = TcpListener::bind(&context.config.http.listen).await?;
+        if settings.data == DataAccess::ReadOnly && !listener.local_addr()?.ip().is_loopback() {
+            settings.data = DataAccess::Off;
+        }
+        let (mut router, tls) = (router(views), settings.tls.take());
+        if let Some(token) = settings.token.clone() {
+            router = router.route_layer(middleware::from_fn_with_state(token, token::admit));
+        }
+        let site = Arc::new(Site::new(context, access, settings).map_err(std::io::Error::other)?);
+        let router = router
+            .merge(console::router().fallback(data::serve).with_state(site.clone()))
+            .layer(middleware::from_fn_with_state(site, browser::guard));
+        Self::serve(listener, router, Bounds::default(), tls)
+    }
+
     async fn bounded(listen: &str, router: Router, bounds: Bounds) -> std::io::Result<Self> {
-        let listener = TcpListener::bind(listen).await?;
+        Self::serve(TcpListener::bind(listen).await?, router, bounds, None)
+    }
+
+    fn serve(
+        listener: TcpListener,
+        router: Router,
+        bounds: Bounds,
+        tls: Option<Tls>,
+    ) -> std::io::Result<Self> {
         let address = listener.local_addr()?;
         let stop = CancellationToken::new();
-        let task = tokio::spawn(serve(listener, router, bounds, stop.clone()));
+        let task = tokio::spawn(connection::serve(listener, router, (bounds, tls), stop.clone()));
         Ok(HttpServer { address, stop, task })
     }
 
@@ -96,81 +137,6 @@ impl HttpServer {
         if tokio::time::timeout(std::time::Duration::from_millis(500), self.task).await.is_err() {
             abort.abort();
         }
-    }
-}
-
-/// Connection limits.
-#[derive(Debug, Clone, Copy)]
-struct Bounds {
-    /// Maximum number of open connections; further connections wait to be accepted.
-    connections: usize,
-    /// Timeout for reading a request head, measured from its start or from the end of the previous request.
-    head: Duration,
-    /// Age after which a connection accepts no new requests.
-    age: Duration,
-    /// Grace period for an in-flight request when the connection reaches that age or the server stops.
-    end: Duration,
-}
-
-impl Default for Bounds {
-    fn default() -> Self {
-        Bounds {
-            connections: 128,
-            head: Duration::from_secs(10),
-            age: Duration::from_secs(300),
-            end: Duration::from_millis(400),
-        }
-    }
-}
-
-async fn serve(listener: TcpListener, router: Router, bounds: Bounds, stop: CancellationToken) {
-    let free = Arc::new(Semaphore::new(bounds.connections));
-    let mut open = JoinSet::new();
-    let next = async || {
-        let place = free.clone().acquire_owned().await;
-        (place, listener.accept().await)
-    };
-    while let Some((place, accepted)) = stop.run_until_cancelled(next()).await {
-        while open.try_join_next().is_some() {}
-        match accepted {
-            Ok((stream, from)) => {
-                let (router, stop) = (from_caller(&router, from.ip()), stop.clone());
-                open.spawn(async move {
-                    answer(stream, router, bounds, stop).await;
-                    drop(place);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to accept an HTTP connection");
-                // The process may have run out of file descriptors; some may be released soon.
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
-        }
-    }
-    drop(listener);
-    open.join_all().await;
-}
-
-fn from_caller(router: &Router, ip: IpAddr) -> Router {
-    router.clone().layer(Extension(Caller(ip)))
-}
-
-/// Serves the requests of one connection.
-async fn answer(stream: TcpStream, router: Router, bounds: Bounds, stop: CancellationToken) {
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(bounds.head)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    let mut connection = pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        _ = timeout(bounds.age, stop.cancelled()) => {
-            connection.as_mut().graceful_shutdown();
-            timeout(bounds.end, connection).await.unwrap_or(Ok(()))
-        }
-    };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "HTTP connection failed");
     }
 }
 
@@ -232,7 +198,10 @@ fn nearly_full(status: &serde_json::Value) -> Option<String> {
 }
 
 async fn metrics(State(views): State<Views>) -> Response {
-    ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], (views.metrics)()).into_response()
+    match tokio::task::spawn_blocking(move || (views.metrics)()).await {
+        Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response(),
+        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
+    }
 }
 
 #[cfg(test)]
@@ -240,8 +209,11 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use hyper::service::Service as _;
+    use hyper_util::service::TowerToHyperService;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
 
+    use super::connection::from_caller;
     use super::*;
 
     async fn fetch(address: SocketAddr, path: &str) -> String {

@@ -29,7 +29,9 @@ mod shards;
 // Status reporting.
 mod availability;
 mod checks;
+mod gauges;
 mod node_snapshot;
+mod overview;
 mod status;
 
 // Shared state and its components.
@@ -38,8 +40,10 @@ mod client_endpoint;
 mod client_port;
 pub mod config;
 mod context;
+mod local_session;
 mod membership;
 mod messages;
 mod open_files;
+mod report;
 mod stores;
 mod tasks;

@@ -20,7 +20,7 @@ use crate::context::NodeContext;
 use crate::membership::bootstrap;
 use crate::membership::system::{ChangeError, SystemShard};
 use crate::messages::{self, Hello, LogEnd, NodeReply, NodeRequest, ask};
-use crate::{consistency, repartition};
+use crate::{consistency, overview, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.
 const QUEUE: usize = 1024;
@@ -114,6 +114,10 @@ pub(crate) async fn ask_system_shard(context: &Arc<NodeContext>, request: NodeRe
 async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request: NodeRequest) -> NodeReply {
     match request {
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
+        NodeRequest::Ping => NodeReply::Done,
+        NodeRequest::Report { intervals } => {
+            NodeReply::Report(Box::new(overview::own::report(context, intervals).await))
+        }
         NodeRequest::ClientEndpoint { own } => discovery::reply(context, cluster, own).await,
         NodeRequest::Bootstrap { cluster, members } => {
             if let Err(reason) = bootstrap::check_no_old_data(&context.stores, &context.enrolment) {

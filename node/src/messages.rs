@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use uuid::Uuid;
 
 use crate::consistency::messages::{CheckReply, CheckRequest};
+use crate::report::NodeReport;
 
 /// Timeout for a node's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,6 +107,13 @@ pub(crate) enum NodeRequest {
         /// The step.
         request: CheckRequest,
     },
+    /// Requests an immediate reply, to measure the round trip.
+    Ping,
+    /// Requests the receiver's part of an overview.
+    Report {
+        /// The number of intervals of traffic to include.
+        intervals: usize,
+    },
     /// Requests the receiver's running replicas, and the voters of the groups that it serves.
     Replicas,
     /// Requests the endpoint at which the receiver serves clients.
@@ -155,6 +163,8 @@ pub(crate) enum NodeReply {
     Consistency(CheckReply),
     /// The log of a replica.
     Log(LogEnd),
+    /// The reply to `Report`.
+    Report(Box<NodeReport>),
     /// The replicas that a node runs, and the other clusters that it has seen.
     Replicas {
         /// The replicas.

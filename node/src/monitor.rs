@@ -10,6 +10,7 @@ mod outages;
 mod readiness;
 
 // Tasks that wait.
+pub(crate) mod activity;
 pub(crate) mod disk_probe;
 pub(crate) mod disk_space;
 pub(crate) mod full_followers;

@@ -17,6 +17,7 @@ use odgm_transport::Session;
 use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::zenoh::ZenohSession;
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::access::Access;
@@ -34,7 +35,7 @@ use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
 use crate::monitor::{
-    disk_probe, disk_space, full_followers, other_clusters, reclaim, storage_health, tick, watchdog,
+    activity, disk_probe, disk_space, full_followers, other_clusters, reclaim, storage_health, tick, watchdog,
 };
 use crate::node_snapshot::NodeSnapshot;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
@@ -180,6 +181,11 @@ impl Node {
         Probe { context: self.context.clone() }
     }
 
+    /// Returns the shared state, and the users and roles in effect.
+    pub(crate) fn parts(&self) -> (Arc<NodeContext>, watch::Receiver<Option<Access>>) {
+        (self.context.clone(), self.port.access())
+    }
+
     /// Completes when the node has failed and must stop.
     pub async fn failed(&self) -> Failure {
         let mut failure = self.context.failure.subscribe();
@@ -288,6 +294,7 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(reclaim::follow(context.clone()));
     tasks.spawn(full_followers::follow(context.clone()));
     tasks.spawn(disk_probe::watch(context.clone()));
+    tasks.spawn(activity::watch(context.clone()));
     tasks.spawn(admin::health::serve(context.clone()));
 }
 

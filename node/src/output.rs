@@ -169,6 +169,15 @@ pub fn table(header: &[&str], rows: Vec<Vec<String>>, none: &str) -> std::io::Re
     line(text.join("\n"))
 }
 
+/// Formats a JSON value for a table: text without quotes, and `-` for null.
+pub(crate) fn plain(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
 /// Converts a value to JSON: a string if it is UTF-8, otherwise base64.
 pub fn value_json(value: &[u8]) -> (&'static str, Value) {
     match std::str::from_utf8(value) {
@@ -213,6 +222,29 @@ pub fn found_json(
     shown
 }
 
+/// Converts a change to JSON.
+pub(crate) fn event_json(collection: &CollectionName, event: &Event) -> Value {
+    let mut shown = found_json(collection, Some(event.partition), &event.key, &event.found, !event.deleted);
+    shown["kind"] = json!(event_kind(event));
+    shown
+}
+
+/// Converts a change to JSON, with its commit time.
+pub(crate) fn timed_event_json(collection: &CollectionName, event: &Event) -> Value {
+    let mut shown = event_json(collection, event);
+    shown["time"] = json!(event_time(event));
+    shown
+}
+
+pub(crate) fn event_kind(event: &Event) -> &'static str {
+    if event.deleted { "delete" } else { "put" }
+}
+
+/// Formats the commit time as RFC 3339. A delete that was inferred from a list has none.
+pub(crate) fn event_time(event: &Event) -> Option<String> {
+    event.found.committed().map(|time| humantime::format_rfc3339_millis(time).to_string())
+}
+
 /// Formats a key as `object[/entry]`.
 pub fn key_text(key: &ObjectKey) -> String {
     match &key.entry {
@@ -233,8 +265,7 @@ pub fn listed_line(collection: &CollectionName, listed: &Listed, with_value: boo
 
 /// Formats a change as a line: kind, key, revision, value.
 pub fn event_line(collection: &CollectionName, event: &Event) -> Vec<u8> {
-    let kind = if event.deleted { "delete" } else { "put" };
-    let key = key_text(&event.key);
+    let (kind, key) = (event_kind(event), key_text(&event.key));
     let mut text = format!("{kind}\t{collection}/{key}\t{}", event.found.revision).into_bytes();
     if !event.deleted {
         text.push(b'\t');

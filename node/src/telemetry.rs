@@ -1,11 +1,15 @@
 //! Logging to stderr and Prometheus metrics, set up once per process. A failure here does not stop a node.
 
+mod catalog;
+
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
+
+pub use self::catalog::CATALOG;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
 /// warnings concern expected conditions that the libraries handle, such as a lost vote.
@@ -75,12 +79,14 @@ impl Metrics {
             Ok(builder) => builder,
             Err(_) => PrometheusBuilder::new(),
         };
-        Metrics { handle: builder.install_recorder().ok() }
+        Metrics { handle: builder.install_recorder().ok().inspect(|_| describe()) }
     }
 
     /// Renders the metrics in the Prometheus text format.
     pub fn render(&self) -> String {
-        self.handle.as_ref().map(PrometheusHandle::render).unwrap_or_default()
+        let text = self.handle.as_ref().map(PrometheusHandle::render).unwrap_or_default();
+        // The library's counters are integers, so this one is kept in a gauge.
+        text.replace("# TYPE odgm_storage_seconds_total gauge", "# TYPE odgm_storage_seconds_total counter")
     }
 
     /// Prevents unscraped histograms from growing. Runs until stopped.
@@ -90,5 +96,22 @@ impl Metrics {
         while stop.run_until_cancelled(ticks.tick()).await.is_some() {
             handle.run_upkeep();
         }
+    }
+}
+
+/// Renders the metrics that `set` sets on this thread, and forgets them.
+pub(crate) fn render_once(set: impl FnOnce()) -> String {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        describe();
+        set();
+    });
+    recorder.handle().render()
+}
+
+/// The exporter finds a help text by the name alone, whatever the type of the metric.
+fn describe() {
+    for (name, help) in CATALOG {
+        metrics::describe_gauge!(*name, format!("{help}."));
     }
 }

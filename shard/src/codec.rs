@@ -22,6 +22,17 @@ pub fn encode_versioned<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     encode_versioned_before(version, value, &[])
 }
 
+/// Like [`encode_versioned`], for a record that may be large. It is measured first, so that it is copied only once.
+pub(crate) fn encode_large<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
+    let mut size = bincode::enc::write::SizeWriter::default();
+    bincode::serde::encode_into_writer(value, &mut size, config())
+        .expect("records are plain data: encoding them cannot fail");
+    let mut bytes = Vec::with_capacity(1 + size.bytes_written);
+    bytes.push(version);
+    encode_into(value, &mut bytes);
+    bytes
+}
+
 /// Encodes a record prefixed with a version byte and followed by raw bytes.
 pub fn encode_versioned_before<T: Serialize>(version: u8, value: &T, tail: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + tail.len());

@@ -10,6 +10,7 @@ pub mod mst;
 pub(crate) mod queue;
 pub mod raft;
 mod rid_window;
+pub mod timeline;
 pub mod volume;
 
 use std::fmt::Debug;
@@ -134,6 +135,11 @@ pub trait ShardState: Send + Sync + Debug {
 
     /// Returns a receiver for changes of the role and log bounds.
     fn status(&self) -> watch::Receiver<ShardStatus>;
+
+    /// Returns the timing of the recent log entries, if this kind has a replicated log.
+    fn timeline(&self) -> Option<&timeline::Timeline> {
+        None
+    }
 
     /// Stops serving and waits until all tasks of the shard have finished.
     fn close(&self) -> BoxFuture<'static, ()>;

@@ -30,6 +30,7 @@ mod replay;
 mod request;
 mod share;
 mod tally;
+pub mod traffic;
 mod upkeep;
 mod wait;
 mod waiters;

@@ -275,6 +275,11 @@ pub trait Session: Send + Sync + Debug {
         false
     }
 
+    /// Returns the number of other sessions that are connected to this one directly, or 0 if that is unknown.
+    fn connections(&self) -> usize {
+        0
+    }
+
     /// Closes the session and everything declared on it.
     fn close(&self) -> Result<()>;
 }

@@ -390,6 +390,10 @@ impl Session for ZenohSession {
         self.has_login
     }
 
+    fn connections(&self) -> usize {
+        self.links.transports().len()
+    }
+
     fn close(&self) -> Result<()> {
         self.tunnels.stop_dialing();
         // Use a separate thread: zenoh blocks in place, which some runtimes do not allow.

@@ -73,6 +73,7 @@ class Node:
             f"tcp/127.0.0.1:{self.port}",
             f"tcp/127.0.0.1:{free_port()}",
         )
+        self.url = f"http://127.0.0.1:{self._http}"
         self.config: dict[str, Any] = {
             "node": {"name": name, "data_dir": str(self.directory / "data")},
             "cluster": {"listen": [self.peer]},
@@ -81,7 +82,7 @@ class Node:
         }
 
     def __enter__(self) -> Self:
-        self.directory.mkdir()
+        self.directory.mkdir(exist_ok=True)
         (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
         with open(self.directory / "log", "wb") as log:
             command = [str(PROGRAM), "start", "--config", "odgm.yaml"]
@@ -101,10 +102,33 @@ class Node:
         assert self._process.poll() is None, (self.directory / "log").read_text()
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            opener.open(f"http://127.0.0.1:{self._http}/readyz", timeout=2).close()
+            opener.open(f"{self.url}/readyz", timeout=2).close()
         except OSError:
             return False
         return True
+
+
+def prepare_cluster(directory: Path, *collections: dict[str, Any]) -> list[Node]:
+    """Returns three nodes that form a cluster when they are started."""
+    nodes = [Node(directory, f"odgm-{number}") for number in range(3)]
+    for node in nodes:
+        node.config["cluster"] |= {
+            "peers": [other.peer for other in nodes if other is not node],
+            "expected_nodes": 3,
+            "bootstrap": "odgm-0",
+        }
+        node.config["collections"] = list(collections)
+    return nodes
+
+
+@contextlib.contextmanager
+def running(nodes: list[Node]) -> Iterator[list[Node]]:
+    """Starts the nodes, and waits until they are ready."""
+    with contextlib.ExitStack() as stack:
+        for node in nodes:
+            stack.enter_context(node)
+        until(lambda: all(node.is_ready() for node in nodes))
+        yield nodes
 
 
 class Proxy:

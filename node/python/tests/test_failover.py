@@ -3,27 +3,16 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import odgm
-from nodes import DEADLINE, Node, until
+from nodes import DEADLINE, prepare_cluster, running, until
 
 
 def test_a_lock_a_watch_and_a_cache_survive_the_loss_of_the_leader(
     tmp_path: Path,
 ) -> None:
-    nodes = [Node(tmp_path, f"odgm-{number}") for number in range(3)]
+    description = {"name": "things", "partitions": 1, "replicas": 3}
     with contextlib.ExitStack() as stack:
         pool = stack.enter_context(ThreadPoolExecutor())
-        for node in nodes:
-            peers = [other.peer for other in nodes if other is not node]
-            node.config["cluster"] |= {
-                "peers": peers,
-                "expected_nodes": 3,
-                "bootstrap": "odgm-0",
-            }
-            node.config["collections"] = [
-                {"name": "things", "partitions": 1, "replicas": 3}
-            ]
-            stack.enter_context(node)
-        until(lambda: all(node.is_ready() for node in nodes))
+        nodes = stack.enter_context(running(prepare_cluster(tmp_path, description)))
         with odgm.connect(nodes[0].endpoint, timeout=DEADLINE) as grid:
             until(lambda: len(grid.admin("shards/things/0")["voters"]) == 3)
             serving = grid.admin("shards/things/0")["serving"]

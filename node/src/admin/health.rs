@@ -5,20 +5,26 @@ use std::sync::Arc;
 
 use odgm_shard::cluster::ClusterMap;
 use odgm_shard::cluster::formats::{common_formats, held_back_by};
-use odgm_shard::protocol::Refusal;
+use odgm_shard::protocol::{Code, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use super::collections;
 use super::request::{self, AdminRequest, respond};
 use crate::availability::Availability;
 use crate::context::NodeContext;
 use crate::node_snapshot::NodeSnapshot;
+use crate::overview;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;
+/// Maximum number of overviews that wait for the reports of other nodes.
+const OVERVIEWS: usize = 16;
+/// Number of intervals of traffic in an overview.
+const INTERVALS: usize = 5;
 
 fn key(context: &NodeContext) -> String {
     format!("{}/@admin/health", context.config.cluster.root)
@@ -39,21 +45,34 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
     if let Err(error) = &declared {
         return tracing::error!(error, "failed to serve @admin/health");
     }
+    let mut overviews = JoinSet::new();
     while let Some(Some(query)) = context.stop.run_until_cancelled(queries.recv()).await {
         // Wildcard queries are rejected by the node that serves the system shard.
-        if answers(&context, &query) {
-            let outcome = answer(&context, &query);
-            respond(query, outcome);
+        if !answers(&context, &query) {
+            continue;
+        }
+        match AdminRequest::parse(&context.config.cluster.root, &query) {
+            Ok(request) if request.op.as_deref() == Some("overview") => {
+                while overviews.try_join_next().is_some() {}
+                if overviews.len() >= OVERVIEWS {
+                    respond(query, Err(Refusal::new(Code::Busy, "too many overviews are being assembled")));
+                    continue;
+                }
+                let context = context.clone();
+                overviews
+                    .spawn(async move { respond(query, Ok(overview::overview(&context, INTERVALS).await)) });
+            }
+            request => respond(query, request.and_then(|request| answer(&context, &request))),
         }
     }
 }
 
-fn answer(context: &NodeContext, query: &Query) -> Result<Value, Refusal> {
-    let request = AdminRequest::parse(&context.config.cluster.root, query)?;
+fn answer(context: &NodeContext, request: &AdminRequest) -> Result<Value, Refusal> {
     match request.op.as_deref() {
         None => Ok(json!(Availability::of(&NodeSnapshot::take(context)))),
         Some("status") => Ok(status(context)),
-        Some(op) => Err(request::unknown_op(op, "status")),
+        Some("slow") => Ok(overview::slow_requests(context)),
+        Some(op) => Err(request::unknown_op(op, "status, overview, slow")),
     }
 }
 

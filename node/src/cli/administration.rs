@@ -13,14 +13,12 @@ use odgm_shard::protocol::{Code, Refusal};
 use serde_json::{Value, json};
 
 use super::arguments::{Collection, Node, Shard, ShardArgument};
-use super::health::{self, ClusterStatus};
 use super::objects::read;
-use super::{aligned, description, repartition};
-use crate::availability::{Availability, listed};
-use crate::output::{self, Failure, Format};
+use super::{aligned, description, health, repartition, slow};
+use crate::output::{self, Failure, Format, plain};
 use crate::terminal;
 
-const NODE_COLUMNS: [&str; 7] = ["name", "state", "zone", "replicas", "id", "moving", "version"];
+pub(super) const NODE_COLUMNS: [&str; 7] = ["name", "state", "zone", "replicas", "id", "moving", "version"];
 /// The fields that the status of a shard begins with.
 const SHARD_ORDER: &[&str] =
     &["collection", "partition", "group", "replica", "role", "serving", "term", "revision", "applied"];
@@ -84,21 +82,47 @@ pub(super) async fn collection(
         Collection::Describe { name } => {
             client.admin(&format!("collections/{name}"), None, &[], None).await?
         }
-        Collection::List => {
-            let listed = client.admin("collections", None, &[], None).await?;
-            return show_list(
-                format,
-                &listed,
-                &["name", "replication", "partitions", "replicas"],
-                "no collections",
-            );
-        }
+        Collection::List => return list_collections(client, format).await,
     };
     if let (Format::Text, Value::Object(fields)) = (format, &mut done) {
         // The same as `name`.
         fields.remove("collection");
     }
     show_aligned(format, &done, description::ORDER)
+}
+
+async fn list_collections(client: &GridClient, format: Format) -> Result<(), Failure> {
+    let mut listed = client.admin("collections", None, &[], None).await?;
+    // Nodes of earlier versions report no sizes.
+    let overview = health::overview(client).await.unwrap_or_default();
+    for collection in listed.as_array_mut().into_iter().flatten().filter(|collection| collection.is_object())
+    {
+        let mut sized = overview["collections"].as_array().into_iter().flatten();
+        let sized = sized.find(|sized| sized["name"] == collection["name"]).unwrap_or(&Value::Null);
+        for field in ["objects", "bytes", "disk_bytes"] {
+            collection[field] = sized[field].clone();
+        }
+    }
+    show_collections(format, &listed)
+}
+
+/// Prints collections that have the fields of an overview.
+pub(super) fn show_collections(format: Format, collections: &Value) -> Result<(), Failure> {
+    if format == Format::Json {
+        return Ok(output::line(collections.to_string())?);
+    }
+    let row = |collection: &Value| {
+        let counts =
+            ["name", "replication", "partitions", "replicas", "objects"].map(|it| plain(&collection[it]));
+        counts.into_iter().chain(["bytes", "disk_bytes"].map(|field| size(&collection[field]))).collect()
+    };
+    let rows = collections.as_array().into_iter().flatten().map(row).collect();
+    let header = ["NAME", "REPLICATION", "PARTITIONS", "REPLICAS", "OBJECTS", "SIZE", "DISK"];
+    Ok(output::table(&header, rows, "no collections")?)
+}
+
+pub(super) fn size(bytes: &Value) -> String {
+    bytes.as_u64().map_or_else(|| "-".to_owned(), |bytes| indicatif::HumanBytes(bytes).to_string())
 }
 
 /// Asks for confirmation on a terminal. Scripts are not prompted.
@@ -129,6 +153,7 @@ pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> 
             let listed = client.admin("nodes", None, &[], None).await?;
             return show_list(format, &listed, &NODE_COLUMNS, "no nodes");
         }
+        Node::Slow { name, limit } => return slow::run(client, format, name.as_deref(), limit).await,
         Node::Drain { name, rid } => (name, "drain", None, rid),
         Node::Undrain { name, rid } => (name, "undrain", None, rid),
         Node::Remove { name, rid, .. } => (name, "remove", None, rid),
@@ -217,102 +242,6 @@ pub(super) async fn existing(client: &GridClient, shard: &ShardArgument) -> Resu
     Ok(())
 }
 
-/// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows the
-/// local view of one node and fails.
-pub(super) async fn cluster_status(client: &GridClient, format: Format) -> Result<(), Failure> {
-    let begun = Instant::now();
-    let agreed = tokio::select! {
-        agreed = agreed_status(client) => agreed,
-        local = health::status_without_majority(client) => return show_local_status(format, local, begun),
-    };
-    let is_unavailable = match &agreed {
-        // A leader that has just lost its majority answers until its lease expires.
-        Ok(status) => status.health.as_ref().is_some_and(Availability::lacks_majority),
-        Err(failure) => matches!(failure, Failure::Client(ClientError::Unknown { .. })),
-    };
-    if is_unavailable && let Some(local) = health::local_status(client).await {
-        return show_local_status(format, local, begun);
-    }
-    show_status(format, agreed?)
-}
-
-fn show_local_status(format: Format, status: ClusterStatus, begun: Instant) -> Result<(), Failure> {
-    let node = status.health.as_ref().map(|view| view.node.clone()).unwrap_or_default();
-    output::read_or_not(show_status(format, status))?;
-    let message = format!(
-        "the system shard is unavailable; this status is the local view of {node} and may be out of date"
-    );
-    let last = Some(Refusal::new(Code::Unavailable, message));
-    Err(ClientError::Unknown { waited: begun.elapsed(), last, rid: None }.into())
-}
-
-/// Returns the status according to the leader of the system shard.
-async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
-    let nodes = client.admin("nodes", None, &[], None).await?;
-    let collections = client.admin("collections", None, &[], None).await?;
-    // Nodes of earlier versions do not report it.
-    let cluster = client.admin("cluster", None, &[], None).await.unwrap_or_default();
-    Ok(ClusterStatus { health: health::availability(client).await, cluster, nodes, collections })
-}
-
-fn show_status(format: Format, status: ClusterStatus) -> Result<(), Failure> {
-    if format == Format::Json {
-        return Ok(output::line(json!(status).to_string())?);
-    }
-    let ClusterStatus { health, cluster, nodes, collections } = status;
-    let warnings = health.map(warnings).unwrap_or_default();
-    if !warnings.is_empty() {
-        output::line(format!("{}\n", warnings.join("\n")))?;
-    }
-    show_list(format, &nodes, &NODE_COLUMNS, "no nodes")?;
-    output::line("")?;
-    let collections: Vec<CollectionMeta> = serde_json::from_value(collections)
-        .map_err(|error| odgm_shard::client::ClientError::Malformed(error.to_string()))?;
-    let mut rows = Vec::new();
-    for meta in &collections {
-        for shard in &meta.shards {
-            let serving = shard.serving.clone().unwrap_or_else(|| "nobody".into());
-            rows.push(vec![
-                format!("{}/{}", meta.collection, shard.partition),
-                serving,
-                shard.replicas.join(" "),
-            ]);
-        }
-    }
-    output::table(&["SHARD", "SERVING", "REPLICAS"], rows, "no collections")?;
-    if let Some(said) = formats(&cluster) {
-        output::line(said)?;
-    }
-    for other in cluster["others_met"].as_array().into_iter().flatten() {
-        let seconds = other["seen_ms_ago"].as_u64().unwrap_or_default() / 1000;
-        output::line(format!(
-            "another cluster, {} (nodes {}), has the same root {} on the client network; seen {seconds} s ago",
-            plain(&other["cluster"]),
-            other["nodes"],
-            cluster["root"]
-        ))?;
-    }
-    Ok(())
-}
-
-/// Returns the problems of the cluster, including absent nodes even if all shards have a majority.
-fn warnings(mut view: Availability) -> Vec<String> {
-    if view.without_majority.is_empty() && !view.absent.is_empty() {
-        view.problems.push(format!("absent nodes: {}", listed(&view.absent)));
-    }
-    view.problems.extend(view.access_problems.iter().map(|problem| format!("access control on {problem}")));
-    view.problems
-}
-
-/// Names the nodes that prevent the use of newer formats. Nodes of earlier versions do not report this.
-fn formats(cluster: &Value) -> Option<String> {
-    let waits_for: Vec<&str> =
-        cluster["formats_wait_for"].as_array()?.iter().filter_map(Value::as_str).collect();
-    let names = waits_for.join(", ");
-    (!names.is_empty())
-        .then(|| format!("newer formats are not used yet: these nodes cannot read them: {names}"))
-}
-
 /// Prints an object line by line, or as JSON.
 pub(super) fn show(format: Format, value: &Value) -> Result<(), Failure> {
     match (format, value) {
@@ -343,29 +272,9 @@ pub(super) fn show_list(format: Format, list: &Value, columns: &[&str], none: &s
     Ok(output::table(&header.iter().map(String::as_str).collect::<Vec<_>>(), rows, none)?)
 }
 
-fn plain(value: &Value) -> String {
-    match value {
-        Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    }
-}
-
 /// Checks that a name is a single key segment, so that it cannot address another key.
 fn chunk(what: &str, name: &str) -> Result<(), Failure> {
     odgm_shard::object::ObjectId::parse(name)
         .map(drop)
         .map_err(|error| Failure::Usage(format!("{what} name: {error}")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_nodes_that_hold_back_newer_formats_are_named() {
-        let said = |nodes: Value| formats(&json!({"formats": 1, "formats_wait_for": nodes}));
-        assert!(said(json!(["a", "b"])).unwrap().ends_with(": a, b"));
-        assert_eq!((said(json!([])), formats(&json!({"id": 1}))), (None, None));
-    }
 }

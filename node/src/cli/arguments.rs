@@ -31,7 +31,7 @@ use crate::config::{Period, Permission, Setting};
 use crate::output::Format;
 use crate::telemetry::LogFormat;
 
-pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot};
+pub(super) use administration::{Cluster, Collection, Node, Shard, Snapshot, Status};
 pub(super) use backup::{Backup, Restore};
 use keys::collection;
 pub(super) use keys::{KeyArgument, PatternArgument, ShardArgument};
@@ -56,12 +56,17 @@ pub struct Cli {
 }
 
 impl Cli {
+    /// Returns the commands and options, with their help pages.
+    pub(super) fn definition() -> clap::Command {
+        help::apply(Cli::command())
+    }
+
     /// Parses a command line that starts with the program name. Values may begin with a dash.
     ///
     /// # Errors
     /// Returns clap's usage errors, and the help and version texts.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let definition = help::apply(Cli::command());
+        let definition = Cli::definition();
         let mut command = definition.clone();
         command.build();
         let line = dashes::protect(&command, line.into_iter().collect())?;
@@ -73,6 +78,8 @@ impl Cli {
                 | Command::Access(Access::Test(_))
                 | Command::Doctor(_)
                 | Command::Recover(_)
+                | Command::Completions { .. }
+                | Command::Man { .. }
                 | Command::LockedCommand(_)
         ) {
             return Ok(cli);
@@ -144,8 +151,10 @@ pub enum Command {
     /// Print the value of a key.
     Get(Get),
     /// Set a value.
+    #[command(visible_alias = "set")]
     Put(Put),
     /// Delete an object with its entries, or one entry.
+    #[command(visible_alias = "del")]
     Delete(Delete),
     /// Add to a decimal integer and print the new value. A missing key counts as 0.
     Increment(Increment),
@@ -159,6 +168,7 @@ pub enum Command {
     #[command(hide = true)]
     LockedCommand(LockedCommand),
     /// List objects: a collection, an object (its value and entries), or a pattern such as 'users/a$*'.
+    #[command(visible_alias = "ls")]
     List(List),
     /// Print changes as they are committed.
     Watch(WatchArguments),
@@ -184,6 +194,8 @@ pub enum Command {
     Mirror(Mirror),
     /// Turn the data of one stopped node into a working cluster, after the other nodes were lost.
     Recover(Recover),
+    /// The same as `cluster status`.
+    Status(Status),
     /// Collections: create, update, list, describe, delete.
     #[command(subcommand)]
     Collection(Collection),
@@ -210,6 +222,17 @@ pub enum Command {
     Access(Access),
     /// Check the data of a stopped node for damage and suggest remedies. Read-only by default.
     Doctor(Doctor),
+    /// Print the completion script for a shell.
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
+    },
+    /// Print the manual page.
+    Man {
+        /// Write the pages of all commands to this directory instead.
+        #[arg(long)]
+        dir: Option<PathBuf>,
+    },
     /// The steps that the Helm chart runs in its pods.
     #[command(subcommand)]
     Kubernetes(Kubernetes),

@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::arguments::Layers;
 use crate::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
-use crate::http::TokenFile;
+use crate::http::{Tls, TokenFile};
 use crate::output::{self, Failure, Format};
 
 /// Returns the environment variables of this process.
@@ -48,6 +48,9 @@ pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
     let token = &config.http.token_file;
     if !token.is_empty() && !std::path::Path::new(token).parent().is_some_and(is_unmounted) {
         errors.extend(TokenFile::open(token).err().map(|error| format!("http.token_file {token}: {error}")));
+    }
+    if !std::path::Path::new(&config.http.certificate_file).parent().is_some_and(is_unmounted) {
+        errors.extend(Tls::read(&config.http).err().map(|error| format!("{error:#}")));
     }
     if !errors.is_empty() {
         return Err(Failure::Refused(errors.join("\n")));

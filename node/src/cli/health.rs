@@ -80,11 +80,20 @@ fn rank(view: &Availability) -> (bool, bool, usize, usize) {
     (!view.present.is_empty(), !view.lacks_majority(), view.present.len(), view.problems.len())
 }
 
+/// Returns the overview of the nearest node.
+pub(super) async fn overview(client: &GridClient) -> Option<Value> {
+    ask(client, "op=overview", false).await.into_iter().find(Value::is_object)
+}
+
 /// Queries all nodes once, ignoring refusals and malformed replies.
-async fn ask_all<T: DeserializeOwned>(client: &GridClient, parameters: &str) -> Vec<T> {
+pub(super) async fn ask_all<T: DeserializeOwned>(client: &GridClient, parameters: &str) -> Vec<T> {
+    ask(client, parameters, true).await
+}
+
+async fn ask<T: DeserializeOwned>(client: &GridClient, parameters: &str, all: bool) -> Vec<T> {
     let mut answers = Vec::new();
     let Ok(key) = client.options().keys.admin(&["health"]) else { return answers };
-    let call = Call { parameters: parameters.to_owned(), all: true, ..Call::new(key, FIRST_ANSWER) };
+    let call = Call { parameters: parameters.to_owned(), all, ..Call::new(key, FIRST_ANSWER) };
     let Ok(mut replies) = client.session().call(call) else { return answers };
     let mut deadline = Instant::now() + FIRST_ANSWER;
     while let Ok(Some(reply)) = tokio::time::timeout_at(deadline.into(), replies.next()).await {

@@ -1,5 +1,6 @@
 //! `odgm start`: loads the configuration and runs a node until it stops.
 
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::CommandExt;
 use std::sync::Arc;
 
@@ -10,7 +11,8 @@ use super::arguments::{Layers, Start};
 use super::configuration;
 use crate::config::{MemoryLimit, NodeConfig, ReloadedAccess};
 use crate::crash;
-use crate::http::{HttpServer, TokenFile, Views};
+use crate::gauges::Gauges;
+use crate::http::{DataAccess, HttpServer, Settings, Tls, TokenFile, Views};
 use crate::node::{self, Node};
 use crate::output::{self, Failure};
 use crate::telemetry::Metrics;
@@ -32,7 +34,8 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
     let upkeep = tokio::spawn(metrics.clone().upkeep(stop.clone()));
     let config = loaded.config;
     let (name, http) = (config.node.name.clone(), config.http.listen.clone());
-    let token = read_token(&config.http.token_file)?;
+    let settings = http_settings(&config, &start.layers)?;
+    let scheme = if settings.tls.is_some() { "https" } else { "http" };
     tracing::info!(node = name, version = env!("CARGO_PKG_VERSION"), "starting");
     tracing::info!(
         limit = MemoryLimit::of_this_process().map_or_else(|| "unknown".to_owned(), |limit| limit.to_string()),
@@ -48,14 +51,10 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
         started = Node::start(config) => started.map_err(|error| Failure::Refused(format!("{error:#}")))?,
         () = signalled(&mut terminate) => return Ok(output::DONE),
     };
-    let views = views(&node, metrics);
-    let server = match token {
-        Some(token) => HttpServer::start_with_token(&http, views, token).await,
-        None => HttpServer::start(&http, views).await,
-    };
-    let code = match server {
+    let code = match HttpServer::start_for(&node, views(&node, metrics), settings).await {
         Ok(server) => {
             tracing::info!(node = name, http = %server.address(), "started");
+            tracing::info!("the console is at {scheme}://{}/", reachable(server.address()));
             let code = serve(&node, (start.layers, first), &mut terminate).await;
             server.stop().await;
             code
@@ -90,6 +89,27 @@ fn restart() -> std::io::Error {
         Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).exec(),
         Err(error) => error,
     }
+}
+
+fn http_settings(config: &NodeConfig, layers: &Layers) -> Result<Settings, Failure> {
+    // zenoh's own settings can require a login.
+    let is_unconfigured =
+        layers.config.is_none() && config.access.is_none() && config.zenoh.config.is_empty();
+    let data = match config.http.data {
+        Some(true) => DataAccess::ReadWrite,
+        None if is_unconfigured => DataAccess::ReadOnly,
+        Some(false) | None => DataAccess::Off,
+    };
+    let tls = Tls::read(&config.http).map_err(|error| Failure::Refused(format!("{error:#}")))?;
+    Ok(Settings { data, token: read_token(&config.http.token_file)?, tls })
+}
+
+/// Replaces the address of all interfaces by one that a browser on this machine can open.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
 }
 
 fn read_token(path: &str) -> Result<Option<TokenFile>, Failure> {
@@ -135,11 +155,11 @@ async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &m
 }
 
 fn views(node: &Node, metrics: Metrics) -> Views {
-    let (asked, shown) = (node.probe(), node.probe());
+    let (asked, shown, gauges) = (node.probe(), node.probe(), Gauges::new(node.parts().0));
     Views {
         checks: Arc::new(move || asked.checks()),
         status: Arc::new(move || shown.status()),
-        metrics: Arc::new(move || metrics.render()),
+        metrics: Arc::new(move || metrics.render() + &gauges.render()),
     }
 }
 

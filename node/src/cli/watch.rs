@@ -3,7 +3,7 @@
 use odgm_shard::client::{ClientError, Event, GridClient, Seen};
 use odgm_shard::object::CollectionName;
 use odgm_shard::protocol::Code;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::arguments::{History, WatchArguments};
 use crate::output::{self, Failure, Format};
@@ -45,7 +45,7 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
             Format::Text if watch.time => output::line(timed_line(collection, &event))?,
             Format::Text => output::line(output::event_line(collection, &event))?,
             Format::Json => {
-                let mut shown = event_json(collection, &event);
+                let mut shown = output::event_json(collection, &event);
                 if watch.from.is_some() || watch.initial {
                     shown["seen"] = json!(match seen {
                         Seen::Live => "live",
@@ -54,7 +54,7 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
                     });
                 }
                 if watch.time {
-                    shown["time"] = json!(time(&event));
+                    shown["time"] = json!(output::event_time(&event));
                 }
                 output::line(shown.to_string())?;
             }
@@ -84,8 +84,8 @@ pub(super) async fn history(client: &GridClient, format: Format, history: Histor
         }
         Format::Json => {
             for (number, event) in newest.iter().enumerate() {
-                let mut shown = event_json(&key.collection, event);
-                shown["time"] = json!(time(event));
+                let mut shown = output::event_json(&key.collection, event);
+                shown["time"] = json!(output::event_time(event));
                 output::raw(format!("{}\n{shown}", if number == 0 { '[' } else { ',' }).as_bytes())?;
             }
             output::line(if newest.is_empty() { "[]" } else { "\n]" })?;
@@ -98,18 +98,11 @@ fn closed() -> Failure {
     Failure::Unreachable(odgm_transport::Error::Session("closed".into()))
 }
 
-/// Formats the commit time as RFC 3339. A delete that was inferred from a list has none.
-fn time(event: &Event) -> Option<String> {
-    event.found.committed().map(|time| humantime::format_rfc3339_millis(time).to_string())
-}
-
 fn timed_line(collection: &CollectionName, event: &Event) -> Vec<u8> {
-    [time(event).as_deref().unwrap_or("-").as_bytes(), b"\t", &output::event_line(collection, event)].concat()
-}
-
-fn event_json(collection: &CollectionName, event: &Event) -> Value {
-    let mut shown =
-        output::found_json(collection, Some(event.partition), &event.key, &event.found, !event.deleted);
-    shown["kind"] = json!(if event.deleted { "delete" } else { "put" });
-    shown
+    [
+        output::event_time(event).as_deref().unwrap_or("-").as_bytes(),
+        b"\t",
+        &output::event_line(collection, event),
+    ]
+    .concat()
 }

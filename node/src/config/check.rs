@@ -177,6 +177,13 @@ impl NodeConfig {
         if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
             faults.add("http.listen", "must be host:port, such as 127.0.0.1:8090");
         }
+        if self.http.certificate_file.is_empty() != self.http.key_file.is_empty() {
+            faults.add("http.key_file", "must be set together with http.certificate_file");
+        }
+        if self.http.hosts.iter().any(|host| host.is_empty() || host.contains([':', '/', '*', ' '])) {
+            faults
+                .add("http.hosts", "must be host names without a scheme or a port, such as grid.example.org");
+        }
     }
 
     /// Returns warnings about settings that are valid but may not behave as expected.

@@ -70,7 +70,7 @@ impl Consistency {
     }
 
     /// Returns the number of shards whose last check found a difference.
-    pub(super) fn inconsistent(&self) -> usize {
+    pub(crate) fn inconsistent(&self) -> usize {
         self.last().values().filter(|last| last.report.result.is_inconsistent()).count()
     }
 

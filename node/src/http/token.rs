@@ -44,6 +44,11 @@ impl TokenFile {
         Ok(token.to_owned())
     }
 
+    /// Returns whether a request comes from this machine or carries the token.
+    pub(super) async fn admits(&self, Caller(ip): Caller, headers: &HeaderMap) -> bool {
+        ip.to_canonical().is_loopback() || self.is_shown(headers).await
+    }
+
     async fn is_shown(&self, headers: &HeaderMap) -> bool {
         let shown = headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
         let Some((scheme, shown)) = shown.and_then(|value| value.split_once(' ')) else { return false };
@@ -66,12 +71,12 @@ impl TokenFile {
 /// Admits a request if it is a probe, comes from this machine, or carries the token.
 pub(super) async fn admit(
     State(token): State<TokenFile>,
-    Extension(Caller(ip)): Extension<Caller>,
+    Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
     let is_probe = matches!(request.uri().path(), "/livez" | "/readyz") && request.uri().query().is_none();
-    if is_probe || ip.to_canonical().is_loopback() || token.is_shown(request.headers()).await {
+    if is_probe || token.admits(caller, request.headers()).await {
         return next.run(request).await;
     }
     let wanted = [(header::WWW_AUTHENTICATE, "Bearer")];

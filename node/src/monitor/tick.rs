@@ -63,6 +63,8 @@ struct Tick {
     readiness: ReadinessLog,
     outages: OutageLog,
     reports: ReportSchedule<Report>,
+    /// The last term in which this node led each Raft group.
+    led: BTreeMap<GroupId, u64>,
 }
 
 #[derive(Default, PartialEq)]
@@ -93,6 +95,9 @@ impl Tick {
 
     fn report(&mut self, context: &NodeContext, node: NodeSnapshot, readiness: Readiness) {
         let (groups, ready) = (node.served_groups(), readiness == Readiness::Ready);
+        let won =
+            groups.iter().filter(|(group, term)| *term > 0 && self.led.insert(*group, *term) != Some(*term));
+        metrics::counter!("odgm_elections_total").increment(won.count() as u64);
         // The table would be copied if the snapshot still shared it.
         drop(node.reports);
         context.update_reports(|reports| reports.record_serving(node.node, &groups, node.now));

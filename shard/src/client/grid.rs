@@ -10,9 +10,9 @@ use odgm_transport::session::Call;
 use odgm_transport::{KeyExpr, Session};
 
 use super::permissions::{Permissions, Roles};
-use super::{ClientOptions, CollectionMeta};
+use super::{ClientError, ClientOptions, CollectionMeta, Result};
 use crate::object::CollectionName;
-use crate::protocol::parameters;
+use crate::protocol::{Code, Refusal, parameters};
 
 /// How long nodes remember a request id, until a node reports its own value: the default of
 /// `limits.rid_window`.
@@ -30,6 +30,8 @@ pub struct GridClient {
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
     pub(super) permissions: Arc<Permissions>,
+    /// See [`GridClient::with_buffer`].
+    pub(super) buffer_bytes: usize,
 }
 
 impl GridClient {
@@ -37,7 +39,27 @@ impl GridClient {
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
         let permissions = Permissions::new(session.clone(), options.keys.clone());
         let rid_window_ms = Arc::new(AtomicU64::new(RID_WINDOW_MS));
-        GridClient { session, options: Arc::new(options), known: Arc::default(), rid_window_ms, permissions }
+        let (options, known) = (Arc::new(options), Arc::default());
+        GridClient { session, options, known, rid_window_ms, permissions, buffer_bytes: usize::MAX }
+    }
+
+    /// Limits the values that one page or one watch holds in memory to about `bytes`. A larger page is requested
+    /// again with fewer keys, and a watch drops further events as if its queue were full.
+    #[must_use]
+    pub fn with_buffer(self, bytes: usize) -> Self {
+        GridClient { buffer_bytes: bytes, ..self }
+    }
+
+    /// Lowers the `limit` of a call whose replies exceeded the buffer after `fitting` keys.
+    pub(super) fn shorten(&self, call: &mut Call, fitting: usize) -> Result<()> {
+        let mut pairs = parameters::pairs(&call.parameters).map_err(ClientError::Refused)?;
+        let Some(limit) = pairs.get_mut("limit") else {
+            let message = format!("the reply has more than {} bytes: add a limit", self.buffer_bytes);
+            return Err(ClientError::Refused(Refusal::new(Code::TooLarge, message)));
+        };
+        *limit = fitting.to_string();
+        call.parameters = parameters::join(pairs.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        Ok(())
     }
 
     /// Returns the roles of this client's login, according to the connected node. Returns `None` if the node

@@ -70,6 +70,18 @@ pub struct Page {
     pub objects: Vec<Listed>,
 }
 
+/// The outcome of one request for a page.
+#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
+enum Attempt {
+    Complete(Vec<Listed>, End),
+    /// The values exceeded the client's buffer after this number of keys.
+    Overflowed {
+        fitting: usize,
+    },
+    Refused(Refusal),
+    Nothing,
+}
+
 /// Requests the pages of one list.
 #[derive(Debug, Clone)]
 pub(super) struct Pages {
@@ -138,7 +150,7 @@ impl Pages {
         }
         let key =
             client.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;
-        let call = Call { many: true, ..client.call(key, &given) };
+        let mut call = Call { many: true, ..client.call(key, &given) };
         let start = Instant::now();
         let deadline = start + client.options.deadline;
         let mut last: Option<Refusal> = None;
@@ -148,12 +160,15 @@ impl Pages {
             if left.is_zero() {
                 return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
             }
-            let mut call = call.clone();
             // A page may take until the deadline; only a query that ends without a result is worth retrying.
             call.timeout = left;
             let key = call.key.clone();
-            match self.attempt(call).await? {
-                Ok((objects, end)) => {
+            match self.attempt(call.clone()).await? {
+                Attempt::Overflowed { fitting } => {
+                    client.shorten(&mut call, fitting)?;
+                    continue;
+                }
+                Attempt::Complete(objects, end) => {
                     // While a collection switches to new partitions, the old ones may still reply.
                     let is_known =
                         client.known_partitions(collection).is_none_or(|known| known == end.partitions);
@@ -161,11 +176,13 @@ impl Pages {
                         return Ok((objects, end));
                     }
                 }
-                Err(Some(refused)) if refused.code.retry() || refused.code.applied() == Effect::Unknown => {
+                Attempt::Refused(refused)
+                    if refused.code.retry() || refused.code.applied() == Effect::Unknown =>
+                {
                     last = Some(refused)
                 }
-                Err(Some(refused)) => return Err(ClientError::Refused(refused)),
-                Err(None) => {
+                Attempt::Refused(refused) => return Err(ClientError::Refused(refused)),
+                Attempt::Nothing => {
                     if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
                         return Err(ClientError::Refused(forbidden));
                     }
@@ -183,13 +200,19 @@ impl Pages {
         }
     }
 
-    async fn attempt(&self, call: Call) -> Result<Result<(Vec<Listed>, End), Option<Refusal>>> {
+    async fn attempt(&self, call: Call) -> Result<Attempt> {
         let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
         let (count_only, is_packed) = (has("count=1"), has("pack=1"));
         let mut replies = self.client.session.call(call)?;
-        let (mut objects, mut refusal) = (Vec::new(), None);
+        let (mut objects, mut refusal, mut bytes) = (Vec::new(), None, 0);
         while let Some(reply) = replies.next().await {
             let answer = decode(reply);
+            if let Answer::Sample(sample) = &answer {
+                bytes += sample.size();
+                if bytes > self.client.buffer_bytes && !objects.is_empty() {
+                    return Ok(Attempt::Overflowed { fitting: objects.len() });
+                }
+            }
             if let Answer::End(end) = &answer {
                 // An old and a new partition with the same number may both be replying.
                 let incarnation = hex_16(&end.incarnation);
@@ -205,7 +228,7 @@ impl Pages {
                     objects.push(Listed { key, found: Found::read(sample)? });
                 }
                 Answer::End(end) if count_only || end.count == objects.len() as u64 => {
-                    return Ok(Ok((objects, end)));
+                    return Ok(Attempt::Complete(objects, end));
                 }
                 Answer::End(end) => {
                     let message = format!("received {} keys, but END counts {}", objects.len(), end.count);
@@ -215,6 +238,6 @@ impl Pages {
                 Answer::Foreign(_) => {}
             }
         }
-        Ok(Err(refusal))
+        Ok(refusal.map_or(Attempt::Nothing, Attempt::Refused))
     }
 }

@@ -61,7 +61,7 @@ impl GridClient {
     ) -> Result<(Vec<Event>, End)> {
         let key =
             self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)?;
-        let call = self.call(key, &[parameters, &[("pack", "1"), ("end", "1")]].concat());
+        let mut call = self.call(key, &[parameters, &[("pack", "1"), ("end", "1")]].concat());
         let start = Instant::now();
         let mut last: Option<Refusal> = None;
         loop {
@@ -71,10 +71,18 @@ impl GridClient {
             }
             // A page may take until the deadline; only a query that ends without a result is worth retrying.
             let mut replies = self.session.call(Call { timeout: left, ..call.clone() })?;
-            let (mut events, mut is_answered) = (Vec::new(), false);
+            let (mut events, mut is_answered, mut bytes) = (Vec::new(), false, 0);
             while let Some(reply) = replies.next().await {
                 match decode(reply) {
+                    Answer::Sample(sample)
+                        if bytes + sample.size() > self.buffer_bytes && !events.is_empty() =>
+                    {
+                        self.shorten(&mut call, events.len())?;
+                        is_answered = true;
+                        break;
+                    }
                     Answer::Sample(sample) => {
+                        bytes += sample.size();
                         events.extend(unpack(&self.options.keys, Plane::Event, &sample)?)
                     }
                     Answer::End(end) if end.count == events.len() as u64 => return Ok((events, end)),

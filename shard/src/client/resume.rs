@@ -70,20 +70,7 @@ impl Collection<'_> {
     /// # Errors
     /// Fails if the pattern is invalid or forbidden, the session fails, or `@meta` does not reply.
     pub async fn watch_from_now(&self, pattern: &str) -> Result<Resumed<'static>> {
-        let mut watch = Resumed::open(&self.client, self.name(), pattern, None, Start::Now).await?;
-        watch.live.check_permission().await?;
-        let deadline = Instant::now() + self.client.options.attempt;
-        watch.schedule(Instant::now());
-        for _ in 0..watch.tracks.len() {
-            let Ok(Some(Ok((id, reply)))) =
-                tokio::time::timeout_at(deadline, watch.requests.join_next_with_id()).await
-            else {
-                break;
-            };
-            // A failed request is repeated, and `next` reports an error that persists.
-            let _ = watch.finish(id, reply);
-        }
-        Ok(watch)
+        self.client.watch_from(self.name(), pattern, None, |_| None).await
     }
 
     /// Returns the current values as puts, marked [`Seen::Listed`], and then every later change once.
@@ -102,6 +89,45 @@ impl Collection<'_> {
 }
 
 impl GridClient {
+    /// Like [`Collection::watch_from_now`], but continues in each partition for which `place` returns one of the
+    /// [`Resumed::places`] of an earlier watch.
+    ///
+    /// # Errors
+    /// As [`Collection::watch_from_now`].
+    pub async fn watch_from(
+        &self,
+        collection: &CollectionName,
+        pattern: &str,
+        partition: Option<Partition>,
+        place: impl Fn(Partition) -> Option<Place>,
+    ) -> Result<Resumed<'static>> {
+        let mut watch = Resumed::open(self, collection, pattern, partition, Start::Now).await?;
+        watch.live.check_permission().await?;
+        for (partition, track) in &mut watch.tracks {
+            if let Some(place) = place(*partition) {
+                (track.phase, track.place) = (Phase::Following, place.clone());
+                watch.places.insert(*partition, place);
+            }
+        }
+        let deadline = Instant::now() + self.options.attempt;
+        watch.schedule(Instant::now());
+        // A watch that continues must not drop the error that reports a gap.
+        let is_new = watch.tracks.values().all(|track| track.phase == Phase::Unplaced);
+        for _ in 0..if is_new { watch.tracks.len() } else { 0 } {
+            let Ok(Some(Ok((id, reply)))) =
+                tokio::time::timeout_at(deadline, watch.requests.join_next_with_id()).await
+            else {
+                break;
+            };
+            // A failed request is repeated, and `next` reports an error that persists.
+            let _ = watch.finish(id, reply);
+        }
+        if watch.ready.is_empty() {
+            watch.update_places();
+        }
+        Ok(watch)
+    }
+
     /// Watches the keys that match `pattern`, starting at revision `from` in each partition.
     ///
     /// If the history does not reach back far enough, the collection was created again, or a partition went

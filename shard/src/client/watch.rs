@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample, Timestamp};
@@ -36,6 +36,8 @@ pub struct Event {
 pub struct Watch {
     keys: Keys,
     events: mpsc::Receiver<Sample>,
+    /// The size of the samples in `events`.
+    queued_bytes: Arc<AtomicUsize>,
     lost: Arc<AtomicBool>,
     /// The revision and the commit time of the last event of each partition and incarnation.
     seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
@@ -59,11 +61,15 @@ impl GridClient {
             .map_err(invalid)?;
         let (sender, events) = mpsc::channel(QUEUE);
         let lost = Arc::new(AtomicBool::new(false));
-        let overflow = lost.clone();
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let (overflow, queued, buffer_bytes) = (lost.clone(), queued_bytes.clone(), self.buffer_bytes);
         let subscription = self.session.subscribe(
             &key,
-            Arc::new(move |sample| {
-                if sender.try_send(sample).is_err() {
+            Arc::new(move |sample: Sample| {
+                let bytes = sample.size();
+                let is_full = queued.fetch_add(bytes, Ordering::Relaxed) > buffer_bytes;
+                if is_full || sender.try_send(sample).is_err() {
+                    queued.fetch_sub(bytes, Ordering::Relaxed);
                     overflow.store(true, Ordering::Release);
                 }
             }),
@@ -71,6 +77,7 @@ impl GridClient {
         Ok(Watch {
             keys: self.options.keys.clone(),
             events,
+            queued_bytes,
             lost,
             seen: HashMap::new(),
             held: None,
@@ -100,6 +107,7 @@ impl Watch {
                 return Err(ClientError::Lagged);
             }
             let Some(sample) = self.events.recv().await else { return Ok(None) };
+            self.queued_bytes.fetch_sub(sample.size(), Ordering::Relaxed);
             let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
             let deleted = sample.payload.is_none();
             let found = Found::read(sample)?;

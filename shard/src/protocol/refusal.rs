@@ -124,6 +124,14 @@ struct Wire {
     facts: Map<String, Value>,
 }
 
+impl Code {
+    /// Returns whether the node could not serve a valid request, as opposed to a result that depends on the
+    /// request and the data.
+    pub fn is_failure(self) -> bool {
+        matches!(self, Code::NotLeader | Code::Busy | Code::ReadOnly) || self.applied() == Effect::Unknown
+    }
+}
+
 impl Refusal {
     /// Creates a refusal without additional fields.
     pub fn new(code: Code, message: impl Into<String>) -> Self {

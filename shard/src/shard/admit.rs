@@ -9,12 +9,13 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
 
-use super::budget::Reservation;
+use super::budget::Ticket;
 use super::handler::{RequestHandler, Task};
 use super::intake::{Incoming, QueuedRequest};
 use super::quota::is_large_put;
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
+use super::traffic::Phase;
 use super::write::AdmittedWrite;
 use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::protocol::request::{self, Body};
@@ -43,10 +44,11 @@ enum Parsed {
 impl<R: Runtime> RequestHandler<R> {
     /// Parses and checks a request.
     pub(super) fn admit(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
-        let QueuedRequest { incoming, reservation } = queued;
+        let QueuedRequest { incoming, mut ticket } = queued;
+        ticket.stopwatch.lap(Phase::Queued);
         let (plane, query) = match incoming {
-            Incoming::Sample(sample) => return self.admit_sample(sample, reservation),
-            Incoming::Cache(query) => return self.admit_cache(query, reservation),
+            Incoming::Sample(sample) => return self.admit_sample(sample, ticket),
+            Incoming::Cache(query) => return self.admit_cache(query, ticket),
             Incoming::Query(plane, query) => (plane, query),
         };
         let asked = match plane {
@@ -71,13 +73,13 @@ impl<R: Runtime> RequestHandler<R> {
                     arrived,
                     deadline,
                     streamed_until,
-                    reservation,
+                    ticket,
                 };
                 Admitted::Read(read)
             }
             Ok(Some(Parsed::Command(request))) => {
                 let (arrived, deadline) = self.times(request.timeout);
-                let write = AdmittedWrite { request, query, arrived, deadline, reservation };
+                let write = AdmittedWrite { request, query, arrived, deadline, ticket };
                 Admitted::Task(Box::pin(self.clone().run_command(write)))
             }
         }
@@ -145,7 +147,7 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     /// A query that cannot be served ends without a reply, and the subscriber continues with live events.
-    fn admit_cache(&self, query: Query, reservation: Reservation) -> Admitted<R> {
+    fn admit_cache(&self, query: Query, ticket: Ticket) -> Admitted<R> {
         let (keys, shard, now) = (self.encoder.keys(), self.encoder.shard(), R::wall_clock());
         let request = request::cache(keys, shard, query.key.as_str(), &query.parameters, now);
         let Some(request) =
@@ -164,7 +166,7 @@ impl<R: Runtime> RequestHandler<R> {
             arrived,
             deadline,
             streamed_until,
-            reservation,
+            ticket,
         })
     }
 
@@ -176,7 +178,7 @@ impl<R: Runtime> RequestHandler<R> {
         Err(self.compacted("the collection has a different incarnation", history.oldest))
     }
 
-    fn admit_sample(self: &Arc<Self>, sample: Sample, reservation: Reservation) -> Admitted<R> {
+    fn admit_sample(self: &Arc<Self>, sample: Sample, ticket: Ticket) -> Admitted<R> {
         let (keys, shard, limit) =
             (self.encoder.keys(), self.encoder.shard(), self.limits.borrow().value_bytes);
         let Sample { key, payload, encoding, attachment, .. } = sample;
@@ -194,7 +196,7 @@ impl<R: Runtime> RequestHandler<R> {
         match admitted {
             Ok(Some(command)) => {
                 let (_, deadline) = self.times(None);
-                Admitted::Task(Box::pin(self.clone().run_sample(command, deadline, reservation)))
+                Admitted::Task(Box::pin(self.clone().run_sample(key, command, deadline, ticket)))
             }
             Ok(None) => Admitted::Nothing,
             Err(refused) => {

@@ -11,6 +11,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::quota::Quota;
+use super::traffic::{Stopwatch, Traffic};
 use crate::state::Mode;
 
 /// Maximum number of lists that a node streams concurrently, excluding slow lists.
@@ -77,6 +78,7 @@ pub struct Budget {
     full: Mutex<Arc<str>>,
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
     refusers: Mutex<(u64, u32)>,
+    traffic: Traffic,
 }
 
 impl Budget {
@@ -92,7 +94,13 @@ impl Budget {
             lacked: AtomicBool::new(false),
             full: Mutex::new("".into()),
             refusers: Mutex::default(),
+            traffic: Traffic::default(),
         })
+    }
+
+    /// Returns the record of the requests that used this budget.
+    pub fn traffic(&self) -> &Traffic {
+        &self.traffic
     }
 
     /// Sets whether the node's disk is nearly full. While it is, commands that may add data are rejected.
@@ -186,6 +194,19 @@ fn take(free: &AtomicUsize, wanted: usize) -> bool {
 pub(crate) struct Reservation {
     budget: Arc<Budget>,
     bytes: usize,
+}
+
+/// The reservation of a request, and the time since its arrival.
+#[derive(Debug)]
+pub(crate) struct Ticket {
+    _reservation: Reservation,
+    pub(super) stopwatch: Stopwatch,
+}
+
+impl From<Reservation> for Ticket {
+    fn from(reservation: Reservation) -> Self {
+        Ticket { _reservation: reservation, stopwatch: Stopwatch::start() }
+    }
 }
 
 impl Drop for Reservation {

@@ -66,6 +66,9 @@ impl<R: Runtime> RequestHandler<R> {
     /// Rejects a query and counts the rejection.
     pub(super) fn refuse(&self, plane: Plane, query: Query, refused: Refusal) {
         self.metrics.refused(plane.name(), refused.code.name());
+        if refused.code.is_failure() {
+            self.budget.traffic().count_failure();
+        }
         let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
         query.respond(reply);
     }

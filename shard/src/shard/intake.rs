@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 use uuid::Uuid;
 
-use super::budget::{Budget, Reservation};
+use super::budget::{Budget, Ticket};
 use super::metrics::ShardMetrics;
 use super::refusal;
 use crate::protocol::{Plane, ReplyEncoder};
@@ -33,7 +33,7 @@ pub(super) enum Incoming {
 #[derive(Debug)]
 pub(super) struct QueuedRequest {
     pub(super) incoming: Incoming,
-    pub(super) reservation: Reservation,
+    pub(super) ticket: Ticket,
 }
 
 /// The sending side of the queue.
@@ -70,6 +70,7 @@ impl Intake {
             if !others {
                 let refused = refusal::busy("too many requests in flight");
                 self.metrics.refused(plane.name(), refused.code.name());
+                self.budget.traffic().count_failure();
                 let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
                 query.respond(reply);
             }
@@ -93,10 +94,10 @@ impl Intake {
 
     /// Queues the request, or returns it if it does not fit.
     fn offer(&self, incoming: Incoming, bytes: usize) -> Option<Incoming> {
-        let Some(reservation) = self.budget.reserve(bytes + REQUEST_OVERHEAD_BYTES) else {
+        let Some(ticket) = self.budget.reserve(bytes + REQUEST_OVERHEAD_BYTES).map(Ticket::from) else {
             return Some(incoming);
         };
-        match self.queue.try_send(QueuedRequest { incoming, reservation }) {
+        match self.queue.try_send(QueuedRequest { incoming, ticket }) {
             Ok(()) => None,
             Err(TrySendError::Full(job) | TrySendError::Closed(job)) => Some(job.incoming),
         }

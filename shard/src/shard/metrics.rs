@@ -30,6 +30,8 @@ pub const SERVING: &str = "odgm_shard_serving";
 pub const COMMAND_SECONDS: &str = "odgm_command_seconds";
 /// Time from a read's arrival to its reply, by collection.
 pub const READ_SECONDS: &str = "odgm_read_seconds";
+/// Time from the arrival of a list at a partition to its last reply, by collection.
+pub const LIST_SECONDS: &str = "odgm_list_seconds";
 
 /// The metric handles of one shard, looked up once.
 #[derive(Debug)]
@@ -43,6 +45,7 @@ pub(crate) struct ShardMetrics {
     pub(crate) serving: Gauge,
     pub(crate) command_seconds: Histogram,
     pub(crate) read_seconds: Histogram,
+    pub(crate) list_seconds: Histogram,
     pub(crate) commands_ok: Counter,
     reads_ok: Counter,
     near_ok: Counter,
@@ -62,6 +65,7 @@ impl ShardMetrics {
             serving: gauge!(SERVING, "collection" => collection.clone(), "partition" => partition.to_string()),
             command_seconds: histogram!(COMMAND_SECONDS, "collection" => collection.clone()),
             read_seconds: histogram!(READ_SECONDS, "collection" => collection.clone()),
+            list_seconds: histogram!(LIST_SECONDS, "collection" => collection.clone()),
             commands_ok: ok(Plane::Command),
             reads_ok: ok(Plane::Data),
             near_ok: ok(Plane::Near),

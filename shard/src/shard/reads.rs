@@ -8,9 +8,11 @@ use std::time::Duration;
 use openraft_rt::Instant as _;
 use openraft_rt::Select2;
 
+use super::budget::Ticket;
 use super::handler::{Finished, RequestHandler, Task};
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind};
+use super::traffic::{Kind, Phase};
 use crate::protocol::Refusal;
 use crate::protocol::parameters::shown;
 use crate::runtime::Runtime;
@@ -41,6 +43,9 @@ impl<R: Runtime> RequestHandler<R> {
                 Select2::Second(()) => {
                     let now = R::Instant::now();
                     for read in reads.extract_if(.., |read| read.deadline <= now) {
+                        let kind =
+                            if matches!(read.kind, ReadKind::Point(_)) { Kind::Read } else { Kind::List };
+                        self.record_read(kind, &read.query.key, &read.ticket, Phase::Replicating);
                         let waited = Error::Timeout(read.deadline - read.arrived);
                         self.refuse(read.plane, read.query, refusal::of(waited));
                     }
@@ -48,7 +53,10 @@ impl<R: Runtime> RequestHandler<R> {
             }
         };
         let next = match passed {
-            Ok(horizon) => self.serve(reads, horizon),
+            Ok(horizon) => {
+                reads.iter_mut().for_each(|read| read.ticket.stopwatch.lap(Phase::Replicating));
+                self.serve(reads, horizon)
+            }
             Err(error) => {
                 for read in reads {
                     self.refuse(read.plane, read.query, refusal::of(error.clone()));
@@ -64,66 +72,27 @@ impl<R: Runtime> RequestHandler<R> {
         let mut tasks: Vec<Task> = Vec::new();
         let mut points = Vec::with_capacity(reads.len());
         for read in reads {
-            let AdmittedRead { plane, query, kind, arrived, deadline, streamed_until, reservation, .. } =
-                read;
-            let kind = match kind {
-                ReadKind::Point(point) => {
-                    points.push((plane, point, query, arrived, reservation));
-                    continue;
-                }
-                streamed => streamed,
+            let AdmittedRead { plane, kind: ReadKind::Point(point), query, arrived, ticket, .. } = read
+            else {
+                tasks.push(Box::pin(self.clone().stream(read, horizon.clone())));
+                continue;
             };
-            let (this, horizon) = (self.clone(), horizon.clone());
-            tasks.push(Box::pin(async move {
-                if let ReadKind::List(list) = &kind
-                    && let Some(find) = &list.find
-                    && let Err(refused) = this.await_index(&find.query.name, deadline).await
-                {
-                    this.refuse(plane, query, refused);
-                    return Finished::default();
-                }
-                let Ok(mut permit) = R::timeout_at(deadline, this.budget.stream_permit()).await else {
-                    this.refuse(plane, query, refusal::busy("too many lists are being streamed"));
-                    return Finished::default();
-                };
-                let mut streamed = Box::pin(R::blocking(move || {
-                    let view = match this.view(horizon) {
-                        Ok(view) => view,
-                        Err(refused) => return this.refuse(plane, query, refused),
-                    };
-                    match kind {
-                        ReadKind::Point(point) => this.answer_point(&view, plane, &point, query),
-                        ReadKind::List(list) if list.packed => {
-                            this.stream_packed(view, plane, &list, query, streamed_until)
-                        }
-                        ReadKind::List(list) if list.tally => {
-                            this.answer_tally(&view, plane, &list, query, streamed_until)
-                        }
-                        ReadKind::List(list) => this.stream_list(&view, plane, &list, query, streamed_until),
-                        ReadKind::Cache(cache) => this.stream_cache(&view, &cache, query, streamed_until),
-                        ReadKind::Replay(replay) => this.stream_replay(&view, &replay, query, streamed_until),
-                    }
-                    drop(reservation);
-                }));
-                if R::timeout(SLOW_LIST, &mut streamed).await.is_err() {
-                    permit.mark_slow();
-                    streamed.await;
-                }
-                Finished::default()
-            }));
+            points.push((plane, point, query, arrived, ticket));
         }
         if !points.is_empty() {
             let this = self;
             tasks.push(Box::pin(async move {
                 R::seldom_blocking(move || {
                     let view = this.view(horizon);
-                    for (plane, point, query, arrived, reservation) in points {
+                    for (plane, point, query, arrived, mut ticket) in points {
+                        let key = query.key.clone();
+                        ticket.stopwatch.lap(Phase::Queued);
                         match &view {
                             Ok(view) => this.answer_point(view, plane, &point, query),
                             Err(refused) => this.refuse(plane, query, refused.clone()),
                         }
                         this.metrics.read_seconds.record(arrived.elapsed());
-                        drop(reservation);
+                        this.record_read(Kind::Read, &key, &ticket, Phase::Applying);
                     }
                 })
                 .await;
@@ -131,6 +100,56 @@ impl<R: Runtime> RequestHandler<R> {
             }));
         }
         tasks
+    }
+
+    /// Serves a read that has many replies.
+    async fn stream(self: Arc<Self>, read: AdmittedRead<R>, horizon: Option<Horizon>) -> Finished {
+        let AdmittedRead { plane, query, kind, arrived, deadline, streamed_until, mut ticket, .. } = read;
+        if let ReadKind::List(list) = &kind
+            && let Some(find) = &list.find
+            && let Err(refused) = self.await_index(&find.query.name, deadline).await
+        {
+            self.refuse(plane, query, refused);
+            return Finished::default();
+        }
+        let Ok(mut permit) = R::timeout_at(deadline, self.budget.stream_permit()).await else {
+            self.refuse(plane, query, refusal::busy("too many lists are being streamed"));
+            return Finished::default();
+        };
+        let mut streamed = Box::pin(R::blocking(move || {
+            let listed = matches!(kind, ReadKind::List(_)).then(|| query.key.clone());
+            ticket.stopwatch.lap(Phase::Queued);
+            let view = match self.view(horizon) {
+                Ok(view) => view,
+                Err(refused) => return self.refuse(plane, query, refused),
+            };
+            match kind {
+                ReadKind::Point(point) => self.answer_point(&view, plane, &point, query),
+                ReadKind::List(list) if list.packed => {
+                    self.stream_packed(view, plane, &list, query, streamed_until)
+                }
+                ReadKind::List(list) if list.tally => {
+                    self.answer_tally(&view, plane, &list, query, streamed_until)
+                }
+                ReadKind::List(list) => self.stream_list(&view, plane, &list, query, streamed_until),
+                ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
+                ReadKind::Replay(replay) => self.stream_replay(&view, &replay, query, streamed_until),
+            }
+            if let Some(key) = listed {
+                self.metrics.list_seconds.record(arrived.elapsed());
+                self.record_read(Kind::List, &key, &ticket, Phase::Applying);
+            }
+        }));
+        if R::timeout(SLOW_LIST, &mut streamed).await.is_err() {
+            permit.mark_slow();
+            streamed.await;
+        }
+        Finished::default()
+    }
+
+    /// Counts a read that ends in the phase `last`.
+    fn record_read(&self, kind: Kind, key: &str, ticket: &Ticket, last: Phase) {
+        self.budget.traffic().record(kind, key, &ticket.stopwatch, |stopwatch| stopwatch.lap(last));
     }
 
     /// Waits until an index is usable. A new index may still be building.

@@ -3,7 +3,7 @@
 
 use odgm_transport::session::Query;
 
-use super::budget::Reservation;
+use super::budget::Ticket;
 use crate::object::ObjectKey;
 use crate::protocol::request::HeldView;
 use crate::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
@@ -23,7 +23,7 @@ pub(super) struct AdmittedRead<R: Runtime> {
     pub(super) deadline: R::Instant,
     /// Deadline for finishing a list.
     pub(super) streamed_until: R::Instant,
-    pub(super) reservation: Reservation,
+    pub(super) ticket: Ticket,
 }
 
 /// The kind of a read.

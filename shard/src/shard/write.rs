@@ -8,12 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant as _;
 
-use super::budget::Reservation;
+use super::budget::Ticket;
 use super::handler::{Finished, RequestHandler};
+use super::traffic::{Kind, Phase, Stopwatch};
 use super::wait::TimeLimits;
 use super::{quota, refusal};
 use crate::object::{ObjectId, ObjectKey};
@@ -32,13 +34,13 @@ pub(super) struct AdmittedWrite<R: Runtime> {
     pub(super) query: Query,
     pub(super) arrived: R::Instant,
     pub(super) deadline: R::Instant,
-    pub(super) reservation: Reservation,
+    pub(super) ticket: Ticket,
 }
 
 impl<R: Runtime> RequestHandler<R> {
     /// Runs a command and sends its reply.
     pub(super) async fn run_command(self: Arc<Self>, write: AdmittedWrite<R>) -> Finished {
-        let AdmittedWrite { request, query, arrived, deadline, reservation } = write;
+        let AdmittedWrite { request, query, arrived, deadline, ticket } = write;
         let CommandRequest { target, command, wait, .. } = request;
         let limits = TimeLimits { timeout: deadline - arrived, until: arrived + wait };
         // Boxed, to keep the futures of other commands small.
@@ -47,10 +49,13 @@ impl<R: Runtime> RequestHandler<R> {
             Operation::Claim { .. } => Box::pin(self.claim(command, limits)).await,
             _ => self.write_within(command, limits.timeout).await,
         };
+        // The time that a caller chose to wait is no latency.
+        if wait.is_zero() {
+            self.record_write(&query.key, &ticket, outcome.is_ok());
+        }
         match outcome.and_then(|outcome| self.encoder.outcome(&target, outcome)) {
             Ok(sample) => {
                 self.metrics.commands_ok.increment(1);
-                // The time that a caller chose to wait is no latency.
                 if wait.is_zero() {
                     self.metrics.command_seconds.record(arrived.elapsed());
                 }
@@ -58,18 +63,21 @@ impl<R: Runtime> RequestHandler<R> {
             }
             Err(refused) => self.refuse(Plane::Command, query, refused),
         }
-        drop(reservation);
+        drop(ticket);
         Finished::default()
     }
 
     /// Proposes a plain put or delete. No caller waits for it, so rejections are only counted.
     pub(super) async fn run_sample(
         self: Arc<Self>,
+        key: KeyExpr<'static>,
         command: Command,
         deadline: R::Instant,
-        reservation: Reservation,
+        ticket: Ticket,
     ) -> Finished {
-        let refused = match R::timeout_at(deadline, self.write(command)).await {
+        let outcome = R::timeout_at(deadline, self.write(command)).await;
+        self.record_write(&key, &ticket, matches!(outcome, Ok(Ok(_))));
+        let refused = match outcome {
             Ok(Ok(Outcome::Refused(refused))) => Some(Refusal::from(refused).code.name()),
             Ok(Ok(_)) => None,
             Ok(Err(refused)) => Some(refused.code.name()),
@@ -79,8 +87,16 @@ impl<R: Runtime> RequestHandler<R> {
             None => self.metrics.samples.increment(1),
             Some(code) => self.metrics.sample_refused(code),
         }
-        drop(reservation);
+        drop(ticket);
         Finished::default()
+    }
+
+    fn record_write(&self, key: &str, ticket: &Ticket, is_applied: bool) {
+        let explain = |stopwatch: &mut Stopwatch| match self.state.timeline() {
+            Some(timeline) => stopwatch.follow(timeline.of_command(stopwatch.last(), is_applied)),
+            None => stopwatch.lap(Phase::Applying),
+        };
+        self.budget.traffic().record(Kind::Write, key, &ticket.stopwatch, explain);
     }
 
     /// Like [`RequestHandler::write`], with a timeout.

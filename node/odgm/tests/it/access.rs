@@ -2,6 +2,7 @@
 
 mod change;
 pub(crate) mod cluster;
+mod http;
 mod refusals;
 mod secrets;
 mod tls;

@@ -39,7 +39,8 @@ fn assert_alone(node: &Node, run: impl Fn(&[&str]) -> Output) {
     until("the log warns", || logged_last(node, problem));
 
     let text = run(&["cluster", "status"]);
-    assert_eq!((text.status.code(), first_line(&text).as_str()), (Some(3), problem), "{text:?}");
+    assert_eq!(text.status.code(), Some(3), "{text:?}");
+    assert!(first_line(&text).starts_with(&format!("unavailable: {problem}. Start the absent")), "{text:?}");
     assert!(stderr(&text).contains("local view of odgm-0"), "{text:?}");
 
     let status: Value = serde_json::from_str(&stdout(&run(&["-o", "json", "cluster", "status"]))).unwrap();
@@ -84,7 +85,7 @@ fn the_last_node_of_a_hibernating_cluster_reports_the_absent_nodes_even_after_a_
     cluster[1].launch();
     assert_recovers(&cluster[0]);
     until("only the absent node is reported", || {
-        first_line(&cluster[0].run(&["cluster", "status"])) == "absent nodes: odgm-2"
+        first_line(&cluster[0].run(&["cluster", "status"])).starts_with("degraded: absent nodes: odgm-2. ")
     });
 }
 
@@ -102,7 +103,7 @@ async fn each_side_of_a_network_partition_reports_the_shards_that_it_has_lost() 
     let problem = format!("shards without a majority of their replicas: {lost}; absent nodes: odgm-0");
     until("the majority names the shard", || health(&cluster[1])["cluster"]["problems"] == json!([problem]));
     until("the majority warns", || logged_last(&cluster[1], &problem));
-    assert!(cluster[1].done(&["cluster", "status"]).starts_with(&problem));
+    assert!(cluster[1].done(&["cluster", "status"]).starts_with(&format!("unavailable: {problem}")));
 
     wires.restore();
     cluster.iter().for_each(assert_recovers);

@@ -236,7 +236,7 @@ async fn checked_clients_see_no_violation_while_nodes_are_killed_during_repartit
     begin(&client, "default", 2).await;
     let leader = cluster.await_serving("@system");
     cluster[leader].kill();
-    cluster[(leader + 1) % 3].done(&["--timeout", "1m", "collection", "repartition", "default", "2"]);
+    cluster[(leader + 1) % 3].done(&["collection", "repartition", "default", "2"]);
     cluster[leader].restart();
     load.await_changes(30).await;
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use odgm_shard::cluster::collection::{IndexRecord, MAX_PARTITIONS};
 use odgm_shard::object::CollectionName;
 
@@ -62,7 +62,7 @@ pub enum Collection {
         #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS)))]
         partitions: u32,
     },
-    /// List the collections.
+    /// List the collections with their sizes.
     List,
     /// Show the settings and shards of a collection. `create --file` and `update --file` accept the output.
     Describe {
@@ -92,8 +92,8 @@ fn index(text: &str) -> Result<IndexRecord, String> {
 /// `odgm cluster`.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Print the nodes, the collections and the serving node of each shard.
-    Status,
+    /// Print whether the cluster is healthy, its nodes, and the serving node of each shard.
+    Status(Status),
     /// Compare the replicas of every shard without interrupting clients. A replica that differs is rebuilt.
     #[command(after_help = "Exits with 1 when replicas differ, and with 3 when some could not be compared.")]
     Check {
@@ -103,11 +103,28 @@ pub enum Cluster {
     },
 }
 
+/// `odgm cluster status`.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Status {
+    /// Refresh every two seconds, with request rates and latencies.
+    #[arg(short, long)]
+    pub watch: bool,
+}
+
 /// `odgm node`.
 #[derive(Debug, Subcommand)]
 pub enum Node {
     /// List the nodes.
     List,
+    /// Print the recent slow requests, newest first, with the time spent in each phase.
+    Slow {
+        /// Only those of this node.
+        #[arg(allow_hyphen_values = true)]
+        name: Option<String>,
+        /// The maximum number of requests.
+        #[arg(long, default_value_t = 20)]
+        limit: usize,
+    },
     /// Move all replicas off a node.
     Drain {
         /// The node.

@@ -163,7 +163,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<StoredMembership, Malfor
 
 /// Encodes a batch as an entry's payload.
 pub(crate) fn encode_batch(batch: &Batch) -> Payload {
-    Payload(codec::encode_versioned(VERSION, batch).into())
+    Payload(codec::encode_large(VERSION, batch).into())
 }
 
 pub(crate) fn decode_batch(payload: &Payload) -> Result<Batch, Malformed> {

@@ -20,6 +20,7 @@ use super::encode::{decode_vote, encode_vote, from_log_entry, to_log_entry};
 use super::snapshot::DurablePosition;
 use super::types::{Entry, LogId, Types, Vote, io_error, log_id, position};
 use crate::planted::{Bug, planted};
+use crate::replication::timeline::Timeline;
 use crate::runtime::Runtime;
 
 /// Maximum bytes of entries per read, for replication or for applying.
@@ -29,12 +30,13 @@ const READ_BYTES: u64 = 512 << 10;
 pub(crate) struct Log<R> {
     storage: Arc<dyn odgm_storage::log::RaftLogStorage>,
     restorable: DurablePosition,
+    timeline: Arc<Timeline>,
     runtime: PhantomData<fn() -> R>,
 }
 
-impl<R> Clone for Log<R> {
+impl<R: Runtime> Clone for Log<R> {
     fn clone(&self) -> Self {
-        Log { storage: self.storage.clone(), restorable: self.restorable.clone(), runtime: PhantomData }
+        Log::new(self.storage.clone(), self.restorable.clone(), self.timeline.clone())
     }
 }
 
@@ -43,8 +45,9 @@ impl<R: Runtime> Log<R> {
     pub(crate) fn new(
         storage: Arc<dyn odgm_storage::log::RaftLogStorage>,
         restorable: DurablePosition,
+        timeline: Arc<Timeline>,
     ) -> Self {
-        Log { storage, restorable, runtime: PhantomData }
+        Log { storage, restorable, timeline, runtime: PhantomData }
     }
 
     async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
@@ -186,11 +189,16 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for Log<R> {
             durable(Ok(()));
             return self.storage.append(entries, Box::new(|_| ())).map_err(io_error);
         }
-        if entries.is_empty() {
+        let Some(last) = entries.last() else {
             durable(Ok(()));
             return Ok(());
-        }
-        self.storage.append(entries, durable).map_err(io_error)
+        };
+        let (timeline, appended) = (self.timeline.clone(), self.timeline.appended(last.position.index));
+        let timed: Durable = Box::new(move |outcome| {
+            timeline.synced(appended);
+            durable(outcome);
+        });
+        self.storage.append(entries, timed).map_err(io_error)
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {

@@ -24,6 +24,7 @@ use super::state_machine::{Raft, ReplicaState};
 use super::{RaftRouter, RaftShardOptions, compaction, reads};
 use crate::object::{GroupId, NodeId, ReplicaId};
 use crate::replication::queue::{self, Queue};
+use crate::replication::timeline::Timeline;
 use crate::replication::{Capabilities, LogTime, MaintainedBy, Role, ShardState, ShardStatus};
 use crate::runtime::{Runtime, unix_ms};
 use crate::state::{Command, ObjectView, Outcome, Position};
@@ -250,6 +251,10 @@ impl<R: Runtime> RaftShard<R> {
 }
 
 impl<R: Runtime> ShardState for RaftShard<R> {
+    fn timeline(&self) -> Option<&Timeline> {
+        Some(&self.state.timeline)
+    }
+
     fn write(&self, command: Command) -> BoxFuture<'static, Result<Outcome>> {
         if self.router.refuses_commands() {
             return Box::pin(async { Err(Error::Busy("the disk of this node is full: free some space")) });

@@ -98,7 +98,7 @@ async fn open<R: Runtime>(
     // A replica without a persisted vote never followed a leader, so it granted no lease.
     let has_voted = log.vote().filter(|_| !planted(Bug::NoVoteDelay));
     let votes_from = has_voted.map(|_| started + options.vote_delay());
-    let adapter = Log::<R>::new(log.clone(), state.snapshots.restorable());
+    let adapter = Log::<R>::new(log.clone(), state.snapshots.restorable(), state.timeline.clone());
     let is_restored = router.restored().contains(group);
     let config = config(&options, votes_from.is_none() && !options.incomplete && !is_restored)?;
     let raft = match Raft::<R>::new(replica.0, config, network, adapter, machine).await {

@@ -30,6 +30,7 @@ use super::types::{
 };
 use crate::planted::{Bug, planted};
 use crate::replication::ChangeSink;
+use crate::replication::timeline::Timeline;
 use crate::runtime::{Runtime, unix_ms};
 use crate::state::counters::{encode_counters, read_counters};
 use crate::state::layout;
@@ -54,6 +55,7 @@ pub(crate) struct ReplicaState {
     pub(crate) growth: Growth,
     pub(crate) pins: Pins,
     pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) timeline: Arc<Timeline>,
 }
 
 impl ReplicaState {
@@ -63,7 +65,8 @@ impl ReplicaState {
         let applied = Mutex::new(table.applied());
         let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
         quarantine.load(&*snapshots.data())?;
-        Ok(ReplicaState { table: Mutex::new(table), views, applied, snapshots, growth, pins, quarantine })
+        let (table, timeline) = (Mutex::new(table), Arc::default());
+        Ok(ReplicaState { table, views, applied, snapshots, growth, pins, quarantine, timeline })
     }
 
     /// Returns a view of the current state.
@@ -174,9 +177,8 @@ impl<R: Runtime> StateMachine<R> {
 
     async fn apply_chunk(&self, chunk: &mut Chunk<R>) -> io::Result<()> {
         let Chunk { entries, responders, bytes } = std::mem::take(chunk);
-        if entries.is_empty() {
-            return Ok(());
-        }
+        let Some(last) = entries.last() else { return Ok(()) };
+        self.state.timeline.committed(last.log_id.index);
         let count = entries.len() as u64;
         let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
         while responders.len() > 0 {

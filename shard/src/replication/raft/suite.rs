@@ -93,7 +93,7 @@ impl StoreBuilder<Types<Rt>, Log<Rt>, StateMachine<Rt>, Guard> for Builder {
         // The suite purges logs whose entries were never applied.
         let restorable = DurablePosition::default();
         restorable.set(Some(LogPosition { term: u64::MAX, index: u64::MAX }));
-        let group = Log::new(log.group(GroupId(1)).unwrap(), restorable);
+        let group = Log::new(log.group(GroupId(1)).unwrap(), restorable, Arc::default());
         Ok((Guard { log, _dir: dir }, group, machine))
     }
 }

@@ -1,0 +1,82 @@
+// Requests to the node that served this page.
+
+const LOGIN = "odgm.authorization";
+
+/** A refusal of the node, or a lost connection (status 0). */
+export class ApiError extends Error {
+  /** @param {string} message @param {number} status @param {string} [code] */
+  constructor(message, status, code) {
+    super(message[0].toUpperCase() + message.slice(1));
+    Object.assign(this, { status, code });
+  }
+}
+
+/** @type {(authorization: string | null) => void} */
+export const setLogin = (authorization) =>
+  authorization ? sessionStorage.setItem(LOGIN, authorization) : sessionStorage.removeItem(LOGIN);
+
+/** @type {() => boolean} */
+export const hasLogin = () => sessionStorage.getItem(LOGIN) !== null;
+
+/** @type {(path: string, options?: RequestInit) => Promise<Response>} */
+export async function request(path, options = {}) {
+  const headers = { ...(hasLogin() && { Authorization: sessionStorage.getItem(LOGIN) }), ...options.headers };
+  // Without credentials, the browser does not show its own password dialog.
+  const response = await fetch(path, { ...options, headers, credentials: "omit" }).catch((error) => {
+    throw error.name === "AbortError" ? error : new ApiError("the node does not respond.", 0);
+  });
+  if (response.ok) return response;
+  const refusal = await response.json().catch(() => ({}));
+  const error = new ApiError(refusal.message || `HTTP status ${response.status}`, response.status, refusal.code);
+  throw Object.assign(error, { challenge: response.headers.get("WWW-Authenticate") });
+}
+
+/** @type {(path: string, signal?: AbortSignal) => Promise<any>} */
+export const json = async (path, signal) => (await request(path, { signal })).json();
+
+/**
+ * Returns the path of a key. The slashes are escaped too, or the browser would resolve an object named `..`.
+ * @type {(chunks: (string | number)[], parameters?: Record<string, string | number | undefined>) => string}
+ */
+export function url(chunks, parameters = {}) {
+  const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "");
+  return `/${encodeURIComponent(chunks.join("/"))}?${new URLSearchParams(given)}`;
+}
+
+/** @type {(response: Response, separator: string) => AsyncGenerator<string>} */
+async function* split(response, separator) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let read = await reader.read(); !read.done; read = await reader.read()) {
+    const parts = (rest + read.value).split(separator);
+    rest = parts.pop();
+    yield* parts;
+  }
+}
+
+/**
+ * Yields the records of a list or replay, including ENDs.
+ * @type {(path: string, signal: AbortSignal) => AsyncGenerator<any>}
+ */
+export async function* lines(path, signal) {
+  for await (const line of split(await request(path, { signal }), "\n")) {
+    const record = JSON.parse(line);
+    if (record.code && record.code !== "END") throw new ApiError(record.message, 200, record.code);
+    yield record;
+  }
+}
+
+/**
+ * Yields server-sent events. `EventSource` cannot send a login.
+ * @type {(path: string, id: string, signal: AbortSignal) => AsyncGenerator<Record<string, string>>}
+ */
+export async function* events(path, id, signal) {
+  const headers = { Accept: "text/event-stream", ...(id && { "Last-Event-ID": id }) };
+  for await (const frame of split(await request(path, { headers, signal }), "\n\n")) {
+    const pair = (line) => [line.slice(0, line.indexOf(":")), line.slice(line.indexOf(":") + 2)];
+    yield Object.fromEntries(frame.split("\n").map(pair));
+  }
+}
+
+/** @type {(ms: number) => Promise<void>} */
+export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));

@@ -1,0 +1,77 @@
+//! The routes of the console: its files, which are compiled in, and the two documents that it reads besides the
+//! data.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Extension, Query, State};
+use axum::http::{HeaderMap, header};
+use axum::response::Json;
+use axum::routing::get;
+use serde_json::{Value, json};
+
+use super::error::Result;
+use super::site::Site;
+use super::token::Caller;
+use crate::access::User;
+use crate::context::activity::INTERVALS;
+use crate::overview;
+
+/// The console loads only its own files, and cannot turn text into markup.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+                      base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+macro_rules! files {
+    ($($name:literal)*) => {
+        &[$((concat!("/console/", $name), include_str!(concat!("../../console/", $name))),)*]
+    };
+}
+
+const FILES: &[(&str, &str)] = files! {
+    "api.js" "app.js" "browse.js" "chart.js" "collections.js" "console.css" "dom.js" "format.js" "icon.svg"
+    "login.js" "object.js" "overview.js" "partitions.js" "tail.js"
+};
+
+pub(super) fn router() -> Router<Arc<Site>> {
+    let files = FILES.iter().copied().chain([("/", include_str!("../../console/index.html"))]);
+    let routes = files.fold(Router::new(), |router, (path, text)| {
+        let kind = match path.rsplit('.').next() {
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/html; charset=utf-8",
+        };
+        let headers = [(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, POLICY)];
+        router.route(path, get((headers, text)))
+    });
+    routes.route("/console/session", get(session)).route("/console/overview", get(cluster))
+}
+
+/// Tells the console what it may offer to this visitor. `?key=` asks whether a key may be queried.
+async fn session(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<HashMap<String, String>>,
+    headers: HeaderMap,
+) -> Result<Json<Value>> {
+    let user = site.admit(caller, &headers).await?.0;
+    let key = query.get("key").and_then(|key| odgm_transport::keyexpr::new(key.as_str()).ok());
+    Ok(Json(json!({
+        "node": site.context.config.node.name,
+        "root": site.context.config.cluster.root,
+        "data": site.data,
+        "user": user.as_ref().map(|user| &user.name),
+        "may_query": key.map(|key| user.as_ref().is_none_or(|user| User::may_query(user, key))),
+    })))
+}
+
+/// With access control, the overview needs the same permission as `@admin/health`.
+async fn cluster(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+) -> Result<Json<Value>> {
+    site.admit(caller, &headers).await?.check_query(&site.client.options().keys.admin(&["health"])?)?;
+    Ok(Json(overview::overview(&site.context, INTERVALS).await))
+}

@@ -1,0 +1,122 @@
+//! Access to the data: decides what a request means, and whether its sender may do that.
+
+use std::sync::Arc;
+
+use axum::extract::{Extension, Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::response::Response;
+use odgm_shard::protocol::{Code, Plane};
+
+use super::error::{HttpError, Result};
+use super::site::{DataAccess, Site};
+use super::target::{Objects, Parameters, Target, parse_parameters};
+use super::token::Caller;
+use super::{events, lines, single};
+
+/// The parameters that make a read of one key a list.
+const LIST_PARAMETERS: [&str; 9] = ["end", "count", "where", "sum", "min", "max", "index", "tally", "pack"];
+/// The administrative operations that change nothing.
+const INQUIRIES: [&str; 5] = ["list", "status", "snapshots", "overview", "slow"];
+
+pub(super) async fn serve(
+    State(site): State<Arc<Site>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+) -> Result<Response> {
+    let (head, body) = request.into_parts();
+    let (keys, headers) = (&site.client.options().keys, &head.headers);
+    let Some(target) = Target::parse(keys, &head.uri)? else {
+        let message = format!("no such path; the keys of this grid start with /{}/", keys.root());
+        return Err(HttpError::new(Code::NotFound, message));
+    };
+    let is_read = matches!(head.method, Method::GET | Method::HEAD);
+    check_enabled(site.data, is_read)?;
+    // Taken before the login is checked, so that no later change of the users is missed.
+    let mut access = site.access.clone();
+    access.mark_unchanged();
+    let visitor = site.admit(caller, headers).await?;
+    let mut parameters = parse_parameters(&head.uri)?;
+    match target {
+        Target::Meta(key) | Target::Admin(key) if is_read => {
+            visitor.check_query(&key)?;
+            if parameters.get("op").is_some_and(|op| !INQUIRIES.contains(&op.as_str())) {
+                return Err(wrong_method("this operation needs POST", "POST"));
+            }
+            single::inquire(&site, key, parameters).await
+        }
+        Target::Admin(key) if head.method == Method::POST => {
+            visitor.check_query(&key)?;
+            single::administer(&site, key, parameters, (headers, body)).await
+        }
+        Target::Meta(_) => Err(wrong_method("metadata can only be read", "GET, HEAD")),
+        Target::Admin(_) => Err(wrong_method("administration uses GET and POST", "GET, HEAD, POST")),
+        Target::Objects(objects) if !is_read => {
+            let objects = as_command(objects, &head.method, &mut parameters)?;
+            visitor.check_query(&objects.key(keys)?)?;
+            single::command(&site, objects, parameters, (headers, body)).await
+        }
+        Target::Objects(objects) => {
+            let key = objects.key(keys)?;
+            visitor.check_query(&key)?;
+            let is_list =
+                objects.has_wildcard() || LIST_PARAMETERS.iter().any(|name| parameters.contains_key(*name));
+            match objects.plane {
+                Plane::Command => Err(wrong_method("a command needs POST", "POST")),
+                Plane::Event if accepts_events(headers) => {
+                    visitor.check_subscribe(&key)?;
+                    events::stream(&site, objects, parameters, (headers, access)).await
+                }
+                Plane::Near if is_list => {
+                    Err(HttpError::new(Code::Unsupported, "over HTTP, @near reads only single keys"))
+                }
+                Plane::Data | Plane::Near if !is_list => {
+                    single::read(&site, objects, parameters, headers).await
+                }
+                Plane::Data | Plane::Near | Plane::Event => lines::stream(&site, objects, parameters).await,
+            }
+        }
+    }
+}
+
+fn check_enabled(data: DataAccess, is_read: bool) -> Result<()> {
+    let what = match data {
+        DataAccess::Off => "access to the data",
+        DataAccess::ReadOnly if !is_read => "writing",
+        DataAccess::ReadOnly | DataAccess::ReadWrite => return Ok(()),
+    };
+    Err(HttpError::new(Code::Forbidden, format!("{what} over HTTP is off: set http.data to true")))
+}
+
+/// Turns a write into the command that it means.
+fn as_command(objects: Objects, method: &Method, parameters: &mut Parameters) -> Result<Objects> {
+    let implied = match (objects.plane, method) {
+        (Plane::Data | Plane::Command, &Method::POST) => None,
+        (Plane::Data, &Method::PUT) => Some("put"),
+        (Plane::Data, &Method::DELETE) => Some("delete"),
+        (Plane::Data, _) => return Err(wrong_method("unknown method", "GET, HEAD, PUT, DELETE, POST")),
+        (Plane::Command, _) => return Err(wrong_method("a command needs POST", "POST")),
+        (Plane::Near | Plane::Event, _) => {
+            return Err(wrong_method("these keys can only be read", "GET, HEAD"));
+        }
+    };
+    if implied.is_some_and(|op| parameters.insert("op".into(), op.into()).is_some()) {
+        return Err(HttpError::new(Code::InvalidParameter, format!("{method} takes no op: use POST")));
+    }
+    if objects.has_wildcard() {
+        return Err(HttpError::new(
+            Code::InvalidKey,
+            "wildcards in the object or entry of a write are not allowed",
+        ));
+    }
+    Ok(Objects { plane: Plane::Command, ..objects })
+}
+
+fn accepts_events(headers: &HeaderMap) -> bool {
+    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
+    accepted.is_some_and(|accepted| accepted.contains("text/event-stream"))
+}
+
+fn wrong_method(message: &str, allowed: &'static str) -> HttpError {
+    let error = HttpError::new(Code::Unsupported, message).with_status(StatusCode::METHOD_NOT_ALLOWED);
+    error.with_header(header::ALLOW, allowed)
+}
