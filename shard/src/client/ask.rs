@@ -77,7 +77,11 @@ impl GridClient {
                 && let Some(collection) = &question.collection
             {
                 unknown |= question.changes && matches!(attempt, Attempt::Nothing);
-                is_gone = self.refresh(collection, deadline).await.err();
+                // Requests often time out together, and the metadata of many partitions is large.
+                let turn = self.refreshing.try_lock();
+                if turn.is_ok() || !matches!(attempt, Attempt::Nothing) {
+                    is_gone = self.refresh(collection, deadline).await.err();
+                }
                 attempt = self.relocate(collection, &mut key, attempt);
             }
             match attempt {

@@ -30,6 +30,8 @@ pub struct GridClient {
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
     pub(super) permissions: Arc<Permissions>,
+    /// Held while the metadata is fetched because a request got no reply.
+    pub(super) refreshing: Arc<tokio::sync::Mutex<()>>,
     /// See [`GridClient::with_buffer`].
     pub(super) buffer_bytes: usize,
 }
@@ -39,8 +41,16 @@ impl GridClient {
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
         let permissions = Permissions::new(session.clone(), options.keys.clone());
         let rid_window_ms = Arc::new(AtomicU64::new(RID_WINDOW_MS));
-        let (options, known) = (Arc::new(options), Arc::default());
-        GridClient { session, options, known, rid_window_ms, permissions, buffer_bytes: usize::MAX }
+        let (options, known, refreshing) = (Arc::new(options), Arc::default(), Arc::default());
+        GridClient {
+            session,
+            options,
+            known,
+            rid_window_ms,
+            permissions,
+            refreshing,
+            buffer_bytes: usize::MAX,
+        }
     }
 
     /// Limits the values that one page or one watch holds in memory to about `bytes`. A larger page is requested

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
+use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::batch::Batch;
@@ -22,6 +23,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const BUFFERED_BYTES: usize = 32 << 20;
 /// Size above which the writes of one object are split over several transactions.
 const OBJECT_BYTES: usize = 24 << 20;
+/// Maximum number of transactions in flight. More would only wait on the nodes, and time out there.
+const IN_FLIGHT: usize = 32;
 /// Delay before a refused transaction is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -42,6 +45,7 @@ struct Target {
     /// The number of lanes.
     partitions: u32,
     stored: AtomicU64,
+    in_flight: Semaphore,
 }
 
 /// The writes of one partition.
@@ -73,6 +77,7 @@ impl Loader {
             options,
             partitions,
             stored: 0.into(),
+            in_flight: Semaphore::new(IN_FLIGHT),
         };
         Ok(Loader {
             target: Arc::new(target),
@@ -132,6 +137,7 @@ impl Lane {
             let (target, partition, batch) =
                 (target.clone(), self.partition, std::mem::take(&mut self.batch));
             self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                let _permit = target.in_flight.acquire().await;
                 let started = Instant::now();
                 target.store_anywhere(partition, &batch).await?;
                 target.stored.fetch_add(batch.len() as u64, Ordering::Relaxed);
