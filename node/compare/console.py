@@ -20,16 +20,18 @@ from playwright.sync_api import sync_playwright
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "python/tests"))
 
-# The address of each view, and an element that appears once it has its data.
+# The address of each view, and a text that appears once it has its data.
 VIEWS = {
-    "overview": ("", "tbody tr"),
-    "partitions": ("partitions", ".map .cell"),
-    "collections": ("collections", ".facts"),
-    "objects": ("browse?collection=robots", "text=The first 50 keys"),
-    "objects, filtered": ("browse?collection=robots&where=/battery<10", "text=The first 50 keys"),
-    "object": ("object?collection=robots&key=robot7", ".value"),
-    "events": ("tail?collection=robots", "text=Changes appear here"),
+    "overview": ("", "Round trip"),
+    "partitions": ("partitions", "List all partitions"),
+    "collections": ("collections", "Captured keys"),
+    "objects": ("browse?collection=robots", "The first 50 keys"),
+    "objects, filtered": ("browse?collection=robots&where=/battery<10", "The first 50 keys"),
+    "object": ("object?collection=robots&key=robot7", "Encoding"),
+    "events": ("tail?collection=robots", "Changes appear here"),
 }
+# The time since the navigation began, checked before each frame.
+LOADED = "text => document.querySelector('main')?.textContent.includes(text) && performance.now()"
 
 
 def measure_views(url: str, rounds: int) -> None:
@@ -41,8 +43,7 @@ def measure_views(url: str, rounds: int) -> None:
                 with browser.new_context() as context:
                     page = context.new_page()
                     page.goto(f"{url}/#/{path}", wait_until="commit")
-                    page.wait_for_selector(loaded)
-                    times.append(page.evaluate("performance.now()"))
+                    times.append(page.wait_for_function(LOADED, arg=loaded).json_value())
             print(f"{name}: median {statistics.median(times):.0f} ms, at most {max(times):.0f} ms", flush=True)
 
 
