@@ -10,6 +10,7 @@ use odgm_transport::timer::TokioTimer;
 use odgm_transport::{KeyExpr, Session};
 use uuid::Uuid;
 
+use super::copy::{CopyOptions, Loader, Write};
 use super::{ClientError, ClientOptions, GridClient, Put, Selected};
 use crate::object::{CollectionName, ObjectId, ObjectKey};
 use crate::protocol::{Attachment, Code, Refusal};
@@ -245,4 +246,36 @@ async fn page_that_lost_all_its_keys_is_not_mistaken_for_an_empty_page() {
     assert_eq!(grid.client.count(all.clone()).await, Ok(2));
     let error = grid.client.list(all).next_page().await.unwrap_err();
     assert!(matches!(&error, ClientError::Malformed(said) if said.contains("END counts 2")), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn bulk_load_into_many_silent_partitions_sends_few_requests_at_a_time() {
+    let network = SimNetwork::new(1, Arc::new(TokioTimer::current().unwrap()));
+    let (server, held) = (network.session("server"), Arc::new(Mutex::new(Vec::<Query>::new())));
+    let holding = held.clone();
+    let hold = Arc::new(move |query| holding.lock().unwrap().push(query));
+    let _commands = server.serve(&KeyExpr::try_from("odgm/@cmd/**").unwrap(), false, hold).unwrap();
+    let (answered, holding) = (Mutex::new(false), held.clone());
+    let answer_once = Arc::new(move |query: Query| {
+        if std::mem::replace(&mut *answered.lock().unwrap(), true) {
+            return holding.lock().unwrap().push(query);
+        }
+        let meta = r#"{"collection":"users","partitions":1000,"hash":"crc32","replication":"raft","incarnation":"","shards":[]}"#;
+        let reply = sample(&query, Bytes::from(meta));
+        query.respond(Ok(reply));
+    });
+    let _meta = server.serve(&KeyExpr::try_from("odgm/@meta/*").unwrap(), true, answer_once).unwrap();
+    let client = GridClient::new(network.session("client"), ClientOptions::default());
+    let users = CollectionName::parse("users").unwrap();
+    let mut loader = Loader::new(&client, &users, CopyOptions::default()).await.unwrap();
+    let write = |number| Write { key: format!("o{number}").parse().unwrap(), value: None, expiry_ms: 0 };
+    loader.write((0..500).map(write)).await.unwrap();
+    let count = |plane| held.lock().unwrap().iter().filter(|query| query.key.contains(plane)).count();
+
+    let mut flush = std::pin::pin!(loader.flush());
+    assert!(tokio::time::timeout(Duration::from_secs(2), &mut flush).await.is_err());
+    assert_eq!((count("@cmd"), count("@meta")), (32, 0));
+    // The attempts time out together after three seconds.
+    assert!(tokio::time::timeout(Duration::from_millis(1500), &mut flush).await.is_err());
+    assert_eq!(count("@meta"), 1);
 }
