@@ -254,6 +254,10 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("access.roles", "[]", Some("{reader: [{collections: [a], allow: [read]}]}")),
     ("http.listen", "8090", Some("localhost")),
     ("http.token_file", "{}", None),
+    ("http.data", "maybe", None),
+    ("http.hosts", "7", Some("['grid.example:8090']")),
+    ("http.certificate_file", "{}", None),
+    ("http.key_file", "{}", Some("http.key")),
     ("storage.log.backend", "1", Some("rocksdb")),
     ("storage.log.sync", "true", Some("never")),
     ("storage.log.segment_bytes", "[]", Some("1KiB")),
@@ -280,6 +284,7 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("limits.value_bytes", "big", Some("1GiB")),
     ("limits.inflight_bytes", "big", Some("1KiB")),
     ("limits.rid_window", "60", Some("1ms")),
+    ("limits.slow_request", "100", None),
     ("limits.replicas_per_node", "all", Some("0")),
 ];
 
