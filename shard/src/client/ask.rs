@@ -8,8 +8,8 @@ use odgm_transport::session::{Call, Sample};
 
 use super::permissions::Action;
 use super::{ClientError, GridClient, Result, wire};
-use crate::object::{CollectionName, partition_of};
-use crate::protocol::refusal::former_partition;
+use crate::object::{CollectionName, Partition, partition_of};
+use crate::protocol::refusal::{former_partition, repartitioning};
 use crate::protocol::reply::{Answer, decode};
 use crate::protocol::{Code, Effect, Plane, Refusal};
 
@@ -46,7 +46,7 @@ enum Attempt {
     Answered(Box<Sample>),
     Refused(Refusal),
     /// The object belongs to another partition, to which the request is sent next.
-    Misdirected(Refusal),
+    Misdirected,
     Nothing,
 }
 
@@ -85,7 +85,7 @@ impl GridClient {
                 attempt = self.relocate(collection, &mut key, attempt);
             }
             match attempt {
-                Attempt::Misdirected(refused) => last = Some(refused),
+                Attempt::Misdirected => last = Some(repartitioning()),
                 Attempt::Answered(sample) => return Ok(*sample),
                 Attempt::Refused(refused) => {
                     unknown |= refused.code.applied() == Effect::Unknown && question.changes;
@@ -187,22 +187,30 @@ impl GridClient {
 
     /// Follows a change of the number of partitions, after an attempt got `WRONG_PARTITION` or no reply.
     fn relocate(&self, collection: &CollectionName, key: &mut KeyExpr<'static>, attempt: Attempt) -> Attempt {
-        let Some(partitions) = self.known_partitions(collection) else { return attempt };
-        let keys = &self.options.keys;
-        let parse = |plane| keys.parse(plane, key.as_str()).map(|(.., object)| (plane, object));
-        let Some((plane, object)) = parse(Plane::Data).or_else(|| parse(Plane::Command)) else {
+        let (keys, partitions) = (&self.options.keys, self.known_partitions(collection));
+        let parse = |plane| keys.parse(plane, key.as_str()).map(|(_, asked, object)| (plane, asked, object));
+        let Some((plane, asked, object)) = parse(Plane::Data).or_else(|| parse(Plane::Command)) else {
             // A request to a whole partition has no other destination.
             let partition = key.rsplit('/').next().and_then(|partition| partition.parse::<u32>().ok());
-            let is_former =
-                matches!(attempt, Attempt::Nothing) && partition.is_some_and(|it| it >= partitions);
-            return if is_former { Attempt::Refused(former_partition(partitions)) } else { attempt };
+            return match (attempt, partition.zip(partitions)) {
+                (Attempt::Nothing, Some((partition, partitions))) if partition >= partitions => {
+                    Attempt::Refused(former_partition(partitions))
+                }
+                (attempt, _) => attempt,
+            };
         };
-        *key = keys.object(plane, collection, partition_of(&object.object, partitions), &object);
-        match attempt {
-            // The metadata may be older or newer than the partition that replied, so this is never final.
-            Attempt::Refused(refused) => Attempt::Misdirected(refused),
-            other => other,
-        }
+        let computed = partitions.map(|partitions| partition_of(&object.object, partitions));
+        // The metadata may be unavailable, or older or newer than the partition that replied.
+        let (named, attempt) = match attempt {
+            Attempt::Refused(refused) => {
+                let named = refused.facts.get("partition").and_then(|named| named.as_u64()?.try_into().ok());
+                (named.map(Partition), Attempt::Misdirected)
+            }
+            other => (None, other),
+        };
+        let owner = computed.filter(|computed| *computed != asked).or(named).unwrap_or(asked);
+        *key = keys.object(plane, collection, owner, &object);
+        attempt
     }
 
     pub(super) fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {

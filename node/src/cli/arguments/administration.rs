@@ -51,9 +51,10 @@ pub enum Collection {
         rid: Option<String>,
     },
     /// Change the number of partitions while the collection is in use.
-    ///
-    /// The nodes copy the data, so the repartition continues if this command is interrupted. Run it again to
-    /// follow the progress, or with the present number of partitions to cancel.
+    #[command(
+        after_help = "The repartition continues if this command is interrupted. Run it again to follow the \
+                      progress, or with the present number of partitions to cancel."
+    )]
     Repartition {
         /// The name of the collection.
         #[arg(value_parser = collection)]
