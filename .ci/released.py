@@ -112,6 +112,7 @@ def client(endpoint: str) -> Iterator[str]:
 
 def http(address: str) -> Iterator[str]:
     then = recorded("http.json")
+    then["metrics"]["odgm_storage_seconds_total"]["type"] = "counter"  # the release declared it as a gauge by mistake
     now: dict[str, Any] = {"routes": {route: fetch(address + route)[0] for route in then["routes"]}}
     now["status"] = shape(json.loads(fetch(f"{address}/status")[1]))
     checks = re.findall(r"^\[(.)\] (\w+)", fetch(f"{address}/readyz?verbose")[1], re.M)
