@@ -53,11 +53,13 @@ pub enum Bug {
     ForgetExpiredClaim,
     /// A merge replaces a nested object instead of merging into it.
     ShallowMerge,
+    /// A follower votes although a node heartbeat has renewed its promise.
+    BreakPromise,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 24] = [
+    pub const ALL: [Bug; 25] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -82,6 +84,7 @@ impl Bug {
         Bug::FinishAbsentItem,
         Bug::ForgetExpiredClaim,
         Bug::ShallowMerge,
+        Bug::BreakPromise,
     ];
 
     /// Returns the command-line name of the bug.
@@ -111,6 +114,7 @@ impl Bug {
             Bug::FinishAbsentItem => "finish-absent-item",
             Bug::ForgetExpiredClaim => "forget-expired-claim",
             Bug::ShallowMerge => "shallow-merge",
+            Bug::BreakPromise => "break-promise",
         }
     }
 

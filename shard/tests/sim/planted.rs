@@ -72,7 +72,7 @@ fn a_snapshot_without_request_ids_is_detected() {
 
 #[test]
 fn a_read_before_the_first_commit_of_the_term_is_detected() {
-    finds(Bug::ReadBeforeCommit, 34, "read barrier");
+    finds(Bug::ReadBeforeCommit, 35, "read barrier");
 }
 
 #[test]
@@ -112,12 +112,17 @@ fn trusting_a_restored_volume_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 199, "read barrier");
+    finds(Bug::NoVoteDelay, 228, "read barrier");
+}
+
+#[test]
+fn a_follower_that_breaks_its_promise_is_detected() {
+    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 31);
 }
 
 #[test]
 fn a_lease_measured_from_a_late_reply_is_detected() {
-    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 8);
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 56);
 }
 
 #[test]
@@ -127,12 +132,12 @@ fn a_lease_based_on_the_leaders_own_setting_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 100);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 324);
 }
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 249);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 265);
 }
 
 #[test]

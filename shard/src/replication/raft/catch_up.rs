@@ -5,9 +5,9 @@ use openraft_rt::WatchReceiver;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::fork::Fork;
+use super::older_nodes;
 use super::recovery::{Part, Trust};
 use super::shard::RaftShard;
-use super::waking;
 use crate::replication::ShardState;
 use crate::runtime::Runtime;
 use crate::state::Position;
@@ -61,11 +61,7 @@ impl<R: Runtime> RaftShard<R> {
         }
         self.raft.runtime_config().elect(false);
         let (raft, recovery, votes_from) = (self.raft.clone(), self.recovery.clone(), self.votes_from);
-        let waking = waking::wake_until_caught_up(
-            self.hibernation.clone(),
-            recovery.clone(),
-            self.options.leaderless_timeout(),
-        );
+        let waking = older_nodes::wake_until_caught_up(raft.clone(), self.liveness.clone(), recovery.clone());
         let rejoining = async move {
             let electing = async {
                 if let Some(start) = votes_from {

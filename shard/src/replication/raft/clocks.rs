@@ -36,7 +36,7 @@ impl<R: Runtime> VoterClocks<R> {
     }
 
     /// Records the clock that prefixes the response to a request sent at `sent`, and returns the rest of the
-    /// response. A clock in a slow response would appear to lag, so it does not replace an earlier reading.
+    /// response.
     pub(crate) fn take_clock(
         &self,
         replica: u64,
@@ -44,11 +44,16 @@ impl<R: Runtime> VoterClocks<R> {
         sent: R::Instant,
     ) -> Result<Bytes, Malformed> {
         let (wall, answer) = message::split_clock(bytes)?;
-        let mut heard = self.lock();
-        if sent.elapsed() < TOLERANCE || !heard.contains_key(&replica) {
-            heard.insert(replica, (wall, R::Instant::now()));
-        }
+        self.hear(replica, wall, sent);
         Ok(answer)
+    }
+
+    /// Records a clock. A clock in a slow response would appear to lag, so it does not replace an earlier reading.
+    pub(crate) fn hear(&self, replica: u64, wall: u64, sent: R::Instant) {
+        let (mut heard, now) = (self.lock(), R::Instant::now());
+        if now - sent < TOLERANCE || !heard.contains_key(&replica) {
+            heard.insert(replica, (wall, now));
+        }
     }
 
     /// Records the log time of an applied entry.

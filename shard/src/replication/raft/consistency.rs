@@ -54,7 +54,7 @@ impl<R: Runtime> RaftShard<R> {
     /// Fails if the data layer rejects the write. The quarantine then lasts until the replica restarts.
     pub fn quarantine(&self) -> Result<()> {
         let stored = self.state.quarantine.begin(&*self.state.snapshots.data());
-        self.hibernation.changed.notify_one();
+        self.liveness.changed.notify_one();
         stored
     }
 

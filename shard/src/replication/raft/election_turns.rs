@@ -4,8 +4,8 @@
 //! they would slow each other down until no election completes. Most therefore wait with their ticks off;
 //! they still vote, and follow any leader that is elected.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -16,96 +16,51 @@ use crate::runtime::Runtime;
 
 /// Duration of a turn. It is limited because most of the group may be down while other groups wait.
 const TURN: Duration = Duration::from_secs(3);
-/// Interval between checks for expired turns.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The replicas of a node that are seeking a leader.
 pub(crate) struct ElectionTurns<R: Runtime>(Mutex<Seekers<R>>);
 
-/// A replica that is seeking a leader.
-struct Seeker {
-    group: GroupId,
-    /// Notifies the replica whether it must wait for its turn.
-    set_waiting: Box<dyn Fn(bool) + Send + Sync>,
-}
-
 struct Seekers<R: Runtime> {
-    /// Maximum number of concurrent turns.
-    most: usize,
     /// The replicas that have a turn, with its start time.
-    active: BTreeMap<GroupId, (Seeker, R::Instant)>,
-    waiting: VecDeque<Seeker>,
-    /// Whether the task that assigns turns is running.
-    rotates: bool,
+    active: BTreeMap<GroupId, R::Instant>,
+    waiting: BTreeSet<GroupId>,
+    /// The order of `waiting`. It may also have replicas that no longer wait.
+    order: VecDeque<GroupId>,
 }
 
 impl<R: Runtime> Default for ElectionTurns<R> {
     fn default() -> Self {
-        ElectionTurns(Mutex::new(Seekers {
-            most: 1,
-            active: BTreeMap::new(),
-            waiting: VecDeque::new(),
-            rotates: false,
-        }))
+        let seekers = Seekers { active: BTreeMap::new(), waiting: BTreeSet::new(), order: VecDeque::new() };
+        ElectionTurns(Mutex::new(seekers))
     }
 }
 
 impl<R: Runtime> ElectionTurns<R> {
-    fn lock(&self) -> MutexGuard<'_, Seekers<R>> {
-        self.0.lock().unpoisoned()
-    }
-
-    /// Registers a replica that is seeking a leader; it is notified if it must wait for its turn.
-    pub(crate) fn enter(
-        self: &Arc<Self>,
-        group: GroupId,
-        set_waiting: Box<dyn Fn(bool) + Send + Sync>,
-        most: usize,
-    ) {
-        let seeker = Seeker { group, set_waiting };
-        let mut seekers = self.lock();
-        seekers.most = most;
-        if seekers.active.len() < most && seekers.waiting.is_empty() {
-            seekers.active.insert(group, (seeker, R::Instant::now()));
-            return;
+    /// Returns whether it is the turn of a group's replica, and queues the replica if not. At most `most` replicas
+    /// have a turn.
+    pub(crate) fn request(&self, group: GroupId, most: usize) -> bool {
+        let (seekers, now) = (&mut *self.0.lock().unpoisoned(), R::Instant::now());
+        if seekers.active.get(&group).is_some_and(|since| now - *since < TURN) {
+            return true;
         }
-        (seeker.set_waiting)(true);
-        seekers.waiting.push_back(seeker);
-        if !std::mem::replace(&mut seekers.rotates, true) {
-            drop(R::spawn(rotate(self.clone())));
+        seekers.active.remove(&group);
+        if seekers.waiting.insert(group) {
+            seekers.order.push_back(group);
         }
+        while seekers.active.len() < most
+            && let Some(next) = seekers.order.pop_front()
+        {
+            if seekers.waiting.remove(&next) {
+                seekers.active.insert(next, now);
+            }
+        }
+        seekers.active.contains_key(&group)
     }
 
     /// Unregisters a group's replica that has found a leader or is stopping.
     pub(crate) fn leave(&self, group: GroupId) {
-        let mut seekers = self.lock();
-        if seekers.active.remove(&group).is_none() {
-            seekers.waiting.retain(|waiting| waiting.group != group);
-        }
-    }
-
-    /// Assigns free and expired turns to waiting replicas; returns `false` if none is left waiting.
-    fn rotate(&self) -> bool {
-        let mut seekers = self.lock();
-        let now = R::Instant::now();
-        let over: Vec<_> = seekers.active.extract_if(.., |_, (_, since)| now - *since >= TURN).collect();
-        for (_, (seeker, _)) in over {
-            (seeker.set_waiting)(true);
-            seekers.waiting.push_back(seeker);
-        }
-        while seekers.active.len() < seekers.most
-            && let Some(next) = seekers.waiting.pop_front()
-        {
-            (next.set_waiting)(false);
-            seekers.active.insert(next.group, (next, now));
-        }
-        seekers.rotates = !seekers.waiting.is_empty();
-        seekers.rotates
-    }
-}
-
-async fn rotate<R: Runtime>(turns: Arc<ElectionTurns<R>>) {
-    while turns.rotate() {
-        R::sleep(CHECK_INTERVAL).await;
+        let mut seekers = self.0.lock().unpoisoned();
+        seekers.active.remove(&group);
+        seekers.waiting.remove(&group);
     }
 }

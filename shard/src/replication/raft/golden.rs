@@ -11,6 +11,7 @@ use super::encode::{
     decode_batch, decode_membership, decode_vote, encode_batch, encode_membership, encode_vote,
 };
 use super::message::{self, Header, Install, InstallState, Kind, Pull};
+use super::node_message::{Leadership, NodeHeartbeat, NodeReply, Support};
 use super::types::{
     Entry, EntryPayload, LogId, Member, Membership, Payload, SnapshotMeta, StoredMembership, Term, Types,
     Vote,
@@ -144,6 +145,26 @@ fn hibernation_message_encoding_is_stable() {
         assert_eq!((bytes.len(), bytes[2]), (27, number));
         assert_eq!(Header::decode(bytes).unwrap().0, header(kind));
     }
+}
+
+#[test]
+fn node_heartbeat_encoding_is_stable() {
+    let list = vec![Leadership { group: 300, term: 7, replica: 2 }];
+    let first = NodeHeartbeat::of(list.clone(), None);
+    let (decoded, body) = Header::decode(first.encode()).unwrap();
+    assert_eq!((decoded.kind as u8, NodeHeartbeat::decode(&body).unwrap()), (11, first.clone()));
+    assert_eq!(hex(&NodeHeartbeat { hash: 5, ..first.clone() }.encode()[27..]), "050101fb2c010702");
+    assert_eq!(NodeHeartbeat::of(list, Some(first.hash)), NodeHeartbeat { list: None, ..first });
+
+    let exceptions = vec![(1, Support::NeedsHeartbeat), (3, Support::Absent)];
+    let mut reply = NodeReply { clock: 9, promise_ms: 600, exceptions };
+    let bytes = NodeReply::encode(Some(&reply));
+    assert_eq!(hex(&bytes), "0109fb58020201010302");
+    let answers: Vec<_> = NodeReply::decode(&bytes).unwrap().answers().take(4).collect();
+    assert_eq!(answers, [Support::Promised, Support::NeedsHeartbeat, Support::Promised, Support::Absent]);
+    assert_eq!(NodeReply::decode(&NodeReply::encode(None)), None);
+    reply.exceptions.reverse();
+    assert_eq!(NodeReply::decode(&NodeReply::encode(Some(&reply))), None);
 }
 
 #[test]

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{Either, select};
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::link::PeerId;
 use openraft::raft::AppendEntriesRequest;
 use openraft_rt::Instant;
 
-use super::hibernation::Hibernation;
+use super::liveness::Liveness;
 use super::message;
+use super::promise::Leader;
 use super::state_machine::Raft;
-use super::status::LeaderContact;
 use super::types::{Types, Vote};
 use crate::runtime::Runtime;
 
@@ -28,31 +29,25 @@ const DISK_TIMEOUT: Duration = Duration::from_millis(10);
 /// Answers the heartbeats sent to one replica.
 pub(crate) struct Heartbeats<R: Runtime> {
     raft: Raft<R>,
-    contact: Arc<LeaderContact<R>>,
-    hibernation: Arc<Hibernation<R>>,
-    /// How long openraft withholds its vote after accepting a heartbeat.
-    promise: Duration,
+    liveness: Arc<Liveness<R>>,
     /// The last vote that is known to be on disk.
     durable: Mutex<Option<Vote>>,
 }
 
 impl<R: Runtime> Heartbeats<R> {
-    pub(crate) fn new(
-        raft: Raft<R>,
-        contact: Arc<LeaderContact<R>>,
-        hibernation: Arc<Hibernation<R>>,
-        promise: Duration,
-    ) -> Self {
-        Heartbeats { raft, contact, hibernation, promise, durable: Mutex::default() }
+    pub(crate) fn new(raft: Raft<R>, liveness: Arc<Liveness<R>>) -> Self {
+        Heartbeats { raft, liveness, durable: Mutex::default() }
     }
 
     /// Returns the response, without the clock prefix.
     pub(crate) async fn answer(
         &self,
+        from: PeerId,
         stream: u64,
         request: AppendEntriesRequest<Types<R>>,
     ) -> Result<Bytes, String> {
         let (matched, vote, received_at) = (request.prev_log_id, request.vote, R::Instant::now());
+        let seen = self.liveness.hear_leader();
         let answer = std::pin::pin!(self.raft.append_entries(request));
         let response = match select(answer, std::pin::pin!(self.has_renewed(vote, received_at))).await {
             Either::Left((response, _)) => Some(response),
@@ -71,11 +66,12 @@ impl<R: Runtime> Heartbeats<R> {
             }
             None => Ok(matched),
         };
-        self.contact.note();
-        self.hibernation.wake();
+        if result.is_ok() {
+            self.liveness.accept_leader(Leader { node: from, term: vote.leader_id.term }, seen);
+        }
         let answer = message::encode_append_result::<R>(&result);
         Ok(if stream == message::ASKS_FOR_PROMISE {
-            message::with_promise(&answer, self.promise)
+            message::with_promise(&answer, self.liveness.options.election_max)
         } else {
             answer
         })

@@ -12,21 +12,21 @@ use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use odgm_transport::link::ReplyToken;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
-use openraft_rt::{Instant, WatchReceiver};
+use openraft_rt::Instant;
 use tokio::sync::mpsc;
 
 use super::admission::Admission;
 use super::fork::ForkCheck;
 use super::heartbeat::Heartbeats;
-use super::hibernation::Hibernation;
+use super::liveness::Liveness;
 use super::message::{self, Kind};
+use super::older_nodes;
 use super::pull::Puller;
 use super::quarantine::Quarantine;
 use super::recovery::{Part, Recovery};
 use super::router::Request;
 use super::snapshot::SnapshotSet;
 use super::state_machine::Raft;
-use super::status::LeaderContact;
 use super::types::Types;
 use crate::runtime::Runtime;
 
@@ -88,8 +88,7 @@ impl<R: Runtime> AppendStream<R> {
 /// Serves appends until the mailbox is closed.
 pub(crate) async fn serve_appends<R: Runtime>(
     raft: Raft<R>,
-    contact: Arc<LeaderContact<R>>,
-    hibernation: Arc<Hibernation<R>>,
+    liveness: Arc<Liveness<R>>,
     mut admission: Admission<R>,
     quarantine: Arc<Quarantine>,
     forks: Arc<ForkCheck<R>>,
@@ -120,7 +119,7 @@ pub(crate) async fn serve_appends<R: Runtime>(
             request.reply.refuse("node is out of disk space".to_owned());
             continue;
         }
-        contact.note();
+        liveness.hear_leader();
         let mut open = match current.take() {
             Some(open) if open.sender == sender && open.stream == stream => open,
             ended => {
@@ -132,7 +131,6 @@ pub(crate) async fn serve_appends<R: Runtime>(
         };
         // A stream that ended with a conflict rejects later appends: the leader opens a new stream.
         open.push(append, request.reply).await;
-        hibernation.wake();
         current = Some(open);
     }
     if let Some(ended) = current {
@@ -148,7 +146,7 @@ fn with_own_clock<R: Runtime>(answer: &Bytes) -> Bytes {
 pub(crate) struct RpcHandler<R: Runtime> {
     pub(crate) raft: Raft<R>,
     pub(crate) heartbeats: Heartbeats<R>,
-    pub(crate) hibernation: Arc<Hibernation<R>>,
+    pub(crate) liveness: Arc<Liveness<R>>,
     pub(crate) snapshots: Arc<SnapshotSet>,
     pub(crate) puller: Puller<R>,
     pub(crate) started: R::Instant,
@@ -195,24 +193,25 @@ impl<R: Runtime> RpcHandler<R> {
                     if let Err(reason) = self.forks.admit_append(&request).await {
                         return reply.refuse(reason);
                     }
-                    self.heartbeats.answer(stream, request).await.map(|answer| with_own_clock::<R>(&answer))
+                    let answer = self.heartbeats.answer(from, stream, request).await;
+                    answer.map(|answer| with_own_clock::<R>(&answer))
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Vote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
-                Ok(request) => {
-                    // An election requires the replica to be awake.
-                    self.hibernation.wake();
-                    match self.raft.vote(request).await {
-                        Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
-                        Err(error) => Err(error.to_string()),
-                    }
+                Ok(request) if self.withholds_vote(header.sender, &request) => {
+                    Err("vote withheld".to_owned())
                 }
+                Ok(request) => match self.raft.vote(request).await {
+                    Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
+                    Err(error) => Err(error.to_string()),
+                },
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::PreVote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
+                Ok(request) if self.withholds_vote(header.sender, &request) => {
+                    Err("vote withheld".to_owned())
+                }
                 Ok(request) => match self.raft.pre_vote(request).await {
                     Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
                     Err(error) => Err(error.to_string()),
@@ -221,7 +220,7 @@ impl<R: Runtime> RpcHandler<R> {
             },
             Kind::Transfer => match message::decode_transfer(body) {
                 Ok(request) => {
-                    self.hibernation.wake();
+                    self.liveness.release_promise(request.from_leader().leader_id.term);
                     match self.raft.handle_transfer_leader(request).await {
                         Ok(response) => Ok(message::encode_transfer_result(&response)),
                         Err(error) => Err(error.to_string()),
@@ -241,18 +240,16 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Hibernate => match message::decode_hibernate(body) {
-                // A replica that has not heard from a leader since startup would never hear from one if it
-                // hibernated.
-                Ok(_) if !self.recovery.check(&*self.raft.metrics().borrow_watched()) => {
-                    Err("this replica has not caught up".to_owned())
-                }
                 Ok((vote, last)) => {
-                    let agreed = self.hibernation.agree(from, header.sender, &vote, &last);
-                    agreed.map(|()| Bytes::new()).map_err(str::to_owned)
+                    let agreed = older_nodes::check_proposal(&self.raft, &self.recovery, &vote, &last);
+                    agreed
+                        .map(|()| self.liveness.hibernate_with(from))
+                        .map(|()| Bytes::new())
+                        .map_err(str::to_owned)
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
-            Kind::Pulse | Kind::Wake => Err("one-way message sent as a request".to_owned()),
+            Kind::Pulse | Kind::Wake | Kind::NodeHeartbeat => Err("not a request for a replica".to_owned()),
             Kind::Pull => match message::decode_pull(body) {
                 Ok(pull) => {
                     let (set, now) = (self.snapshots.clone(), self.started.elapsed());
@@ -271,9 +268,10 @@ impl<R: Runtime> RpcHandler<R> {
 
     /// Leases granted before startup are not persisted, so the replica honors them by not voting until they
     /// would have expired. A replica that may be missing entries does not vote at all.
-    fn withholds_vote(&self, request: &VoteRequest<Types<R>>) -> bool {
+    fn withholds_vote(&self, candidate: u64, request: &VoteRequest<Types<R>>) -> bool {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
         self.recovery.part() < Part::Votes
-            || (!request.leadership_transfer && (holds_lease || self.hibernation.has_live_leader()))
+            || (holds_lease && !request.leadership_transfer)
+            || !self.liveness.may_vote(candidate, request.leadership_transfer)
     }
 }

@@ -6,9 +6,9 @@
 //!
 //! - **ReadIndex.** The follower acknowledged a message that was stamped after the read arrived. Stamps are
 //!   ordered by a counter, so no clock is involved.
-//! - **Lease.** The follower replied to a heartbeat with a promise not to vote for some time, and less than
-//!   three quarters of that time have passed since the heartbeat was stamped. The remaining quarter allows
-//!   for clock drift.
+//! - **Lease.** The follower replied to a heartbeat of the group or of the node with a promise not to vote for
+//!   some time, and less than three quarters of that time have passed since the heartbeat was stamped. The
+//!   remaining quarter allows for clock drift.
 //!
 //! openraft's own record cannot be used for this. It credits a reply to the last append with the same
 //! position, which may have been sent much later. It assumes that followers use the leader's election
@@ -89,6 +89,41 @@ impl<R: Runtime> Acknowledgements<R> {
         record.confirms(claim, voters, self.now())
     }
 
+    /// Returns whether the leader may still rely on a promise of this follower.
+    pub(crate) fn has_promised(&self, follower: u64, term: u64) -> bool {
+        let record = self.record.lock().unpoisoned();
+        record.follower(follower, term).is_some_and(|follower| self.now() < follower.lease_until)
+    }
+
+    /// Gives up the lease for the rest of a term. Call it before a leadership transfer is sent.
+    pub(crate) fn revoke(&self, term: u64) {
+        let mut record = self.record.lock().unpoisoned();
+        record.revoked = record.revoked.max(Some(term));
+    }
+
+    pub(crate) fn is_revoked(&self, term: u64) -> bool {
+        self.record.lock().unpoisoned().revoked >= Some(term)
+    }
+
+    /// Records that a reply from a follower is due.
+    pub(crate) fn expect(&self, follower: u64, term: u64) {
+        if let Some(follower) = self.record.lock().unpoisoned().entry(follower, term) {
+            follower.expected.get_or_insert_with(|| self.now());
+        }
+    }
+
+    /// Records that no reply from a follower is due. That confirms no read.
+    pub(crate) fn excuse(&self, follower: u64, term: u64) {
+        if let Some(follower) = self.record.lock().unpoisoned().entry(follower, term) {
+            follower.expected = None;
+        }
+    }
+
+    /// Returns how long the leader has been waiting for the replies that complete a majority of each voter set.
+    pub(crate) fn unanswered(&self, term: u64, voters: &[BTreeSet<u64>]) -> Duration {
+        self.record.lock().unpoisoned().unanswered(term, voters, self.now())
+    }
+
     fn now(&self) -> Duration {
         if planted(Bug::LeaseClockStops) { self.created.elapsed() } else { R::uptime() }
     }
@@ -99,6 +134,8 @@ impl<R: Runtime> Acknowledgements<R> {
 struct Record {
     term: u64,
     followers: BTreeMap<u64, Follower>,
+    /// The last term in which the leader gave up its lease.
+    revoked: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -107,29 +144,50 @@ struct Follower {
     answered: Sequence,
     /// The uptime until which the leader may rely on the follower's promises.
     lease_until: Duration,
+    /// The uptime since which a reply is due.
+    expected: Option<Duration>,
 }
 
 impl Record {
-    fn add(&mut self, follower: u64, term: u64, stamp: Stamp, promise: Option<Duration>) {
+    fn follower(&self, follower: u64, term: u64) -> Option<&Follower> {
+        self.followers.get(&follower).filter(|_| self.term == term)
+    }
+
+    /// Returns `None` if a later term has begun.
+    fn entry(&mut self, follower: u64, term: u64) -> Option<&mut Follower> {
         if term > self.term {
-            *self = Record { term, followers: BTreeMap::new() };
+            (self.term, self.followers) = (term, BTreeMap::new());
         }
-        if term == self.term {
-            let follower = self.followers.entry(follower).or_default();
-            follower.answered = follower.answered.max(stamp.sequence);
-            if let Some(promise) = promise {
-                follower.lease_until = follower.lease_until.max(stamp.uptime + lease_of(promise));
-            }
+        (term == self.term).then(|| self.followers.entry(follower).or_default())
+    }
+
+    fn add(&mut self, follower: u64, term: u64, stamp: Stamp, promise: Option<Duration>) {
+        let Some(follower) = self.entry(follower, term) else { return };
+        (follower.answered, follower.expected) = (follower.answered.max(stamp.sequence), None);
+        if let Some(promise) = promise {
+            follower.lease_until = follower.lease_until.max(stamp.uptime + lease_of(promise));
         }
+    }
+
+    fn unanswered(&self, term: u64, voters: &[BTreeSet<u64>], now: Duration) -> Duration {
+        let wait = |voter: &u64| {
+            let expected = self.follower(*voter, term).and_then(|follower| follower.expected);
+            expected.map_or(Duration::ZERO, |since| now.saturating_sub(since))
+        };
+        let of_majority = |voters: &BTreeSet<u64>| {
+            let count_within = |limit: Duration| voters.iter().filter(|voter| wait(voter) <= limit).count();
+            voters.iter().map(wait).filter(|limit| count_within(*limit) * 2 > voters.len()).min()
+        };
+        voters.iter().filter_map(of_majority).max().unwrap_or_default()
     }
 
     fn confirms(&self, claim: Claim, voters: &[BTreeSet<u64>], now: Duration) -> bool {
         // A replica that becomes the only voter elects itself immediately, regardless of its promises. That
         // can happen only during a change of voters or after the leader has removed itself.
         let is_settled = matches!(voters, [voters] if voters.contains(&claim.leader));
-        let by_lease = claim.mode == ReadMode::Lease && is_settled;
+        let by_lease = claim.mode == ReadMode::Lease && is_settled && self.revoked < Some(claim.term);
         let confirms = |voter: &&u64| {
-            let follower = self.followers.get(voter).filter(|_| self.term == claim.term);
+            let follower = self.follower(**voter, claim.term);
             **voter == claim.leader
                 || follower.is_some_and(|follower| {
                     follower.answered > claim.arrived || (by_lease && now < follower.lease_until)
@@ -169,6 +227,28 @@ mod tests {
         record.add(3, 7, stamp(2, 1_000), Some(ms(4_000)));
         assert!(record.confirms(read(ReadMode::Lease, 9), &three(), ms(3_999)));
         assert!(!record.confirms(read(ReadMode::Lease, 9), &[[1, 2, 3, 4, 5].into()], ms(1_450)));
+    }
+
+    #[test]
+    fn a_transfer_ends_the_lease_of_its_term_only() {
+        let mut record = Record { revoked: Some(6), ..Record::default() };
+        record.add(2, 7, stamp(1, 1_000), Some(ms(600)));
+        assert!(record.confirms(read(ReadMode::Lease, 9), &three(), ms(1_000)));
+        record.revoked = Some(7);
+        assert!(!record.confirms(read(ReadMode::Lease, 9), &three(), ms(1_000)));
+    }
+
+    #[test]
+    fn a_leader_waits_as_long_as_the_follower_that_completes_its_majority() {
+        let mut record = Record::default();
+        for (follower, since) in [(2, 100), (3, 700), (4, 400), (5, 0)] {
+            record.entry(follower, 7).unwrap().expected = Some(ms(since));
+        }
+        assert_eq!(record.unanswered(7, &three(), ms(1_000)), ms(300));
+        assert_eq!(record.unanswered(7, &[[1, 2, 3, 4, 5].into()], ms(1_000)), ms(600));
+        assert_eq!(record.unanswered(7, &[[1, 2, 3].into(), [1, 5].into()], ms(1_000)), ms(1_000));
+        record.add(2, 7, stamp(1, 0), None);
+        assert_eq!(record.unanswered(7, &three(), ms(1_000)), ms(0));
     }
 
     #[test]

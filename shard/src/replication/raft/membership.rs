@@ -9,9 +9,9 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft_rt::{Instant as _, WatchReceiver};
 
 use super::RaftShard;
+use super::group_heartbeats::renew_write_lease;
 use super::recovery::Part;
 use super::types::{Member, Types};
-use super::waking::wait_for_lease;
 use super::writes::refusal;
 use crate::cluster::ReplicaRecord;
 use crate::cluster::votes::Votes;
@@ -143,14 +143,13 @@ impl<R: Runtime> RaftShard<R> {
 
     /// Starts an election (with pre-vote) without waiting for the election timeout. Use it when the leader's
     /// node is known to be down. The other replicas refuse to vote until their leader's lease expires. Does
-    /// nothing shortly after startup, because this replica may have granted a lease before.
+    /// nothing while this replica may have granted a lease, or while it waits for its turn to campaign.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if the replica is stopped.
     pub async fn campaign(&self) -> Result<()> {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
-        // A hibernating replica is left to wake on its own: the lost node may have led thousands of groups.
-        if holds_lease || self.recovery.part() < Part::Campaigns || self.hibernates() {
+        if holds_lease || self.recovery.part() < Part::Campaigns || !self.liveness.suspect_leader() {
             return Ok(());
         }
         let asked = self.raft.trigger().elect(true).await;
@@ -180,9 +179,10 @@ impl<R: Runtime> RaftShard<R> {
         if self.member(self.replica).is_none() {
             return Err(Error::NotLeader { serving: None });
         }
-        self.hibernation.note_use();
+        // A change has two steps, and openraft needs its lease for both.
+        let _heartbeating = self.liveness.heartbeating();
         let (deadline, began) = (self.options.deadline, R::Instant::now());
-        wait_for_lease(&self.hibernation, &self.options).await;
+        renew_write_lease(&self.raft, &self.liveness).await;
         match R::timeout(deadline.saturating_sub(began.elapsed()), change).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

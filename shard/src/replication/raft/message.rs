@@ -45,12 +45,14 @@ pub(crate) enum Kind {
     Install = 6,
     /// Requests a byte range of a snapshot.
     Pull = 7,
-    /// Asks a follower to hibernate together with the leader.
+    /// Asks a follower to hibernate together with the leader. Kinds 8 to 10 are used only with older nodes.
     Hibernate = 8,
     /// Shows that the node is alive, on behalf of all its hibernating groups. One-way.
     Pulse = 9,
     /// Ends hibernation because the leader is stopping or a replica has not heard from it. One-way.
     Wake = 10,
+    /// Asks a node for the promises of its followers, for all groups that the sender leads.
+    NodeHeartbeat = 11,
 }
 
 /// The kind, target and sender of a message.
@@ -96,6 +98,7 @@ impl Header {
             8 => Kind::Hibernate,
             9 => Kind::Pulse,
             10 => Kind::Wake,
+            11 => Kind::NodeHeartbeat,
             _ => return Err(Malformed("message kind")),
         };
         let group = GroupId(reader.u64()?);

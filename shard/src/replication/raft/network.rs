@@ -6,8 +6,8 @@
 //! entries the follower has.
 
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,11 +30,9 @@ use openraft::raft::{
 };
 use openraft_rt::Instant;
 
-use super::clocks::VoterClocks;
-use super::lease::Acknowledgements;
+use super::liveness::{HeartbeatRoute, Liveness};
 use super::message::{self, Header, Install, InstallState, Kind};
 use super::pipeline::{Committed, Pipeline, PipelineOptions, Sent};
-use super::quorum_loss::QuorumLoss;
 use super::router::RaftRouter;
 use super::slow_heartbeats::HeartbeatsInFlight;
 use super::snapshot::SnapshotHandle;
@@ -45,13 +43,9 @@ use crate::runtime::{Runtime, unix_ms};
 /// Timeout of an append, in addition to the allowance for its size. It is long because a disk may be slow; a
 /// request to a disconnected peer fails immediately. Time spent on the link to the follower is not counted.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an empty append is held to wait for entries. Followers learn of a commit that much later.
-const HOLD_EMPTY: Duration = Duration::from_millis(5);
-/// Interval at which non-empty appends carry a new commit index.
-const COMMIT_INTERVAL: Duration = Duration::from_millis(10);
-/// Maximum time for which entries or a commit are withheld from a follower for batching. If a follower in the
+/// Maximum time for which entries or a commit index are withheld from a follower for batching. If a follower in the
 /// majority stalls, writes wait this long for the next follower.
-const LONGEST_DELAY: Duration = Duration::from_millis(30);
+const ROUND: Duration = Duration::from_millis(25);
 /// Timeout of a single snapshot install request.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a follower is polled for its snapshot progress.
@@ -64,16 +58,9 @@ pub(crate) struct Network<R: Runtime> {
     pub(crate) replica: u64,
     pub(crate) window_bytes: usize,
     pub(crate) committed: Committed,
-    /// Timeout of a heartbeat.
-    pub(crate) heartbeat_timeout: Duration,
-    /// The followers' acknowledgements, used to confirm reads.
-    pub(crate) acknowledgements: Arc<Acknowledgements<R>>,
+    pub(crate) liveness: Arc<Liveness<R>>,
     /// Source of append stream ids that are unique within this process.
     pub(crate) streams: Arc<AtomicU64>,
-    /// The clock readings of the other voters.
-    pub(crate) clocks: Arc<VoterClocks<R>>,
-    /// Decides when a leader suppresses heartbeats. Set once the replica is running.
-    pub(crate) quorum_loss: Arc<OnceLock<QuorumLoss<R>>>,
 }
 
 impl<R: Runtime> Network<R> {
@@ -87,11 +74,9 @@ impl<R: Runtime> Network<R> {
             kind,
             committed: self.committed.clone(),
             window_bytes: self.window_bytes,
-            acknowledgements: self.acknowledgements.clone(),
-            heartbeats: HeartbeatsInFlight::new(self.heartbeat_timeout),
+            liveness: self.liveness.clone(),
+            heartbeats: HeartbeatsInFlight::new(self.liveness.options.election_max),
             streams: self.streams.clone(),
-            clocks: self.clocks.clone(),
-            quorum_loss: self.quorum_loss.clone(),
         }
     }
 }
@@ -119,11 +104,9 @@ pub(crate) struct Peer<R: Runtime> {
     kind: Kind,
     window_bytes: usize,
     committed: Committed,
-    acknowledgements: Arc<Acknowledgements<R>>,
+    liveness: Arc<Liveness<R>>,
     heartbeats: Arc<HeartbeatsInFlight<R>>,
     streams: Arc<AtomicU64>,
-    clocks: Arc<VoterClocks<R>>,
-    quorum_loss: Arc<OnceLock<QuorumLoss<R>>>,
 }
 
 type Answer = BoxFuture<'static, odgm_transport::Result<Bytes>>;
@@ -166,12 +149,18 @@ impl<R: Runtime> Peer<R> {
         request: &VoteRequest<Types<R>>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
+        if !self.liveness.may_request_vote(request.leadership_transfer) {
+            return Err(RPCError::Unreachable(Unreachable::from_string("this replica follows a leader")));
+        }
         let message = message::encode_vote_request(self.header(kind), request);
         let sent = R::Instant::now();
         let answer = self.request(Class::Control, message, option.hard_ttl()).await;
         let answer = answer.map_err(|error| self.error(RPCTypes::Vote, &error))?;
-        let response =
-            self.clocks.take_clock(self.target, answer, sent).and_then(message::decode_vote_response);
+        let response = self
+            .liveness
+            .clocks
+            .take_clock(self.target, answer, sent)
+            .and_then(message::decode_vote_response);
         response.map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
@@ -201,41 +190,40 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
         let beats = self.kind == Kind::Heartbeat;
         let timeout = if beats { self.heartbeats.timeout } else { APPEND_TIMEOUT };
         let class = if beats { Class::Control } else { Class::Log };
-        let hold = if beats { Duration::ZERO } else { HOLD_EMPTY };
-        let flow = PipelineOptions {
-            window_bytes: self.window_bytes,
-            hold,
-            commit_interval: COMMIT_INTERVAL,
-            longest_delay: LONGEST_DELAY,
-        };
+        let rounds = (!beats).then(|| self.router.rounds(ROUND));
+        let flow = PipelineOptions { window_bytes: self.window_bytes, rounds };
         let stream =
             if beats { message::ASKS_FOR_PROMISE } else { self.streams.fetch_add(1, Ordering::Relaxed) };
         let peer = &*self;
         let transmit = move |request: AppendEntriesRequest<Types<R>>| {
-            if beats && peer.quorum_loss.get().is_some_and(QuorumLoss::suppresses_heartbeats) {
-                let unreachable = odgm_transport::Error::Unreachable(peer.to.0);
-                let error = peer.error(RPCTypes::AppendEntries, &unreachable);
-                return Sent { bytes: 0, answer: Box::pin(std::future::ready(Err(error))) };
+            let (liveness, target, term) = (peer.liveness.clone(), peer.target, request.vote.leader_id.term);
+            let unsent = |answer| Sent { bytes: 0, answer: Box::pin(std::future::ready(answer)) };
+            match beats.then(|| liveness.route_heartbeat(target, term)) {
+                None => liveness.note_append(target),
+                Some(HeartbeatRoute::Send) => {}
+                Some(HeartbeatRoute::Answer) => return unsent(Ok(Ok(request.prev_log_id))),
+                Some(HeartbeatRoute::Drop) => {
+                    let unreachable = odgm_transport::Error::Unreachable(peer.to.0);
+                    return unsent(Err(peer.error(RPCTypes::AppendEntries, &unreachable)));
+                }
             }
-            let acknowledgements = peer.acknowledgements.clone();
-            let (term, stamp) = (request.vote.leader_id.term, acknowledgements.stamp());
+            let stamp = liveness.acknowledgements.stamp();
             let message = message::encode_append(peer.header(peer.kind), stream, request);
             let bytes = message.len();
             // A node with a slow link may have an equally slow disk.
             let timeout = if beats { timeout } else { timeout + longest_way(bytes) };
             let (failed, answer) =
                 (peer.failed(RPCTypes::AppendEntries), peer.request(class, message, timeout));
-            let (clocks, target) = (peer.clocks.clone(), peer.target);
             let sent = R::Instant::now();
             let answer = async move {
                 let bytes = answer.await.map_err(|error| failed(&error))?;
                 // A heartbeat reply includes the follower's clock.
-                let result = if beats { clocks.take_clock(target, bytes, sent) } else { Ok(bytes) };
+                let result = if beats { liveness.clocks.take_clock(target, bytes, sent) } else { Ok(bytes) };
                 let result = result.and_then(message::decode_append_result);
                 let (result, promise) =
                     result.map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
                 if matches!(result, Ok(_) | Err(StreamAppendError::Conflict(_))) {
-                    acknowledgements.record(target, term, stamp, promise);
+                    liveness.acknowledgements.record(target, term, stamp, promise);
                 }
                 Ok(result)
             };
@@ -280,6 +268,8 @@ impl<R: Runtime> NetTransferLeader<Types<R>> for Peer<R> {
         request: TransferLeaderRequest<Types<R>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types<R>>, RPCError<Types<R>>> {
+        // The successor is elected regardless of the promises.
+        self.liveness.acknowledgements.revoke(request.from_leader().leader_id.term);
         let message = message::encode_transfer(self.header(Kind::Transfer), &request);
         let answer = self.request(Class::Control, message, option.hard_ttl()).await;
         let answer = answer.map_err(|error| self.error(RPCTypes::TransferLeader, &error))?;

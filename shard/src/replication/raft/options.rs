@@ -29,14 +29,14 @@ pub(super) fn lease_of(promise: Duration) -> Duration {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftShardOptions {
-    /// Interval between a leader's heartbeats. Increase it with the number of shards.
+    /// Interval between the heartbeats of a node. Must be the same for all replicas of a node.
     pub heartbeat: Duration,
     /// Minimum election timeout: the time without a leader after which a replica campaigns.
     pub election_min: Duration,
     /// Maximum election timeout. A follower also promises its leader not to vote for this long after each
     /// message.
     pub election_max: Duration,
-    /// Time without a write or a linearizable read after which a group hibernates.
+    /// Time without a message of its own after which a group is reported as hibernating.
     pub hibernate_after: Duration,
     /// Maximum number of a node's replicas that campaign concurrently; the others wait. Must be the same for
     /// all replicas of a node.

@@ -1,24 +1,18 @@
 //! The in-flight appends to one follower. Appends are sent as they arrive, and replies are delivered in
 //! order.
 //!
-//! The pipeline alters openraft's appends in three ways:
+//! What no client waits for is held until the next [round](super::rounds), and merged with what follows:
 //!
-//! 1. openraft announces each commit to its followers with an empty append. Under load that costs as much as
-//!    an append with entries, so the empty append is held briefly for the next entries, which carry the same
-//!    commit.
-//! 2. No client waits for a follower to apply an entry, and applying entries in batches is cheaper. So during
-//!    a run of entries, only some appends carry a new commit. The last commit is sent with an empty append or
-//!    a heartbeat.
-//! 3. A commit needs only a majority. A follower that replies after the commit receives its next entries
-//!    after a pause, batched into one append and one sync. As soon as one of its replies is needed, the
-//!    pauses stop.
+//! - A new commit index. openraft announces each one with an empty append, which costs as much as an append with
+//!   entries, and a follower applies entries more cheaply in batches.
+//! - The entries for a spare follower, which is one whose last reply arrived after the commit. As soon as one of its
+//!   replies is needed for a majority, it is no longer spare.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use odgm_transport::timer::BoxFuture;
@@ -27,13 +21,11 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use openraft_rt::Instant;
 
-use super::types::Types;
+use super::rounds::Rounds;
+use super::types::{EntryPayload, Types};
 use crate::runtime::Runtime;
 
-/// Delay of non-urgent appends, in round trips. On a busy node round trips take longer, so batches grow.
-const ROUND_TRIPS: u32 = 8;
-/// No pause follows an append of this size: it gains nothing from more batching, and the follower may be
-/// catching up.
+/// Entries of this size are never held: they gain nothing from more batching, and the follower may be catching up.
 const LARGE_BYTES: usize = 64 << 10;
 
 /// Returns the leader's commit index.
@@ -41,6 +33,8 @@ pub(crate) type Committed = Arc<dyn Fn() -> Option<u64> + Send + Sync>;
 
 /// The reply to an append, or the RPC error.
 pub(crate) type Answer<R> = Result<StreamAppendResult<Types<R>>, RPCError<Types<R>>>;
+
+type Append<R> = AppendEntriesRequest<Types<R>>;
 
 /// An in-flight append.
 pub(crate) struct Sent<R: Runtime> {
@@ -50,69 +44,61 @@ pub(crate) struct Sent<R: Runtime> {
 }
 
 /// Options of a pipeline.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct PipelineOptions {
+pub(crate) struct PipelineOptions<R: Runtime> {
     /// Maximum bytes in flight.
     pub(crate) window_bytes: usize,
-    /// Minimum time for which an empty append is held to wait for entries.
-    pub(crate) hold: Duration,
-    /// Minimum interval at which non-empty appends carry a new commit.
-    pub(crate) commit_interval: Duration,
-    /// Upper bound on the delay derived from [`ROUND_TRIPS`].
-    pub(crate) longest_delay: Duration,
+    /// Without rounds, nothing is held.
+    pub(crate) rounds: Option<Rounds<R>>,
 }
 
 /// An append that is awaiting its reply.
 struct Waiting<R: Runtime> {
     sent: Sent<R>,
-    at: R::Instant,
     /// Whether the append has no entries.
     is_empty: bool,
 }
 
-/// An empty append that is held to wait for entries.
-struct HeldAppend<R: Runtime> {
-    request: AppendEntriesRequest<Types<R>>,
-    end: Pin<Box<R::Sleep>>,
+/// An append that is held until the next round.
+struct Held<R: Runtime> {
+    request: Append<R>,
+    round: Pin<Box<R::Sleep>>,
 }
 
 /// The last commit that was sent to the follower.
 struct KnownCommit<R: Runtime> {
     commit: Option<LogIdOf<Types<R>>>,
-    at: R::Instant,
+    /// The start of the round in which the follower gets a newer one.
+    until: R::Instant,
 }
 
 /// The appends of one stream.
 pub(crate) struct Pipeline<R: Runtime, S, T> {
-    options: PipelineOptions,
+    options: PipelineOptions<R>,
     /// `None` once the input stream has ended.
     input: Option<S>,
     transmit: T,
-    held: Option<HeldAppend<R>>,
+    held: Option<Held<R>>,
     waiting: VecDeque<Waiting<R>>,
     bytes: usize,
     known: Option<KnownCommit<R>>,
     committed: Committed,
-    /// [`ROUND_TRIPS`] times the last round-trip time.
-    delay: Duration,
-    /// Nothing is sent until this timer fires.
-    pause: Option<Pin<Box<R::Sleep>>>,
+    is_spare: bool,
 }
 
 enum Event<R: Runtime> {
     Answer(Answer<R>),
-    Input(Option<AppendEntriesRequest<Types<R>>>),
-    HeldLongEnough,
+    Input(Option<Append<R>>),
+    Round,
     End,
 }
 
 impl<R, S, T> Pipeline<R, S, T>
 where
     R: Runtime,
-    S: Stream<Item = AppendEntriesRequest<Types<R>>> + Unpin,
-    T: FnMut(AppendEntriesRequest<Types<R>>) -> Sent<R>,
+    S: Stream<Item = Append<R>> + Unpin,
+    T: FnMut(Append<R>) -> Sent<R>,
 {
-    pub(crate) fn new(options: PipelineOptions, committed: Committed, input: S, transmit: T) -> Self {
+    pub(crate) fn new(options: PipelineOptions<R>, committed: Committed, input: S, transmit: T) -> Self {
         Pipeline {
             options,
             input: Some(input),
@@ -122,8 +108,7 @@ where
             bytes: 0,
             known: None,
             committed,
-            delay: Duration::ZERO,
-            pause: None,
+            is_spare: false,
         }
     }
 
@@ -131,23 +116,20 @@ where
     pub(crate) async fn next(&mut self) -> Option<Answer<R>> {
         loop {
             match self.event().await {
-                Event::Input(Some(request)) if request.entries.is_empty() => self.hold(request),
-                Event::Input(Some(request)) => {
-                    self.held = None;
-                    self.send(request);
-                }
+                Event::Input(Some(request)) => self.accept(request),
                 Event::Input(None) => {
                     self.input = None;
                     self.release();
                 }
-                Event::HeldLongEnough => self.release(),
+                Event::Round => self.release(),
                 Event::Answer(answer) => {
                     let done = self.waiting.pop_front().expect("a reply implies a waiting append");
                     self.bytes -= done.sent.bytes;
                     if let Ok(Ok(Some(matched))) = &answer
                         && !done.is_empty
                     {
-                        self.pace(&done, matched.index);
+                        self.is_spare = (self.committed)() >= Some(matched.index);
+                        self.release_if_urgent();
                     }
                     return Some(answer);
                 }
@@ -163,10 +145,6 @@ where
             {
                 return Poll::Ready(Event::Answer(answer));
             }
-            if let Some(pause) = &mut self.pause {
-                std::task::ready!(pause.as_mut().poll(context));
-                self.pause = None;
-            }
             if self.bytes < self.options.window_bytes
                 && let Some(input) = &mut self.input
                 && let Poll::Ready(request) = input.poll_next_unpin(context)
@@ -174,7 +152,7 @@ where
                 return Poll::Ready(Event::Input(request));
             }
             match &mut self.held {
-                Some(held) => held.end.as_mut().poll(context).map(|()| Event::HeldLongEnough),
+                Some(held) => held.round.as_mut().poll(context).map(|()| Event::Round),
                 None if self.waiting.is_empty() && self.input.is_none() => Poll::Ready(Event::End),
                 None => Poll::Pending,
             }
@@ -182,27 +160,33 @@ where
         .await
     }
 
-    /// Adjusts the pacing after the follower has acknowledged entries up to `matched`.
-    fn pace(&mut self, done: &Waiting<R>, matched: u64) {
-        self.delay = (done.at.elapsed() * ROUND_TRIPS).min(self.options.longest_delay);
-        let was_needed = (self.committed)() < Some(matched);
-        if was_needed || done.sent.bytes >= LARGE_BYTES {
-            self.pause = None;
-        } else if self.pause.is_none() {
-            self.pause = Some(Box::pin(R::sleep(self.delay)));
+    fn accept(&mut self, mut request: Append<R>) {
+        let Some(next_round) = self.options.rounds.as_ref().map(Rounds::next) else {
+            return self.send(request);
+        };
+        match &mut self.held {
+            Some(Held { request: held, .. }) if continues::<R>(held, &request) => {
+                held.entries.append(&mut request.entries);
+                held.leader_commit = request.leader_commit;
+            }
+            _ => {
+                self.release();
+                self.held = Some(Held { request, round: Box::pin(R::sleep_until(next_round)) });
+            }
         }
+        self.release_if_urgent();
     }
 
-    /// Holds an empty append. It replaces any append already held, because it carries a later commit.
-    fn hold(&mut self, request: AppendEntriesRequest<Types<R>>) {
-        if self.options.hold.is_zero() {
-            return self.send(request);
+    fn release_if_urgent(&mut self) {
+        let entries = self.held.as_ref().map_or(&[][..], |held| &held.request.entries);
+        let bytes = entries.iter().map(|entry| match &entry.payload {
+            EntryPayload::Normal(payload) => payload.0.len(),
+            // Followers learn of a new leader and of new members without delay.
+            EntryPayload::Blank | EntryPayload::Membership(_) => LARGE_BYTES,
+        });
+        if !entries.is_empty() && (!self.is_spare || bytes.sum::<usize>() >= LARGE_BYTES) {
+            self.release();
         }
-        let end = match self.held.take() {
-            Some(held) => held.end,
-            None => Box::pin(R::sleep(self.options.hold.max(self.delay))),
-        };
-        self.held = Some(HeldAppend { request, end });
     }
 
     fn release(&mut self) {
@@ -211,18 +195,30 @@ where
         }
     }
 
-    fn send(&mut self, mut request: AppendEntriesRequest<Types<R>>) {
-        let is_empty = request.entries.is_empty();
+    fn send(&mut self, mut request: Append<R>) {
+        // The commit of these entries will be announced, which includes the earlier ones.
+        let commit_follows =
+            request.entries.last().is_some_and(|last| Some(last.log_id) > request.leader_commit);
         match &self.known {
-            Some(known) if !is_empty && known.at.elapsed() < self.options.commit_interval.max(self.delay) => {
+            Some(known) if commit_follows && R::Instant::now() < known.until => {
                 request.leader_commit = known.commit
             }
-            _ => self.known = Some(KnownCommit { commit: request.leader_commit, at: R::Instant::now() }),
+            _ => {
+                let until = self.options.rounds.as_ref().map(Rounds::next);
+                self.known = until.map(|until| KnownCommit { commit: request.leader_commit, until });
+            }
         }
+        let is_empty = request.entries.is_empty();
         let sent = (self.transmit)(request);
         self.bytes += sent.bytes;
-        self.waiting.push_back(Waiting { sent, at: R::Instant::now(), is_empty });
+        self.waiting.push_back(Waiting { sent, is_empty });
     }
+}
+
+/// Returns whether `next` starts where `first` ends.
+fn continues<R: Runtime>(first: &Append<R>, next: &Append<R>) -> bool {
+    let end = first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id);
+    first.vote == next.vote && end == next.prev_log_id
 }
 
 #[cfg(test)]

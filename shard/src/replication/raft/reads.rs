@@ -1,6 +1,6 @@
-//! Read barriers. They use the leader's lease while it is valid, and otherwise ReadIndex (Raft §6.4), with
-//! one round for all barriers queued before the round began. openraft supplies the read index and sends the
-//! heartbeats; [`lease`](super::lease) decides whether their replies confirm a read.
+//! Read barriers. While the leader's lease is valid, a barrier passes at once. Otherwise it uses ReadIndex (Raft
+//! §6.4), with one round for all barriers queued before the round began. openraft then supplies the read index and
+//! sends the heartbeats; [`lease`](super::lease) decides whether their replies confirm a read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,14 +8,17 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
+use odgm_storage::log::RaftLogStorage;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 
-use super::lease::{Acknowledgements, Claim};
+use super::encode::decode_vote;
+use super::lease::Claim;
+use super::liveness::Liveness;
 use super::metrics::wait_until;
-use super::options::{RaftShardOptions, ReadMode};
+use super::options::ReadMode;
 use super::state_machine::Raft;
 use super::types::{LogId, Types};
 use super::writes::forward_error;
@@ -31,22 +34,46 @@ const ROUNDS: usize = 2;
 type Waiter = oneshot::Sender<Result<()>>;
 
 /// The sending side of the barrier queue.
-#[derive(Debug)]
-pub(crate) struct Reads {
+pub(crate) struct Reads<R: Runtime> {
+    raft: Raft<R>,
+    log: Arc<dyn RaftLogStorage>,
+    liveness: Arc<Liveness<R>>,
     queue: mpsc::Sender<Waiter>,
 }
 
-/// The receiving side of the barrier queue, for [`confirm`].
-pub(crate) struct Barriers {
+/// The receiving side of the barrier queue.
+pub(crate) struct Barriers<R: Runtime> {
+    raft: Raft<R>,
+    liveness: Arc<Liveness<R>>,
     queue: mpsc::Receiver<Waiter>,
 }
 
-pub(crate) fn channel() -> (Reads, Barriers) {
+pub(crate) fn channel<R: Runtime>(
+    raft: Raft<R>,
+    log: Arc<dyn RaftLogStorage>,
+    liveness: Arc<Liveness<R>>,
+) -> (Reads<R>, Barriers<R>) {
     let (sender, receiver) = mpsc::channel(QUEUE);
-    (Reads { queue: sender }, Barriers { queue: receiver })
+    let barriers = Barriers { raft: raft.clone(), liveness: liveness.clone(), queue: receiver };
+    (Reads { raft, log, liveness, queue: sender }, barriers)
 }
 
-impl Reads {
+impl<R: Runtime> Reads<R> {
+    /// Returns whether a barrier needs no round: the leader has applied everything that is committed, including an
+    /// entry of its own term, and holds the lease.
+    pub(crate) fn passes_now(&self) -> bool {
+        let Liveness { acknowledgements, options, .. } = &*self.liveness;
+        let (committed, metrics) = (self.log.committed().map(|at| at.index), self.raft.metrics());
+        let metrics = metrics.borrow_watched();
+        let (leader, term) = (metrics.id, metrics.current_term);
+        let claim = Claim { leader, term, arrived: acknowledgements.sequence(), mode: options.reads };
+        metrics.state.is_leader()
+            && metrics.last_applied.is_some_and(|at| at.leader_id.term == term && Some(at.index) >= committed)
+            && acknowledgements.confirms(claim, metrics.membership_config.get_joint_config())
+            // The leader is part of its own majority. Unlike the metrics, the log shows a vote before it is granted.
+            && self.log.vote().and_then(|vote| decode_vote(vote).ok()).is_some_and(|vote| vote.leader_id.term == term)
+    }
+
     pub(crate) fn submit(&self) -> Result<oneshot::Receiver<Result<()>>> {
         let (waiter, done) = oneshot::channel();
         match self.queue.try_send(waiter) {
@@ -60,14 +87,8 @@ impl Reads {
 }
 
 /// Confirms leadership for the queued barriers, until the queue is closed.
-pub(crate) async fn confirm<R: Runtime>(
-    raft: Raft<R>,
-    acknowledgements: Arc<Acknowledgements<R>>,
-    options: RaftShardOptions,
-    barriers: Barriers,
-) {
-    let (raft, acknowledgements, options) = (&raft, &*acknowledgements, &options);
-    let mut queue = barriers.queue;
+pub(crate) async fn confirm<R: Runtime>(Barriers { raft, liveness, mut queue }: Barriers<R>) {
+    let (raft, liveness) = (&raft, &liveness);
     let mut rounds = FuturesUnordered::new();
     loop {
         let first = if rounds.is_empty() {
@@ -87,7 +108,7 @@ pub(crate) async fn confirm<R: Runtime>(
             waiters.push(next);
         }
         rounds.push(async move {
-            let outcome = round(raft, acknowledgements, options).await;
+            let outcome = round(raft, liveness).await;
             for waiter in waiters {
                 // The caller may have stopped waiting.
                 let _ = waiter.send(outcome.clone());
@@ -99,15 +120,13 @@ pub(crate) async fn confirm<R: Runtime>(
 
 /// Waits until a quorum confirms this replica's leadership and the replica has applied everything committed
 /// before the call.
-async fn round<R: Runtime>(
-    raft: &Raft<R>,
-    acknowledgements: &Acknowledgements<R>,
-    options: &RaftShardOptions,
-) -> Result<()> {
+async fn round<R: Runtime>(raft: &Raft<R>, liveness: &Arc<Liveness<R>>) -> Result<()> {
+    let Liveness { acknowledgements, options, .. } = &**liveness;
     let metrics = raft.metrics();
     if planted(Bug::ReadBeforeCommit) && metrics.borrow_watched().state == openraft::ServerState::Leader {
         return Ok(());
     }
+    let _heartbeating = liveness.heartbeating();
     let (arrived, mode) = (acknowledgements.sequence(), options.reads);
     let mut max_age = match mode {
         ReadMode::Lease => options.lease(),

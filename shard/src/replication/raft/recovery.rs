@@ -15,7 +15,7 @@ use std::sync::{Mutex, OnceLock};
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft::RaftMetrics;
 use openraft_rt::WatchReceiver;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use super::state_machine::Raft;
 use super::types::{Types, position};
@@ -54,7 +54,9 @@ pub(crate) struct Recovery {
     /// committed earlier.
     pub(super) target: OnceLock<u64>,
     reached: AtomicBool,
-    part: watch::Sender<Part>,
+    part: Mutex<Part>,
+    /// Unlike a watch channel, it wakes its waiters in a fixed order, which the simulation needs.
+    raised: Notify,
     trust: Mutex<Trust>,
 }
 
@@ -63,13 +65,14 @@ impl Recovery {
         Recovery {
             target: OnceLock::new(),
             reached: AtomicBool::new(false),
-            part: watch::Sender::new(part),
+            part: Mutex::new(part),
+            raised: Notify::new(),
             trust: Mutex::new(Trust::Any),
         }
     }
 
     pub(crate) fn part(&self) -> Part {
-        if self.trust() == Trust::Forked { Part::None } else { *self.part.borrow() }
+        if self.trust() == Trust::Forked { Part::None } else { *self.part.lock().unpoisoned() }
     }
 
     pub(super) fn trust(&self) -> Trust {
@@ -93,7 +96,7 @@ impl Recovery {
             return false;
         }
         *trust = Trust::Unconfirmed;
-        self.part.send_replace(Part::None);
+        *self.part.lock().unpoisoned() = Part::None;
         true
     }
 
@@ -111,17 +114,20 @@ impl Recovery {
 
     /// Raises the level of participation. Never lowers it.
     pub(super) fn raise(&self, part: Part) {
-        self.part.send_if_modified(|present| {
-            let more = part > *present;
-            *present = part.max(*present);
-            more
-        });
+        let mut present = self.part.lock().unpoisoned();
+        *present = part.max(*present);
+        self.raised.notify_waiters();
     }
 
     /// Completes when the replica may campaign.
     pub(crate) async fn campaigns(&self) {
-        // Cannot fail: `self` owns the sender.
-        let _ = self.part.subscribe().wait_for(|part| *part == Part::Campaigns).await;
+        loop {
+            let raised = self.raised.notified();
+            if *self.part.lock().unpoisoned() == Part::Campaigns {
+                return;
+            }
+            raised.await;
+        }
     }
 
     /// Returns whether the replica has applied everything that a leader had committed at first contact. Once

@@ -6,17 +6,21 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Incoming, Links, PeerId, ReplyToken};
+use openraft_rt::Instant;
 use tokio::sync::mpsc;
 
 use super::election_turns::ElectionTurns;
 use super::encode::Reader;
 use super::message::{Header, Kind};
-use super::pulse::Pulses;
+use super::node_heartbeats::{NodeHeartbeats, Received};
+use super::node_message::NodeHeartbeat;
 use super::restored::RestoredGroups;
+use super::rounds::Rounds;
 use crate::object::GroupId;
 use crate::replication::{DiskPolicy, Room};
 use crate::runtime::Runtime;
@@ -53,9 +57,10 @@ pub struct RaftRouter<R: Runtime> {
     disk_full: AtomicBool,
     refuses_commands: AtomicBool,
     room: Arc<Room>,
-    pulses: Arc<Pulses<R>>,
+    heartbeats: Arc<NodeHeartbeats<R>>,
     turns: Arc<ElectionTurns<R>>,
     restored: Arc<RestoredGroups>,
+    started: R::Instant,
 }
 
 impl<R: Runtime> RaftRouter<R> {
@@ -63,7 +68,7 @@ impl<R: Runtime> RaftRouter<R> {
     /// passes messages that start with [`RAFT_MESSAGE`](super::RAFT_MESSAGE) to [`RaftRouter::receive`].
     pub fn new(links: Arc<Links>) -> Arc<Self> {
         Arc::new(RaftRouter {
-            pulses: Pulses::new(links.clone()),
+            heartbeats: NodeHeartbeats::new(links.clone()),
             links,
             slots: RwLock::default(),
             disk_full: AtomicBool::new(false),
@@ -71,7 +76,13 @@ impl<R: Runtime> RaftRouter<R> {
             room: Arc::default(),
             turns: Arc::default(),
             restored: Arc::default(),
+            started: R::Instant::now(),
         })
+    }
+
+    /// Returns rounds that start at the same time for all groups of this node.
+    pub(crate) fn rounds(&self, length: Duration) -> Rounds<R> {
+        Rounds { origin: self.started, length }
     }
 
     /// Returns the links used for sending.
@@ -84,8 +95,8 @@ impl<R: Runtime> RaftRouter<R> {
         &self.room
     }
 
-    pub(crate) fn pulses(&self) -> &Arc<Pulses<R>> {
-        &self.pulses
+    pub(crate) fn heartbeats(&self) -> &Arc<NodeHeartbeats<R>> {
+        &self.heartbeats
     }
 
     pub(crate) fn turns(&self) -> &Arc<ElectionTurns<R>> {
@@ -95,11 +106,6 @@ impl<R: Runtime> RaftRouter<R> {
     /// Returns the groups whose replicas start as restored.
     pub(crate) fn restored(&self) -> &Arc<RestoredGroups> {
         &self.restored
-    }
-
-    /// Returns the number of replicas on this node.
-    pub(crate) fn replicas(&self) -> usize {
-        self.slots.read().unpoisoned().len()
     }
 
     /// Applies the disk policy for commands, entries and snapshots.
@@ -139,6 +145,14 @@ impl<R: Runtime> RaftRouter<R> {
             Ok(decoded) => decoded,
             Err(malformed) => return reply.refuse(malformed.to_string()),
         };
+        if header.kind == Kind::NodeHeartbeat {
+            return match NodeHeartbeat::decode(&body) {
+                Ok(heartbeat) => {
+                    self.heartbeats.receive(Received::Heartbeat(incoming.from, heartbeat, reply))
+                }
+                Err(malformed) => reply.refuse(malformed.to_string()),
+            };
+        }
         let slots = self.slots.read().unpoisoned();
         let Some(slot) = slots.get(&header.group) else {
             return reply.refuse(format!("no replica of group {} on this node", header.group));
@@ -158,8 +172,10 @@ impl<R: Runtime> RaftRouter<R> {
     /// Handles a one-way message.
     fn receive_one_way(&self, from: PeerId, payload: Bytes) {
         match Header::decode(payload) {
-            Ok((Header { kind: Kind::Pulse, .. }, _)) => self.pulses.hear(from),
-            Ok((Header { kind: Kind::Wake, group, .. }, _)) => self.pulses.wake(group),
+            Ok((Header { kind: Kind::Pulse, .. }, _)) => self.heartbeats.receive(Received::Pulse(from)),
+            Ok((Header { kind: Kind::Wake, group, sender, .. }, _)) => {
+                self.heartbeats.receive(Received::Wake(group, sender))
+            }
             _ => {}
         }
     }
@@ -178,6 +194,7 @@ impl<R: Runtime> RaftRouter<R> {
 
     /// Closes the mailbox of a group, which closes its receivers.
     pub(crate) fn unregister(&self, group: GroupId) {
+        self.heartbeats.unregister(group);
         self.slots.write().unpoisoned().remove(&group);
     }
 }

@@ -15,9 +15,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::clocks::VoterClocks;
 use super::fork::ForkCheck;
-use super::hibernation::Hibernation;
+use super::liveness::Liveness;
 use super::metrics::wait_until;
 use super::recovery::Recovery;
 use super::state_machine::{Raft, ReplicaState};
@@ -62,15 +61,14 @@ pub struct RaftShard<R: Runtime> {
     pub(super) votes_from: Option<R::Instant>,
     pub(super) recovery: Arc<Recovery>,
     pub(super) forks: Arc<ForkCheck<R>>,
-    pub(super) hibernation: Arc<Hibernation<R>>,
+    pub(super) liveness: Arc<Liveness<R>>,
     pub(super) log: Arc<dyn RaftLogStorage>,
     pub(super) raft: Raft<R>,
     pub(super) state: Arc<ReplicaState>,
-    pub(super) clocks: Arc<VoterClocks<R>>,
     pub(super) started: R::Instant,
     pub(super) status: watch::Receiver<ShardStatus>,
     pub(super) writes: Queue,
-    pub(super) reads: reads::Reads,
+    pub(super) reads: reads::Reads<R>,
     pub(super) router: Arc<RaftRouter<R>>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: Arc<Mutex<Vec<R::JoinHandle<()>>>>,
@@ -98,10 +96,10 @@ impl<R: Runtime> RaftShard<R> {
         super::status::with_present_log(&self.raft, published)
     }
 
-    /// Returns whether the group is hibernating: it is idle, and its replicas send nothing until the next
-    /// request.
+    /// Returns whether the group is hibernating: it has a leader, and has sent no message of its own for
+    /// [`RaftShardOptions::hibernate_after`].
     pub fn hibernates(&self) -> bool {
-        self.hibernation.is_asleep()
+        self.liveness.hibernates()
     }
 
     /// Takes a snapshot of all applied entries and purges the log behind it, except for recent entries that a
@@ -260,7 +258,6 @@ impl<R: Runtime> ShardState for RaftShard<R> {
             return Box::pin(async { Err(Error::Busy("the disk of this node is full: free some space")) });
         }
         let deadline = self.options.request_deadline + queue::longest_way(&command);
-        self.hibernation.note_use();
         let submitted = self.writes.submit(command);
         Box::pin(async move {
             match R::timeout(deadline, submitted?).await {
@@ -272,7 +269,9 @@ impl<R: Runtime> ShardState for RaftShard<R> {
     }
 
     fn read_barrier(&self) -> BoxFuture<'static, Result<()>> {
-        self.hibernation.note_use();
+        if self.reads.passes_now() {
+            return Box::pin(std::future::ready(Ok(())));
+        }
         let submitted = self.reads.submit();
         let deadline = self.options.request_deadline;
         Box::pin(async move {
@@ -297,10 +296,10 @@ impl<R: Runtime> ShardState for RaftShard<R> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         if !metrics.state.is_leader() {
-            return self.clocks.followed();
+            return self.liveness.clocks.followed();
         }
         let voters = metrics.membership_config.membership().voter_ids();
-        self.clocks.log_time(metrics.id, voters).unwrap_or_default()
+        self.liveness.clocks.log_time(metrics.id, voters).unwrap_or_default()
     }
 
     fn status(&self) -> watch::Receiver<ShardStatus> {
@@ -310,9 +309,8 @@ impl<R: Runtime> ShardState for RaftShard<R> {
     fn close(&self) -> BoxFuture<'static, ()> {
         let (router, group) = (self.router.clone(), self.group);
         let (raft, stop) = (self.raft.clone(), self.stop.clone());
-        let (tasks, hibernation) = (self.tasks.clone(), self.hibernation.clone());
+        let tasks = self.tasks.clone();
         Box::pin(async move {
-            hibernation.stop();
             if !stop.is_cancelled() {
                 stop.cancel();
                 // Stops both inboxes once they have handled their queued requests.

@@ -1,7 +1,7 @@
 //! Starts a replica: opens its storage layers, starts openraft on them, and spawns its tasks.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use odgm_transport::timer::BoxFuture;
@@ -12,23 +12,20 @@ use tokio_util::sync::CancellationToken;
 
 use super::admission::Admission;
 use super::clocks::VoterClocks;
-use super::election_clock::ElectionClock;
 use super::fork::ForkCheck;
 use super::heartbeat::Heartbeats;
-use super::hibernation::Hibernation;
 use super::inbox::{self, RpcHandler};
-use super::lease::Acknowledgements;
+use super::liveness::Liveness;
 use super::log::Log;
 use super::network::Network;
 use super::pull::Puller;
-use super::quorum_loss::QuorumLoss;
 use super::recovery::{Part, Recovery};
+use super::rounds::Rounds;
 use super::router::Mailbox;
 use super::shard::RaftShard;
 use super::snapshot::SnapshotSet;
 use super::state_machine::{Growth, Raft, ReplicaState, StateMachine};
-use super::status::LeaderContact;
-use super::{RaftRouter, RaftShardOptions, compaction, reads, status, waking, writes};
+use super::{RaftRouter, RaftShardOptions, compaction, group_heartbeats, older_nodes, reads, status, writes};
 use crate::object::ReplicaId;
 use crate::planted::{Bug, planted};
 use crate::replication::queue::{self, Pending};
@@ -80,8 +77,8 @@ async fn open<R: Runtime>(
     let mailbox = router
         .register(group, replica.0)
         .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
-    let quorum_loss = Arc::new(OnceLock::new());
-    let acknowledgements = Arc::default();
+    let (links, turns) = (router.links().clone(), router.turns().clone());
+    let liveness = Liveness::new((group, replica.0), options.clone(), links, turns, clocks);
     let own_log = log.clone();
     let network = Network {
         router: router.clone(),
@@ -89,11 +86,8 @@ async fn open<R: Runtime>(
         replica: replica.0,
         window_bytes: options.window_bytes,
         committed: Arc::new(move || own_log.committed().map(|at| at.index)),
-        heartbeat_timeout: options.election_max,
-        acknowledgements: Arc::clone(&acknowledgements),
+        liveness: liveness.clone(),
         streams: Arc::new(AtomicU64::new(R::random())),
-        clocks: clocks.clone(),
-        quorum_loss: Arc::clone(&quorum_loss),
     };
     // A replica without a persisted vote never followed a leader, so it granted no lease.
     let has_voted = log.vote().filter(|_| !planted(Bug::NoVoteDelay));
@@ -120,22 +114,14 @@ async fn open<R: Runtime>(
 
     let (status_sender, status) = watch::channel(ShardStatus::unknown());
     let (writes, proposals) = queue::channel(options.inflight_bytes);
-    let (reads, barriers) = reads::channel();
+    let (reads, barriers) = reads::channel(raft.clone(), log.clone(), liveness.clone());
     let stop = CancellationToken::new();
-    let contact = Arc::default();
-    let clock = ElectionClock::new(raft.clone(), router.turns().clone(), group, options.seekers);
-    let hibernation =
-        Hibernation::new(raft.clone(), clock.clone(), router.clone(), replica.0, options.clone());
-    let _ = quorum_loss.set(QuorumLoss::new(Arc::downgrade(&hibernation), &options));
+    liveness.start(recovery.clone(), votes_from);
+    router.heartbeats().register(liveness.clone());
     let handler = RpcHandler {
         raft: raft.clone(),
-        heartbeats: Heartbeats::new(
-            raft.clone(),
-            Arc::clone(&contact),
-            hibernation.clone(),
-            options.election_max,
-        ),
-        hibernation: hibernation.clone(),
+        heartbeats: Heartbeats::new(raft.clone(), liveness.clone()),
+        liveness: liveness.clone(),
         snapshots: state.snapshots.clone(),
         puller: Puller::new(router.clone(), state.snapshots.clone(), group, replica.0),
         started,
@@ -145,15 +131,12 @@ async fn open<R: Runtime>(
     };
     let work = Work {
         mailbox,
+        rounds: router.rounds(status::POSITIONS_ROUND),
         admission: Admission::new(router.clone(), raft.clone(), group),
         handler,
-        contact,
-        clock,
         status: status_sender,
-        clocks: clocks.clone(),
         proposals,
         barriers,
-        acknowledgements,
     };
     let tasks = Arc::new(Mutex::new(work.begin(&state, &options, &stop)));
     let shard = RaftShard {
@@ -163,11 +146,10 @@ async fn open<R: Runtime>(
         votes_from,
         recovery,
         forks,
-        hibernation,
+        liveness,
         log,
         raft,
         state,
-        clocks,
         started,
         status,
         writes,
@@ -198,13 +180,10 @@ struct Work<R: Runtime> {
     mailbox: Mailbox,
     admission: Admission<R>,
     handler: RpcHandler<R>,
-    contact: Arc<LeaderContact<R>>,
-    clock: Arc<ElectionClock<R>>,
     status: watch::Sender<ShardStatus>,
-    clocks: Arc<VoterClocks<R>>,
+    rounds: Rounds<R>,
     proposals: mpsc::UnboundedReceiver<Pending>,
-    barriers: reads::Barriers,
-    acknowledgements: Arc<Acknowledgements<R>>,
+    barriers: reads::Barriers<R>,
 }
 
 impl<R: Runtime> Work<R> {
@@ -214,26 +193,14 @@ impl<R: Runtime> Work<R> {
         options: &RaftShardOptions,
         stop: &CancellationToken,
     ) -> Vec<R::JoinHandle<()>> {
-        let Work {
-            mailbox,
-            admission,
-            handler,
-            contact,
-            clock,
-            status,
-            clocks,
-            proposals,
-            barriers,
-            acknowledgements,
-        } = self;
+        let Work { mailbox, admission, handler, status, rounds, proposals, barriers } = self;
         let RpcHandler { started, votes_from, .. } = handler;
-        let (recovery, hibernation) = (handler.recovery.clone(), handler.hibernation.clone());
+        let (recovery, liveness) = (handler.recovery.clone(), handler.liveness.clone());
         let raft = handler.raft.clone();
         let mut tasks = vec![
             R::spawn(inbox::serve_appends(
                 raft.clone(),
-                contact.clone(),
-                hibernation.clone(),
+                liveness.clone(),
                 admission,
                 state.quarantine.clone(),
                 handler.forks.clone(),
@@ -242,12 +209,10 @@ impl<R: Runtime> Work<R> {
             R::spawn(inbox::serve_requests(handler, mailbox.others)),
             R::spawn(status::publish(
                 raft.clone(),
-                contact,
-                clock,
-                hibernation.clone(),
-                options.clone(),
-                votes_from,
-                (status, state.quarantine.clone()),
+                liveness.clone(),
+                status,
+                state.quarantine.clone(),
+                rounds,
             )),
         ];
         let mut spawn = |task: BoxFuture<'static, ()>| {
@@ -271,11 +236,11 @@ impl<R: Runtime> Work<R> {
                 raft.runtime_config().elect(true);
             }));
         }
-        spawn(Box::pin(writes::propose(hibernation.clone(), clocks, options.clone(), proposals)));
-        spawn(Box::pin(reads::confirm(raft.clone(), acknowledgements, options.clone(), barriers)));
-        spawn(Box::pin(hibernation.clone().run()));
-        spawn(Box::pin(compaction::run(raft, state.clone(), options.keep_entries, started)));
-        spawn(Box::pin(waking::wake_until_caught_up(hibernation, recovery, options.leaderless_timeout())));
+        spawn(Box::pin(writes::propose(raft.clone(), liveness.clone(), proposals)));
+        spawn(Box::pin(reads::confirm(barriers)));
+        spawn(Box::pin(group_heartbeats::run(raft.clone(), liveness.clone())));
+        spawn(Box::pin(compaction::run(raft.clone(), state.clone(), options.keep_entries, started)));
+        spawn(Box::pin(older_nodes::wake_until_caught_up(raft, liveness, recovery)));
         tasks
     }
 }
@@ -297,10 +262,13 @@ fn config(options: &RaftShardOptions, elects: bool) -> Result<Arc<Config>> {
         max_in_snapshot_log_to_keep: u64::MAX,
         api_channel_size: Some(4096),
         notification_channel_size: Some(4096),
+        // See `Liveness`.
+        enable_tick: false,
+        enable_heartbeat: false,
         enable_elect: elects,
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
-        // See `QuorumLoss`.
+        // openraft would mistake an idle group for one that lost its quorum. See `Standing::Yielding`.
         quorum_loss_probe_interval: None,
         // If logs are not synced, a follower may restart with fewer entries than it acknowledged. It receives
         // them again and does not vote until then; see `recovery`.

@@ -7,7 +7,6 @@
 //! may arrive at any later time. So a leader abandons a transfer by moving to the next term, where the late
 //! message has no effect, and campaigning again.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -15,7 +14,6 @@ use openraft::raft::VoteRequest;
 use openraft_rt::{Instant as _, WatchReceiver};
 
 use super::RaftShard;
-use super::hibernation::Hibernation;
 use super::metrics::wait_until;
 use super::state_machine::Raft;
 use super::types::{LogId, Term, Types, Vote};
@@ -51,7 +49,7 @@ impl<R: Runtime> RaftShard<R> {
         }
         let successor = self.await_successor(candidates, vote, last).await?;
         if let Some(to) = successor {
-            drop(R::spawn(hand_over::<R>(self.hibernation.clone(), to, self.options.election_max)));
+            drop(R::spawn(hand_over::<R>(self.raft.clone(), to, self.options.election_max)));
         }
         let has_next_leader = move |metrics: &RaftMetrics<Types<R>>| {
             metrics.current_term > vote.leader_id.term && metrics.current_leader.is_some()
@@ -98,8 +96,7 @@ impl<R: Runtime> RaftShard<R> {
         if connected.is_empty() {
             return Err(unqualified());
         }
-        let (_awake, began) = (self.hibernation.stay_awake(), R::Instant::now());
-        self.hibernation.note_use();
+        let (_heartbeating, began) = (self.liveness.heartbeating(), R::Instant::now());
         self.raft.trigger().heartbeat().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
         let successor = |metrics: &RaftMetrics<Types<R>>| {
             connected.iter().copied().find(|to| {
@@ -124,9 +121,7 @@ impl<R: Runtime> RaftShard<R> {
 
 /// Notifies the voters that `to` is to become leader. Abandons the transfer if the term has not ended after
 /// `deadline`.
-async fn hand_over<R: Runtime>(hibernation: Arc<Hibernation<R>>, to: ReplicaId, deadline: Duration) {
-    let (raft, _awake) = (hibernation.raft(), hibernation.stay_awake());
-    hibernation.note_use();
+async fn hand_over<R: Runtime>(raft: Raft<R>, to: ReplicaId, deadline: Duration) {
     if raft.trigger().transfer_leader(to.0).await.is_err() {
         return;
     }
@@ -136,9 +131,9 @@ async fn hand_over<R: Runtime>(hibernation: Arc<Hibernation<R>>, to: ReplicaId, 
         return;
     }
     let term = vote.leader_id.term;
-    if let Err(Error::Timeout(_)) = wait_until(raft, deadline, |metrics| metrics.current_term > term).await {
+    if let Err(Error::Timeout(_)) = wait_until(&raft, deadline, |metrics| metrics.current_term > term).await {
         tracing::warn!(term, %to, "leadership transfer timed out; starting an election");
-        abandon(raft, term, to).await;
+        abandon(&raft, term, to).await;
     }
 }
 

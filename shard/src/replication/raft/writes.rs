@@ -19,10 +19,10 @@ use tokio::sync::mpsc;
 use super::RaftShardOptions;
 use super::clocks::VoterClocks;
 use super::encode::encode_batch;
-use super::hibernation::Hibernation;
+use super::group_heartbeats::renew_write_lease;
+use super::liveness::Liveness;
 use super::state_machine::Raft;
 use super::types::Types;
-use super::waking::wait_for_lease;
 use crate::Error;
 use crate::object::NodeId;
 use crate::replication::queue::{Pending, Waiter, stopped};
@@ -90,12 +90,11 @@ enum Event<R: Runtime> {
 
 /// Proposes the queued commands until the queue is closed and all commands have completed.
 pub(crate) async fn propose<R: Runtime>(
-    hibernation: Arc<Hibernation<R>>,
-    clocks: Arc<VoterClocks<R>>,
-    options: RaftShardOptions,
+    raft: Raft<R>,
+    liveness: Arc<Liveness<R>>,
     mut queue: mpsc::UnboundedReceiver<Pending>,
 ) {
-    let raft = hibernation.raft();
+    let (raft, options) = (&raft, &liveness.options);
     let mut waiting = VecDeque::new();
     let mut batches: FuturesUnordered<BoxFuture<'static, Done<R>>> = FuturesUnordered::new();
     let mut in_flight = 0;
@@ -112,16 +111,16 @@ pub(crate) async fn propose<R: Runtime>(
             _ if !open && !waiting.is_empty() => Decision::Propose,
             decision => decision,
         };
-        if decision == Decision::Propose && batches.is_empty() {
-            wait_for_lease(&hibernation, &options).await;
+        if decision == Decision::Propose {
+            renew_write_lease(raft, &liveness).await;
         }
         match decision {
-            Decision::Propose => match now(raft, &clocks) {
+            Decision::Propose => match now(raft, &liveness.clocks) {
                 Time::Awaited if open => linger = Some(Box::pin(R::sleep(CLOCKS_INTERVAL))),
                 time => {
                     linger = None;
                     let window_ms = window.ms(R::Instant::now(), time.known());
-                    let (commands, waiters) = gather(&mut waiting, &options);
+                    let (commands, waiters) = gather(&mut waiting, options);
                     if commands.is_empty() {
                         continue;
                     }

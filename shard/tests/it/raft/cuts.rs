@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 
 use super::grid::{Shard, name, put, status};
 
-/// Several groups, because the pulses of one group reach the nodes of all groups.
+/// Several groups, because they share the node heartbeats.
 const GROUPS: u64 = 3;
 const NODES: [u64; 3] = [1, 2, 3];
 /// Maximum time without a leader: a few election timeouts.
@@ -44,9 +44,13 @@ struct Cluster {
 
 impl Cluster {
     async fn start(seed: u64) -> Self {
+        Cluster::with_groups(seed, GROUPS).await
+    }
+
+    async fn with_groups(seed: u64, groups: u64) -> Self {
         let timer = Arc::new(TokioTimer::current().unwrap());
         let (network, dir) = (SimNetwork::new(seed, timer.clone()), tempfile::tempdir().unwrap());
-        let (mut all_links, mut groups) = (Vec::new(), vec![Group::new(); GROUPS as usize]);
+        let (mut all_links, mut groups) = (Vec::new(), vec![Group::new(); groups as usize]);
         for node in NODES {
             let options = LinkOptions::new("test", PeerId(node), name(node), 1);
             let links = Links::open(network.session(&name(node)), timer.clone(), options).unwrap();
@@ -74,7 +78,7 @@ impl Cluster {
                 group.insert(node, shard.await.unwrap());
             }
         }
-        for (group, founder) in groups.iter().zip([1, 1, 2]) {
+        for (group, founder) in groups.iter().zip([1, 1, 2].into_iter().cycle()) {
             let members = NODES.map(|node| (ReplicaId(node), NodeId(node))).into();
             group[&founder].initialize(members).await.unwrap();
         }
@@ -170,5 +174,44 @@ async fn leader_keeps_serving_reads_while_responses_take_longer_than_the_heartbe
     }
     leader.write(put("alice", "2")).await.unwrap();
     assert_eq!(status(leader).term, term);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_messages_between_nodes_do_not_grow_with_the_groups_that_serve_reads() {
+    const INTERVALS: u64 = 50;
+    let cluster = Cluster::with_groups(0, 40).await;
+    for group in &cluster.groups {
+        await_write(group, &NODES, 0).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let sent = || cluster.links.iter().map(|links| links.stats().messages_sent).sum::<u64>();
+    let before = sent();
+    for _ in 0..INTERVALS {
+        for group in &cluster.groups {
+            leader(group, &NODES).unwrap().read_barrier().await.unwrap();
+        }
+        sleep(RaftShardOptions::default().heartbeat).await;
+    }
+    // A request and a reply for each of the six ordered pairs of nodes.
+    assert!(sent() - before <= (INTERVALS + 1) * 12, "{} messages", sent() - before);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_elects_a_leader_when_its_leader_stops_on_a_node_that_leads_other_groups() {
+    let mut cluster = Cluster::with_groups(0, 9).await;
+    for group in &cluster.groups {
+        await_write(group, &NODES, 0).await;
+    }
+    let leaders: Vec<u64> =
+        cluster.groups.iter().map(|group| leader(group, &NODES).unwrap().replica().0).collect();
+    let at =
+        leaders.iter().position(|node| leaders.iter().filter(|other| *other == node).count() > 1).unwrap();
+    sleep(Duration::from_secs(10)).await;
+    cluster.groups[at].remove(&leaders[at]).unwrap().close().await;
+    let others: Vec<u64> = cluster.groups[at].keys().copied().collect();
+    let waited = await_write(&cluster.groups[at], &others, 0).await;
+    assert!(waited < Duration::from_millis(1_300), "{waited:?}");
     cluster.stop().await;
 }

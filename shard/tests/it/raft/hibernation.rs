@@ -20,7 +20,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     tokio::time::timeout(TIMEOUT, waiting).await.expect(what);
 }
 
-/// Returns three hibernating replicas and their leader, whose lease has expired.
+/// Returns three hibernating replicas and their leader, which openraft has not confirmed for an election timeout.
 async fn hibernating() -> (Grid, u64) {
     let eager = RaftShardOptions { hibernate_after: Duration::from_millis(500), ..options() };
     let grid = Grid::bootstrap(Layers::Memory, 3, eager).await;
@@ -38,9 +38,10 @@ async fn write_that_wakes_a_group_is_accepted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_read_that_wakes_a_group_is_confirmed() {
+async fn a_lease_read_does_not_wake_a_group() {
     let (grid, leader) = hibernating().await;
     grid.shard(leader).read_barrier().await.unwrap();
+    assert!(grid.nodes.values().all(|node| node.shard.hibernates()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -53,6 +54,7 @@ async fn membership_change_that_wakes_a_group_is_accepted() {
 async fn leader_that_wakes_without_a_quorum_rejects_the_write() {
     let (grid, leader) = hibernating().await;
     grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
+    tokio::time::sleep(options().election_max).await;
     let refused = grid.shard(leader).write(put("alice", "1")).await;
     assert!(matches!(refused, Err(Error::Unavailable(_))), "{refused:?}");
 }
@@ -64,7 +66,7 @@ async fn leadership_transfer_succeeds_when_a_hibernating_group_misses_the_first_
     grid.network.set_faults(Faults { loss: 1.0, ..Faults::default() });
     let shard = grid.shard(leader).clone();
     let moving = tokio::spawn(async move { shard.transfer_leader(ReplicaId(next)).await });
-    // Longer than the message is retried, and shorter than the other replicas tolerate silence.
+    // Longer than the message is retried.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     grid.network.set_faults(Faults::default());
     moving.await.unwrap().unwrap();

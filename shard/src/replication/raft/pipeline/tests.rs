@@ -1,12 +1,13 @@
 //! Tests of the pipeline against a follower that replies on demand.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::stream::BoxStream;
 use openraft::errors::Unreachable;
 use tokio::sync::{mpsc, oneshot};
 
-use super::super::types::{Entry, EntryPayload, LogId, Term, Vote};
+use super::super::types::{Entry, LogId, Payload, Term, Vote};
 use super::*;
 use crate::runtime::TokioRuntime;
 
@@ -14,7 +15,7 @@ type Request = AppendEntriesRequest<Types<TokioRuntime>>;
 type Reply = oneshot::Sender<Answer<TokioRuntime>>;
 
 const NEVER: Duration = Duration::from_secs(3600);
-const LONGEST_DELAY: Duration = Duration::from_millis(30);
+const ROUND: Duration = Duration::from_millis(30);
 /// The index that the other followers have reached.
 const COMMITTED: u64 = 5;
 
@@ -24,7 +25,7 @@ fn at(index: u64) -> LogId {
 
 /// Builds an append with `entries` entries after `prev`, possibly none.
 fn append(prev: u64, entries: u64) -> Request {
-    let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Blank };
+    let entry = |index| Entry { log_id: at(index), payload: EntryPayload::Normal(Payload(vec![0].into())) };
     AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),
         prev_log_id: Some(at(prev)),
@@ -77,14 +78,14 @@ impl Follower {
 type Piped =
     Pipeline<TokioRuntime, BoxStream<'static, Request>, Box<dyn FnMut(Request) -> Sent<TokioRuntime> + Send>>;
 
-fn pipeline(follower: &Follower, hold: Duration) -> (mpsc::UnboundedSender<Request>, Piped) {
+fn pipeline(follower: &Follower, round: Duration) -> (mpsc::UnboundedSender<Request>, Piped) {
     let (sender, receiver) = mpsc::unbounded_channel();
     let input = futures_util::stream::unfold(receiver, |mut receiver| async move {
         mpsc::UnboundedReceiver::recv(&mut receiver).await.map(|request| (request, receiver))
     });
     let follower = follower.clone();
-    let options =
-        PipelineOptions { window_bytes: 100, hold, commit_interval: NEVER, longest_delay: LONGEST_DELAY };
+    let rounds = Some(Rounds { origin: Instant::now(), length: round });
+    let options = PipelineOptions { window_bytes: 100, rounds };
     (
         sender,
         Pipeline::new(
@@ -180,31 +181,51 @@ async fn error_is_forwarded() {
     assert!(pipeline.next().await.unwrap().is_err());
 }
 
-/// Returns how long the next entry is delayed after an append of `entries` entries, acknowledged up to
-/// `last`, whose reply took `round_trip`.
-async fn pause_after(entries: u64, last: u64, round_trip: Duration) -> Duration {
-    let follower = Follower::default();
-    let (input, mut pipeline) = pipeline(&follower, NEVER);
-    input.send(append(0, entries)).unwrap();
+/// Returns a pipeline whose follower has acknowledged the entries up to `last`.
+async fn acknowledged(follower: &Follower, last: u64) -> (mpsc::UnboundedSender<Request>, Piped) {
+    let (input, mut pipeline) = pipeline(follower, ROUND);
+    input.send(append(0, 1)).unwrap();
     stir(&mut pipeline).await;
-    tokio::time::advance(round_trip).await;
     follower.answer(matched(last));
     assert_eq!(index(pipeline.next().await), last);
-    let answered = tokio::time::Instant::now();
-    input.send(append(last, 1)).unwrap();
-    stir(&mut pipeline).await;
-    while follower.has().is_empty() && answered.elapsed() < 100 * LONGEST_DELAY {
-        tokio::time::advance(Duration::from_millis(1)).await;
-        stir(&mut pipeline).await;
-    }
-    answered.elapsed()
+    (input, pipeline)
 }
 
 #[tokio::test(start_paused = true)]
-async fn entries_are_delayed_only_for_a_follower_not_needed_for_the_commit() {
-    let ms = Duration::from_millis;
-    assert_eq!(pause_after(1, COMMITTED, ms(1)).await, ms(8));
-    assert_eq!(pause_after(1, COMMITTED, ms(100)).await, LONGEST_DELAY);
-    assert_eq!(pause_after(1, COMMITTED + 1, ms(1)).await, Duration::ZERO, "it was needed");
-    assert_eq!(pause_after(LARGE_BYTES as u64, COMMITTED, ms(1)).await, Duration::ZERO, "it catches up");
+async fn only_small_entries_for_a_spare_follower_are_held() {
+    for (last, entries, sent) in
+        [(COMMITTED, 1, 0), (COMMITTED + 1, 1, 1), (COMMITTED, LARGE_BYTES as u64, 1)]
+    {
+        let follower = Follower::default();
+        let (input, mut pipeline) = acknowledged(&follower, last).await;
+        input.send(append(last, entries)).unwrap();
+        stir(&mut pipeline).await;
+        assert_eq!(follower.has().len(), sent, "{last} {entries}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_entries_and_their_commit_are_sent_as_one_append_when_the_round_starts() {
+    let follower = Follower::default();
+    let (input, mut pipeline) = acknowledged(&follower, COMMITTED).await;
+    for (prev, entries) in [(5, 1), (6, 2), (8, 0)] {
+        tokio::time::advance(ROUND / 4).await;
+        input.send(append(prev, entries)).unwrap();
+        stir(&mut pipeline).await;
+    }
+    assert!(follower.has().is_empty());
+    tokio::time::advance(ROUND / 3).await;
+    stir(&mut pipeline).await;
+    assert_eq!((follower.has(), follower.commits()), (vec![3], vec![Some(8)]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn appends_with_a_gap_are_not_merged() {
+    let follower = Follower::default();
+    let (input, mut pipeline) = acknowledged(&follower, COMMITTED).await;
+    input.send(append(5, 1)).unwrap();
+    input.send(append(9, 2)).unwrap();
+    drop(input);
+    stir(&mut pipeline).await;
+    assert_eq!(follower.has(), [1, 2]);
 }
