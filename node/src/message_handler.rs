@@ -162,6 +162,14 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
                 "this node does not serve the group, or the group still depends on the replica".into(),
             ),
         },
+        NodeRequest::StandBy { group, term } => match context.shards.get(group) {
+            Some(running) if running.object.stand_by(term).await => NodeReply::Done,
+            _ => NodeReply::Refused("this node cannot stand by for the group".into()),
+        },
+        NodeRequest::Succeed { group, term, served } => match context.shards.get(group) {
+            Some(running) if running.object.succeed(term, &served) => NodeReply::Done,
+            _ => NodeReply::Refused("this node does not stand by for the group".into()),
+        },
         NodeRequest::Log { group } => match context.raft(group) {
             Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
             None => NodeReply::Refused("no replica of the group runs on this node".into()),

@@ -107,6 +107,22 @@ pub(crate) enum NodeRequest {
         /// The step.
         request: CheckRequest,
     },
+    /// Makes the receiver's replica declare its keys and hold requests, because the leadership will move to it.
+    StandBy {
+        /// The group.
+        group: GroupId,
+        /// The sender's term.
+        term: u64,
+    },
+    /// Tells a replica that stands by which requests the sender has served. It serves no more.
+    Succeed {
+        /// The group.
+        group: GroupId,
+        /// The sender's term.
+        term: u64,
+        /// The fingerprints of the requests.
+        served: Vec<u64>,
+    },
     /// Requests an immediate reply, to measure the round trip.
     Ping,
     /// Requests the receiver's part of an overview.

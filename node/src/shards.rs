@@ -1,6 +1,7 @@
 //! Runs exactly the replicas that the cluster records assign to this node.
 
 mod captures;
+pub(crate) mod handover;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
 pub(crate) mod reconfigure;

@@ -5,6 +5,7 @@
 //! decode replies. Parsing never panics on any input.
 
 pub mod attachment;
+pub mod batch;
 pub mod bulk;
 mod command;
 pub mod cursor;

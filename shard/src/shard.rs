@@ -8,18 +8,22 @@
 //! receiving thread → intake (a bounded queue) → worker → admission → read, list or command → reply.
 
 mod admit;
+mod batch;
 pub mod budget;
 mod cache;
 mod capture;
+mod checks;
 mod deadline;
 mod declarations;
 pub mod events;
 mod handler;
+mod handover;
 mod held_views;
 mod horizon;
 mod intake;
 mod list;
 pub mod metrics;
+mod near;
 mod packed_list;
 mod point;
 mod quota;
@@ -29,6 +33,7 @@ mod refusal;
 mod replay;
 mod request;
 mod share;
+mod succession;
 mod tally;
 pub mod traffic;
 mod upkeep;
@@ -38,8 +43,8 @@ mod worker;
 mod write;
 
 use std::fmt::{self, Debug};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -52,6 +57,7 @@ pub use budget::{Budget, Limits};
 pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica};
 pub use events::EventManager;
 pub use quota::Quota;
+pub use succession::Departure;
 
 use self::declarations::KeyDeclarations;
 use self::events::PublisherParts;
@@ -109,6 +115,8 @@ pub struct ObjectShard<R: Runtime> {
     state: Arc<dyn ShardState>,
     handler: Arc<RequestHandler<R>>,
     session: Arc<dyn Session>,
+    /// The worker stops when the declarations have dropped it.
+    intake: Weak<Intake>,
     /// Undeclares all keys when cancelled.
     stop: CancellationToken,
     /// Aborts streamed replies when cancelled.
@@ -192,7 +200,7 @@ impl<R: Runtime> ObjectShard<R> {
             encoder: encoder.clone(),
             session: session.clone(),
             state: state.clone(),
-            intake,
+            intake: intake.clone(),
             budget: parts.budget,
             limits: parts.limits,
             events,
@@ -212,6 +220,7 @@ impl<R: Runtime> ObjectShard<R> {
             state,
             handler,
             session,
+            intake: Arc::downgrade(&intake),
             stop,
             abort,
             tasks,

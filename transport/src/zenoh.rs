@@ -15,7 +15,7 @@ mod replies;
 mod workarounds;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
@@ -45,6 +45,7 @@ use crate::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler, Session,
 };
+use crate::unpoisoned::Unpoisoned;
 use crate::{Error, KeyExpr, Result, wire};
 
 /// Reference count with a single call in flight: one for the session and one for the call.
@@ -76,6 +77,8 @@ pub struct ZenohSession {
     _clients: Option<ClientWatch>,
     dial_changes: UnboundedSender<(dialing::Change, oneshot::Sender<()>)>,
     _dialing: AbortOnDropHandle<()>,
+    /// The sessions that close with this one; `None` once it is closed.
+    companions: Mutex<Option<Vec<Arc<ZenohSession>>>>,
 }
 
 impl ZenohSession {
@@ -147,6 +150,7 @@ impl ZenohSession {
             tunnels,
             socket,
             gateway,
+            companions: Mutex::new(Some(Vec::new())),
         }))
     }
 
@@ -220,6 +224,14 @@ impl ZenohSession {
                 let _ = applied.await;
             }
             Err(error) => tracing::warn!(endpoint, %error, "failed to dial a peer"),
+        }
+    }
+
+    /// Closes `other` when this session closes, or now if it is closed.
+    pub fn close_together(&self, other: Arc<ZenohSession>) {
+        match &mut *self.companions.lock().unpoisoned() {
+            Some(companions) => companions.push(other),
+            None => drop(other.close()),
         }
     }
 
@@ -395,6 +407,8 @@ impl Session for ZenohSession {
     }
 
     fn close(&self) -> Result<()> {
+        let companions = self.companions.lock().unpoisoned().take();
+        companions.iter().flatten().for_each(|other| drop(other.close()));
         self.tunnels.stop_dialing();
         // Use a separate thread: zenoh blocks in place, which some runtimes do not allow.
         let (session, runtime) = (self.session.clone(), self.runtime.clone());

@@ -91,7 +91,9 @@ fn sample(
     name: &CollectionName,
     collection: &CollectionRecord,
 ) -> Option<Sample> {
-    let payload = serde_json::to_vec(&describe(context, map, name, collection)).ok()?;
+    let mut description = describe(context, map, name, collection);
+    description["node"] = context.config.node.name.as_str().into();
+    let payload = serde_json::to_vec(&description).ok()?;
     Some(Sample {
         key: KeyExpr::try_from(format!("{prefix}{name}")).ok()?,
         payload: Some(Bytes::from(payload)),

@@ -22,6 +22,7 @@ use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 use crate::message_handler::ask_system_shard;
 use crate::messages::NodeRequest;
+use crate::shards::handover;
 use crate::status;
 
 const QUEUE: usize = 16;
@@ -183,7 +184,7 @@ async fn transfer(
         };
         return Err(Refusal::new(Code::InvalidParameter, message));
     }
-    let leader = raft.transfer_leader_to_any(&targets).await?;
+    let leader = handover::transfer(context, raft, &targets).await?;
     prefer(context, running.group, leader).await;
     Ok(json!({"serving": others.iter().find(|(replica, _)| *replica == leader).map(|(_, name)| name)}))
 }

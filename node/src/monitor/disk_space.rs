@@ -153,7 +153,7 @@ async fn transfer_leadership(context: &NodeContext, mut policy: watch::Receiver<
         for (_, running) in context.shards.all() {
             if let Some(raft) = &running.replica.raft {
                 let successors = policy.borrow().successors.clone();
-                leadership::transfer_leadership(raft, |node| successors.contains(node)).await;
+                leadership::transfer_leadership(context, raft, |node| successors.contains(node)).await;
             }
         }
         tokio::time::sleep(TRANSFER_INTERVAL).await;

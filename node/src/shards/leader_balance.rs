@@ -13,6 +13,7 @@ use odgm_shard::replication::{DiskReport, Role, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 
+use super::handover;
 use crate::context::NodeContext;
 
 /// Interval between checks of the groups.
@@ -71,7 +72,7 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 ready_since.get(&first.node).is_some_and(|since| now.saturating_sub(*since) >= SETTLED);
             if deputy.is_due(leads, now) && settled && can_lead(&raft, first) {
                 deputy.note_return(now);
-                give_back(&raft, first.replica, &map.name_of(first.node)).await;
+                give_back(&context, &raft, first.replica, &map.name_of(first.node)).await;
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -100,9 +101,9 @@ fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
     votes && raft.progress().iter().any(|other| other.replica == to.replica && other.has_caught_up())
 }
 
-async fn give_back(raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
-    match raft.transfer_leader(to).await {
-        Ok(()) => tracing::info!(group = %raft.group(), node, "returned leadership to the preferred node"),
+async fn give_back(context: &NodeContext, raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
+    match handover::transfer(context, raft, &[to]).await {
+        Ok(_) => tracing::info!(group = %raft.group(), node, "returned leadership to the preferred node"),
         Err(error) => {
             tracing::warn!(group = %raft.group(), node, %error, "failed to return leadership to the preferred node")
         }

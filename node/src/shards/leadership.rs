@@ -9,6 +9,7 @@ use odgm_shard::replication::{Role, ShardState};
 use odgm_shard::runtime::CoreRuntime;
 use tokio::task::JoinSet;
 
+use super::handover;
 use crate::context::NodeContext;
 
 /// How long a stopping node waits for leadership transfers. If the other nodes take longer or are also
@@ -16,13 +17,14 @@ use crate::context::NodeContext;
 const LONGEST_TRANSFER: Duration = Duration::from_secs(3);
 
 /// Transfers the leadership of all groups that this node leads, where another replica can take over.
-pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
+pub(crate) async fn transfer_all_leadership(context: &Arc<NodeContext>) {
     let mut rafts: Vec<Arc<RaftShard<CoreRuntime>>> =
         context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
     rafts.extend(context.system().map(|system| system.raft.clone()));
     let mut tasks = JoinSet::new();
     for raft in rafts {
-        tasks.spawn(async move { transfer_leadership(&raft, |_| true).await });
+        let context = context.clone();
+        tasks.spawn(async move { transfer_leadership(&context, &raft, |_| true).await });
     }
     let transferred = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(LONGEST_TRANSFER, transferred).await.is_err() {
@@ -33,6 +35,7 @@ pub(crate) async fn transfer_all_leadership(context: &NodeContext) {
 /// Transfers leadership to a responsive, caught-up replica on a node accepted by `may_lead`. Returns whether
 /// such a replica is now the leader.
 pub(crate) async fn transfer_leadership(
+    context: &NodeContext,
     raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
 ) -> bool {
@@ -50,7 +53,7 @@ pub(crate) async fn transfer_leadership(
     if candidates.is_empty() {
         return false;
     }
-    let transferred = raft.transfer_leader_to_any(&candidates).await;
+    let transferred = handover::transfer(context, raft, &candidates).await;
     if let Err(error) = &transferred {
         tracing::warn!(group = %raft.group(), %error, "failed to transfer leadership");
     }

@@ -59,7 +59,7 @@ pub(crate) async fn follow(
             };
             let may_lead_here = wanted.is_empty() || may_serve(&context.node);
             settled = may_lead_here;
-            if may_lead_here || !leadership::transfer_leadership(&raft, may_serve).await {
+            if may_lead_here || !leadership::transfer_leadership(&context, &raft, may_serve).await {
                 match step(&raft, &wanted, group, &status, is_present).await {
                     Ok(complete) => settled &= complete,
                     Err(error) => {

@@ -3,6 +3,7 @@
 /// The names and help texts.
 pub const CATALOG: &[(&str, &str)] = &[
     ("odgm_requests_total", "Requests that this node completed, by plane and result code"),
+    ("odgm_batches_total", "Batches that were accepted. Their requests are also counted one by one"),
     ("odgm_samples_total", "Plain puts and deletes that were stored"),
     ("odgm_samples_refused_total", "Plain puts and deletes that were refused or lost, by code"),
     ("odgm_capture_stored_total", "Captured samples that were stored"),

@@ -20,7 +20,7 @@ const MAX_HOLDER_BYTES: u64 = 4 << 10;
 /// How long a lock request waits if it has neither `wait` nor `timeout`.
 const LOCK_WAIT: Duration = Duration::from_secs(5);
 
-const OPERATIONS: &str = "put, delete, increment, touch, merge, lock, txn, claim";
+const OPERATIONS: &str = "put, delete, increment, touch, merge, lock, txn, claim, batch";
 
 /// An acknowledged command.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -199,6 +199,11 @@ impl Keys {
         checked(format!("{}/**", self.head(plane, collection, partition.into())))
     }
 
+    /// Returns the key expression that matches the keys of all shards of a collection on a plane.
+    pub(crate) fn partitions(&self, plane: Plane, collection: &CollectionName) -> KeyExpr<'static> {
+        checked(format!("{}/**", self.head(plane, collection, PartitionChunk::Any)))
+    }
+
     /// Returns the key at which zenoh-ext's advanced subscribers query the history of a shard whose commits
     /// are stamped by `clock`.
     pub fn cache(

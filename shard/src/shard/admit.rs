@@ -2,27 +2,23 @@
 //! partition get no reply from this shard.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Query, Sample};
 use openraft_rt::Instant as _;
+use tokio::sync::oneshot;
 
 use super::budget::Ticket;
-use super::handler::{RequestHandler, Task};
-use super::intake::{Incoming, QueuedRequest};
-use super::quota::is_large_put;
+use super::handler::{Finished, RequestHandler, Task};
+use super::intake::{Incoming, QueuedRequest, REQUEST_OVERHEAD_BYTES};
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
 use super::traffic::Phase;
 use super::write::AdmittedWrite;
-use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::protocol::request::{self, Body};
-use crate::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal};
-use crate::replication::{Role, queue};
+use crate::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
 use crate::runtime::Runtime;
-use crate::state::Command;
+use crate::state::{Command, Operation, Upkeep};
 
 /// The result of admitting a request.
 #[expect(clippy::large_enum_variant, reason = "moved once, from admission to the worker's queue")]
@@ -31,6 +27,8 @@ pub(super) enum Admitted<R: Runtime> {
     Nothing,
     /// A read. Reads that arrive together share a barrier.
     Read(AdmittedRead<R>),
+    /// The requests of a batch.
+    Batch(Vec<Admitted<R>>),
     /// Any other request.
     Task(Task),
 }
@@ -49,18 +47,79 @@ impl<R: Runtime> RequestHandler<R> {
         let (plane, query) = match incoming {
             Incoming::Sample(sample) => return self.admit_sample(sample, ticket),
             Incoming::Cache(query) => return self.admit_cache(query, ticket),
+            Incoming::Flush(done) => return self.admit_flush(done),
             Incoming::Query(plane, query) => (plane, query),
         };
-        let asked = match plane {
-            Plane::Data | Plane::Near => self.read(plane, &query),
-            Plane::Command => self.command(&query),
-            Plane::Event => self.replay(&query),
+        if plane != Plane::Event && batch::is_batch(&query.parameters) {
+            return self.admit_batch(plane, query, ticket);
+        }
+        self.admit_parsed(self.parse(plane, &query), plane, query, ticket)
+    }
+
+    fn admit_batch(self: &Arc<Self>, plane: Plane, query: Query, ticket: Ticket) -> Admitted<R> {
+        let (shard, payload) =
+            ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
+        let parsed = batch::parse(shard, plane, &query.key, &query.parameters, &payload)
+            .and_then(|batch| self.check_role(plane).map(|()| batch));
+        let batch = match parsed {
+            Ok(batch) => batch,
+            Err(refused) => return self.reject(plane, query, refused),
         };
-        match asked {
-            Err(refused) => {
-                self.refuse(plane, query, refused);
-                Admitted::Nothing
-            }
+        self.metrics.batches.increment(1);
+        let stopwatch = ticket.stopwatch.clone();
+        let admit = |query: Query| {
+            let Some(mut ticket) = self.budget.reserve(REQUEST_OVERHEAD_BYTES).map(Ticket::from) else {
+                return self.reject(plane, query, refusal::busy("too many requests in flight"));
+            };
+            ticket.stopwatch = stopwatch.clone();
+            let parsed = self.parse(plane, &query).and_then(|parsed| match parsed {
+                Some(Parsed::Read { kind: ReadKind::List(_), .. }) => {
+                    Err(Refusal::parameter("a batch cannot have lists"))
+                }
+                Some(Parsed::Command(request)) if !request.wait.is_zero() => {
+                    Err(Refusal::parameter("a request in a batch cannot wait: add wait=0"))
+                }
+                parsed => Ok(parsed),
+            });
+            self.admit_parsed(parsed, plane, query, ticket)
+        };
+        Admitted::Batch(super::batch::split(batch, query, self.encoder.clock(), ticket).map(admit).collect())
+    }
+
+    /// Commands are proposed in the order of their admission, so an empty one is applied after all earlier ones.
+    fn admit_flush(self: &Arc<Self>, done: oneshot::Sender<()>) -> Admitted<R> {
+        let this = self.clone();
+        Admitted::Task(Box::pin(async move {
+            let _ = this
+                .write(Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(Vec::new())) })
+                .await;
+            let _ = done.send(());
+            Finished::default()
+        }))
+    }
+
+    fn reject(&self, plane: Plane, query: Query, refused: Refusal) -> Admitted<R> {
+        self.refuse(plane, query, refused);
+        Admitted::Nothing
+    }
+
+    fn parse(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
+        match plane {
+            Plane::Data | Plane::Near => self.read(plane, query),
+            Plane::Command => self.command(query),
+            Plane::Event => self.replay(query),
+        }
+    }
+
+    fn admit_parsed(
+        self: &Arc<Self>,
+        parsed: Result<Option<Parsed>, Refusal>,
+        plane: Plane,
+        query: Query,
+        ticket: Ticket,
+    ) -> Admitted<R> {
+        match parsed {
+            Err(refused) => self.reject(plane, query, refused),
             Ok(None) => Admitted::Nothing,
             Ok(Some(Parsed::Read { kind, linearizable, timeout })) => {
                 let (arrived, deadline) = self.times(timeout);
@@ -89,11 +148,7 @@ impl<R: Runtime> RequestHandler<R> {
         let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
         let request = request::read(keys, plane, shard, query.key.as_str(), &query.parameters)?;
         let Some(ReadRequest { query: asked, parameters }) = request else { return Ok(None) };
-        if plane == Plane::Near {
-            self.check_state()?;
-        } else {
-            self.check_serving()?;
-        }
+        self.check_role(plane)?;
         if parameters.consistency == Some(Consistency::Linearizable)
             && !self.state.capabilities().linearizable
         {
@@ -170,14 +225,6 @@ impl<R: Runtime> RequestHandler<R> {
         })
     }
 
-    fn check_incarnation(&self, wanted: Option<[u8; 16]>) -> Result<(), Refusal> {
-        if wanted.is_none_or(|wanted| wanted == self.encoder.incarnation()) {
-            return Ok(());
-        }
-        let history = self.state.view().history().map_err(refusal::of)?;
-        Err(self.compacted("the collection has a different incarnation", history.oldest))
-    }
-
     fn admit_sample(self: &Arc<Self>, sample: Sample, ticket: Ticket) -> Admitted<R> {
         let (keys, shard, limit) =
             (self.encoder.keys(), self.encoder.shard(), self.limits.borrow().value_bytes);
@@ -203,80 +250,6 @@ impl<R: Runtime> RequestHandler<R> {
                 self.metrics.sample_refused(refused.code.name());
                 Admitted::Nothing
             }
-        }
-    }
-
-    /// Rejects the request if this replica's status says that it is not serving. The barrier and the log make
-    /// the final decision.
-    fn check_serving(&self) -> Result<(), Refusal> {
-        let status = self.status.borrow();
-        match status.role {
-            Role::Serving => Ok(()),
-            Role::Following => Err(refusal::not_leader(status.serving)),
-            Role::Leaderless => {
-                Err(Refusal::new(Code::Unavailable, "no replica is currently serving this partition"))
-            }
-            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
-        }
-    }
-
-    /// Rejects the request while the collection is being restored, because its data is incomplete.
-    fn check_restored(&self) -> Result<(), Refusal> {
-        if self.limits.borrow().is_restoring {
-            return Err(
-                refusal::busy("the collection is being restored from a backup").with("restoring", true)
-            );
-        }
-        Ok(())
-    }
-
-    /// Rejects a command that some node could not apply.
-    fn check_formats(&self, command: &Command) -> Result<(), Refusal> {
-        let formats = self.formats.load(Ordering::Relaxed);
-        if formats >= APPLICATION_COMMANDS || !command.operation.is_application_command() {
-            return Ok(());
-        }
-        Err(refusal::busy(
-            "a node runs a version without this command or condition: upgrade the nodes that `odgm cluster status` names",
-        ))
-    }
-
-    /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
-    /// space.
-    pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
-        if !command.operation.may_add() {
-            return Ok(());
-        }
-        let reason = self.adds_refused.lock().unpoisoned().clone();
-        let refused = match reason {
-            Some(reason) => Err(reason),
-            None => self.budget.claim_disk_space(queue::size(command) as u64),
-        };
-        refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
-    }
-
-    /// Rejects a command that would exceed the collection's quota.
-    pub(super) fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
-        let quota = self.limits.borrow().quota;
-        let partitions = self.encoder.shard().partitions;
-        // The state machine makes the exact decision. A large value is also checked here, to keep it out of
-        // the log if it cannot fit.
-        if !self.share.is_enforced() || is_large_put(&command.operation) {
-            quota.check_share(partitions, &command.operation, || self.state.view())?;
-        }
-        quota.check_rate(partitions, &command.operation, &self.write_rate)
-    }
-
-    /// Rejects the request if this replica has no state yet, because every key looks absent while it is being
-    /// filled.
-    fn check_state(&self) -> Result<(), Refusal> {
-        let status = self.status.borrow();
-        match status.role {
-            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
-            _ if status.applied.is_none() => {
-                Err(Refusal::new(Code::Unavailable, "this replica has no state yet"))
-            }
-            _ => Ok(()),
         }
     }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use super::near::NearQueryables;
 use super::quota::Quota;
 use super::traffic::{Stopwatch, Traffic};
 use crate::state::Mode;
@@ -79,6 +80,7 @@ pub struct Budget {
     /// A second of uptime, and the number of replicas that began rejecting requests in that second.
     refusers: Mutex<(u64, u32)>,
     traffic: Traffic,
+    pub(super) near: Arc<NearQueryables>,
 }
 
 impl Budget {
@@ -95,6 +97,7 @@ impl Budget {
             full: Mutex::new("".into()),
             refusers: Mutex::default(),
             traffic: Traffic::default(),
+            near: Arc::default(),
         })
     }
 

@@ -8,6 +8,8 @@ use crate::protocol::Plane;
 /// Requests completed, by collection, plane (`data`, `cmd`, `near`, `ev`) and `code` (`OK` or the error
 /// code).
 pub const REQUESTS: &str = "odgm_requests_total";
+/// Batches accepted, by collection. Their requests also count in [`REQUESTS`].
+pub const BATCHES: &str = "odgm_batches_total";
 /// Plain puts and deletes accepted, by collection.
 pub const SAMPLES: &str = "odgm_samples_total";
 /// Plain puts and deletes rejected or lost, by collection and `code`.
@@ -37,6 +39,7 @@ pub const LIST_SECONDS: &str = "odgm_list_seconds";
 #[derive(Debug)]
 pub(crate) struct ShardMetrics {
     collection: String,
+    pub(crate) batches: Counter,
     pub(crate) samples: Counter,
     pub(crate) events: Counter,
     pub(crate) events_dropped: Counter,
@@ -57,6 +60,7 @@ impl ShardMetrics {
         let collection = collection.as_str().to_owned();
         let ok = |plane: Plane| counter!(REQUESTS, "collection" => collection.clone(), "plane" => plane.name(), "code" => "OK");
         ShardMetrics {
+            batches: counter!(BATCHES, "collection" => collection.clone()),
             samples: counter!(SAMPLES, "collection" => collection.clone()),
             events: counter!(EVENTS, "collection" => collection.clone()),
             events_dropped: counter!(EVENTS_DROPPED, "collection" => collection.clone()),

@@ -72,12 +72,7 @@ impl<R: Runtime> Worker<R> {
     fn take(&mut self, drained: &mut Vec<QueuedRequest>) {
         let mut local = Vec::new();
         for request in drained.drain(..) {
-            match self.handler.admit(request) {
-                Admitted::Nothing => {}
-                Admitted::Read(read) if read.linearizable => self.waiting.push(read),
-                Admitted::Read(read) => local.push(read),
-                Admitted::Task(task) => self.in_flight.push(task),
-            }
+            self.begin(self.handler.admit(request), &mut local);
         }
         if !local.is_empty() {
             let horizon = super::horizon::local(&*self.handler.state, &self.handler.deadlines);
@@ -87,6 +82,17 @@ impl<R: Runtime> Worker<R> {
             self.barriers += 1;
             let reads = std::mem::take(&mut self.waiting);
             self.in_flight.push(Box::pin(self.handler.clone().after_barrier(reads)));
+        }
+    }
+
+    /// Starts a request, or collects it with the reads that need a barrier or with the `local` ones.
+    fn begin(&mut self, admitted: Admitted<R>, local: &mut Vec<AdmittedRead<R>>) {
+        match admitted {
+            Admitted::Nothing => {}
+            Admitted::Read(read) if read.linearizable => self.waiting.push(read),
+            Admitted::Read(read) => local.push(read),
+            Admitted::Batch(requests) => requests.into_iter().for_each(|request| self.begin(request, local)),
+            Admitted::Task(task) => self.in_flight.push(task),
         }
     }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of tests fail the test")]
 
 mod advanced;
+mod batches;
 mod carried;
 mod events;
 mod filters;
@@ -10,6 +11,7 @@ mod grid;
 mod indexes;
 mod lifecycle;
 mod lists;
+mod near;
 mod reads;
 mod replays;
 mod single;

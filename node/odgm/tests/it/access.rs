@@ -99,7 +99,7 @@ fn may(who: &str, user: &str) -> bool {
 }
 
 /// Starts a node with these users.
-fn start() -> Node {
+pub(crate) fn start() -> Node {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("odgm.yaml");
     std::fs::write(&file, CONFIGURATION).unwrap();

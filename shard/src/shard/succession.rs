@@ -1,0 +1,104 @@
+//! The steps of a [hand-over](super::handover) that a node performs on the leader and on its successor.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use openraft_rt::Instant as _;
+
+use super::ObjectShard;
+use super::handover::{Served, Step};
+use super::intake::Intake;
+use crate::replication::Role;
+use crate::runtime::Runtime;
+
+/// Timeout of each step that waits for this replica.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval at which the declarations are polled.
+const POLL: Duration = Duration::from_millis(2);
+
+/// The leader's side of a hand-over. When it is dropped, the replica accepts requests as usual.
+#[derive(Debug)]
+pub struct Departure<R: Runtime> {
+    shard: Arc<ObjectShard<R>>,
+    intake: Weak<Intake>,
+}
+
+impl<R: Runtime> ObjectShard<R> {
+    /// Begins to record the accepted requests, before a successor is asked to [stand by](ObjectShard::stand_by).
+    /// Returns `None` if this replica is already handing over.
+    pub fn depart(self: &Arc<Self>) -> Option<Departure<R>> {
+        let intake = self.intake.upgrade()?;
+        let mut handover = intake.handover();
+        if !matches!(handover.step, Step::Idle) {
+            return None;
+        }
+        handover.step = Step::Recording(Vec::new());
+        Some(Departure { shard: self.clone(), intake: self.intake.clone() })
+    }
+
+    /// Declares the keys and holds the requests, in order to succeed the leader of `term`. Returns whether the keys
+    /// are declared. If the replica does not serve within a few seconds, it drops the requests.
+    pub async fn stand_by(&self, term: u64) -> bool {
+        let follows = {
+            let status = self.handler.status.borrow();
+            status.role == Role::Following && status.term == term
+        };
+        let begins = follows
+            && self.intake.upgrade().is_some_and(|intake| {
+                let mut handover = intake.handover();
+                let is_idle = matches!(handover.step, Step::Idle);
+                if is_idle {
+                    handover.step = Step::Standby { term, held: Vec::new(), served: None };
+                    intake.standby_began.notify_one();
+                }
+                is_idle
+            });
+        begins && self.until(|| self.answers()).await
+    }
+
+    /// Passes the result of [`Departure::close`] to the successor. Returns `false` if it no longer stands by.
+    pub fn succeed(&self, of_term: u64, fingerprints: &[u64]) -> bool {
+        self.intake.upgrade().is_some_and(|intake| match &mut intake.handover().step {
+            Step::Standby { term, served, .. } if *term == of_term => {
+                served.replace(Served::of(fingerprints)).is_none()
+            }
+            _ => false,
+        })
+    }
+
+    async fn until(&self, holds: impl Fn() -> bool) -> bool {
+        let began = R::Instant::now();
+        while !holds() && began.elapsed() < STEP_TIMEOUT {
+            R::sleep(POLL).await;
+        }
+        holds()
+    }
+}
+
+impl<R: Runtime> Departure<R> {
+    /// Stops accepting requests, and waits for the accepted commands. Returns the fingerprints for
+    /// [`ObjectShard::succeed`].
+    pub async fn close(&self) -> Vec<u64> {
+        let Some(intake) = self.intake.upgrade() else { return Vec::new() };
+        let recorded = std::mem::replace(&mut intake.handover().step, Step::Closed);
+        // After a timeout, the commands fail or succeed as in any other change of leader.
+        let _ = R::timeout(STEP_TIMEOUT, intake.flush()).await;
+        match recorded {
+            Step::Recording(fingerprints) => fingerprints,
+            _ => Vec::new(),
+        }
+    }
+
+    /// Waits until the replica has withdrawn its keys, so that it does not refuse what its successor serves.
+    pub async fn finish(self) {
+        self.shard.until(|| !self.shard.answers()).await;
+    }
+}
+
+impl<R: Runtime> Drop for Departure<R> {
+    fn drop(&mut self) {
+        if let Some(intake) = self.intake.upgrade() {
+            intake.handover().step = Step::Idle;
+        }
+    }
+}

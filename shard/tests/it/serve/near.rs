@@ -1,0 +1,44 @@
+//! `@near` reads on a node whose replicas share one queryable.
+
+use odgm_shard::replication::Role;
+
+use super::grid::{Answer, Grid};
+use super::single::put;
+
+fn sorted_keys(answers: &[Answer]) -> Vec<&str> {
+    let mut keys: Vec<_> = answers.iter().map(Answer::key).collect();
+    keys.sort_unstable();
+    keys
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn near_reads_reach_their_replicas_before_and_after_one_replica_stops() {
+    let grid = Grid::serving(4).await;
+    grid.replicas[3].state.apply(put("alice", b"a"));
+    grid.replicas[0].state.apply(put("bob", b"b"));
+    let (alice, bob) = ("odgm/@near/users/3/alice", "odgm/@near/users/0/bob");
+    for (selector, expected) in [
+        (alice, &[alice][..]),
+        ("odgm/@near/users/*/alice", &[alice]),
+        ("odgm/@near/*/0/bob", &[bob]),
+        ("odgm/@near/users/3$*/*", &[alice]),
+        ("odgm/@near/users/**", &[bob, alice]),
+        ("odgm/@near/users/03/alice", &[]),
+        ("odgm/@near/users/4/alice", &[]),
+        ("odgm/@near/users/x/alice", &[]),
+    ] {
+        grid.eventually(selector, |answers| sorted_keys(answers) == expected).await;
+    }
+    // Only a queryable for all partitions is complete for this key.
+    let complete = || async {
+        let get = grid.client.get("odgm/@near/users/*/alice").target(zenoh::query::QueryTarget::AllComplete);
+        get.await.unwrap().recv_async().await.is_ok()
+    };
+    assert!(complete().await);
+
+    grid.replicas[0].state.become_(Role::Stopped, None);
+    grid.eventually(bob, <[Answer]>::is_empty).await;
+    grid.eventually("odgm/@near/users/**", |answers| sorted_keys(answers) == [alice]).await;
+    assert_eq!(grid.one(alice).await.text(), "a");
+    grid.close().await;
+}
