@@ -9,6 +9,8 @@
 
 mod admin;
 mod ask;
+mod attempt;
+mod batcher;
 mod cache;
 mod catch_up;
 mod claim;
@@ -29,6 +31,7 @@ mod raw;
 mod read;
 mod replay;
 mod resume;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod track;

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
 
+use super::attempt::{Attempt, Target, attempt};
 use super::permissions::Action;
 use super::{ClientError, GridClient, Result, wire};
 use crate::object::{CollectionName, Partition, partition_of};
 use crate::protocol::refusal::{former_partition, repartitioning};
-use crate::protocol::reply::{Answer, decode};
 use crate::protocol::{Code, Effect, Plane, Refusal};
 
 /// Initial delay between retries.
@@ -41,19 +41,19 @@ pub(super) struct Question {
     pub(super) repeats: Repeats,
 }
 
-/// The outcome of one attempt.
-enum Attempt {
-    Answered(Box<Sample>),
-    Refused(Refusal),
-    /// The object belongs to another partition, to which the request is sent next.
-    Misdirected,
-    Nothing,
-}
-
 impl GridClient {
     /// Retries a request until its outcome is known, the deadline passes, or the nodes may have forgotten its
     /// id.
     pub(super) async fn ask(&self, question: &Question) -> Result<Sample> {
+        self.ask_about(None, question).await
+    }
+
+    /// Like [`GridClient::ask`]. With a target, the first attempt may be batched and routed. Retries never are.
+    pub(super) async fn ask_about(
+        &self,
+        mut target: Option<Target<'_>>,
+        question: &Question,
+    ) -> Result<Sample> {
         let mut key = question.call.key.clone();
         if let Some(forbidden) = self.permissions.refusal(Action::Query, &key).await {
             return Err(ClientError::Refused(forbidden));
@@ -72,7 +72,7 @@ impl GridClient {
             }
             let call =
                 Call { key: key.clone(), timeout: left.min(question.call.timeout), ..question.call.clone() };
-            let (mut attempt, mut is_gone) = (self.attempt(call).await?, None);
+            let (mut attempt, mut is_gone) = (self.attempt(call, target.take()).await?, None);
             if let Attempt::Nothing | Attempt::Refused(Refusal { code: Code::WrongPartition, .. }) = attempt
                 && let Some(collection) = &question.collection
             {
@@ -148,31 +148,17 @@ impl GridClient {
         Duration::from_millis(self.rid_window_ms.load(Ordering::Relaxed)).mul_f64(0.75)
     }
 
-    async fn attempt(&self, call: Call) -> Result<Attempt> {
-        let parameters = call.parameters.clone();
-        let mut replies = self.session.call(call)?;
-        let mut worst: Option<Refusal> = None;
-        while let Some(reply) = replies.next().await {
-            match decode(reply) {
-                Answer::Sample(sample) => return Ok(Attempt::Answered(Box::new(sample))),
-                Answer::Refused(refused) if !refused.answers(&parameters) => {
-                    tracing::debug!(%refused, "ignoring a refusal meant for another request");
-                }
-                Answer::Refused(refused)
-                    if worst.as_ref().is_none_or(|worst| weight(worst) < weight(&refused)) =>
-                {
-                    worst = Some(refused);
-                }
-                Answer::Refused(_) | Answer::End(_) | Answer::Foreign(_) => {}
-            }
+    async fn attempt(&self, call: Call, target: Option<Target<'_>>) -> Result<Attempt> {
+        match target {
+            Some(target) => self.fast_attempt(call, target).await,
+            None => attempt(&*self.session, call).await,
         }
-        Ok(worst.map_or(Attempt::Nothing, Attempt::Refused))
     }
 
     /// Makes one attempt to update the cached metadata. Fails only with `NO_COLLECTION`.
     async fn refresh(&self, collection: &CollectionName, deadline: Instant) -> Result<(), Refusal> {
         let left = deadline.saturating_duration_since(Instant::now());
-        match self.attempt(self.meta_call(collection, left.min(Duration::from_secs(1)))).await {
+        match attempt(&*self.session, self.meta_call(collection, left.min(Duration::from_secs(1)))).await {
             Ok(Attempt::Answered(sample)) => {
                 drop(wire::json(&sample).map(|meta| self.remember(collection, meta)))
             }
@@ -211,21 +197,5 @@ impl GridClient {
         let owner = computed.filter(|computed| *computed != asked).or(named).unwrap_or(asked);
         *key = keys.object(plane, collection, owner, &object);
         attempt
-    }
-
-    pub(super) fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {
-        let mut call = self.call(self.options.keys.meta(collection), &[]);
-        call.timeout = timeout;
-        call
-    }
-}
-
-/// Ranks refusals: one from the state machine ranks highest, then one with an unknown outcome.
-fn weight(refused: &Refusal) -> u8 {
-    match refused.code {
-        Code::NotLeader => 0,
-        Code::Busy | Code::NoCollection | Code::ReadOnly | Code::Quota => 1,
-        code if code.applied() == Effect::Unknown => 2,
-        _ => 3,
     }
 }

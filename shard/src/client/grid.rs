@@ -3,15 +3,17 @@
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::Call;
 use odgm_transport::{KeyExpr, Session};
 
+use super::batcher::Batcher;
 use super::permissions::{Permissions, Roles};
-use super::{ClientError, ClientOptions, CollectionMeta, Result};
-use crate::object::CollectionName;
+use super::routes::{Route, Routes};
+use super::{ClientError, ClientOptions, CollectionMeta, Result, wire};
+use crate::object::{CollectionName, Partition};
 use crate::protocol::{Code, Refusal, parameters};
 
 /// How long nodes remember a request id, until a node reports its own value: the default of
@@ -34,6 +36,9 @@ pub struct GridClient {
     pub(super) refreshing: Arc<tokio::sync::Mutex<()>>,
     /// See [`GridClient::with_buffer`].
     pub(super) buffer_bytes: usize,
+    pub(super) batcher: Arc<Batcher>,
+    /// `None` unless the client was given several endpoints.
+    pub(super) routes: Option<Arc<Routes>>,
 }
 
 impl GridClient {
@@ -50,6 +55,8 @@ impl GridClient {
             permissions,
             refreshing,
             buffer_bytes: usize::MAX,
+            batcher: Arc::default(),
+            routes: None,
         }
     }
 
@@ -101,6 +108,26 @@ impl GridClient {
     /// Returns the cached number of partitions.
     pub(super) fn known_partitions(&self, collection: &CollectionName) -> Option<u32> {
         self.lock().get(collection).map(|(_, meta)| meta.partitions.max(1))
+    }
+
+    /// Returns the connection to the node that serves a partition, and keeps the routes up to date.
+    pub(super) fn route(&self, collection: &CollectionName, partition: Partition) -> Option<Arc<Route>> {
+        let routes = self.routes.as_ref()?;
+        if routes.is_update_due(collection) {
+            let (client, routes, collection) = (self.clone(), routes.clone(), collection.clone());
+            tokio::spawn(async move {
+                let call = client.meta_call(&collection, client.options.attempt);
+                routes.update(&call).await;
+                let reply = client.session.call(call).ok()?.next().await?.ok()?;
+                Some(client.remember(&collection, wire::json(&reply).ok()?))
+            });
+        }
+        let meta = self.lock().get(collection)?.1.clone();
+        routes.to(meta.shards.get(partition.0 as usize)?.serving.as_ref()?)
+    }
+
+    pub(super) fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {
+        Call::new(self.options.keys.meta(collection), timeout)
     }
 
     pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Known> {

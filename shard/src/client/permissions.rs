@@ -87,6 +87,26 @@ impl Permissions {
         Some(Refusal::new(Code::Forbidden, format!("this login may not {verb} {key}: {reason}")))
     }
 
+    /// Returns how a request on `key` may be batched, according to the cached roles: `Some(None)` on the key of its
+    /// `partition`, `Some(pattern)` on that pattern within the partition, and `None` if it may not.
+    pub(super) fn batch_pattern(
+        &self,
+        partition: impl FnOnce() -> KeyExpr<'static>,
+        key: &KeyExpr<'_>,
+    ) -> Option<Option<String>> {
+        let Known::Roles(roles) = self.known.lock().unpoisoned().clone() else { return Some(None) };
+        let partition = partition();
+        if allows(&roles, Action::Query, &partition) {
+            return Some(None);
+        }
+        // A grant of some objects has the form `{collection}/*/{pattern}`.
+        let (collection, _) = partition.as_str().rsplit_once('/')?;
+        roles.values().flat_map(|role| &role.query).find_map(|granted| {
+            let pattern = granted.strip_prefix(collection)?.strip_prefix("/*/")?;
+            keyexpr::new(granted.as_str()).ok()?.includes(key).then(|| Some(pattern.to_owned()))
+        })
+    }
+
     /// Fetches the roles from the node, whose rules pass only the replies for the login's own roles.
     pub(super) async fn fetch(&self, timeout: Duration) -> Option<Arc<Roles>> {
         let roles = self.ask(timeout).await.map(Arc::new);

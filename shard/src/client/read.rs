@@ -6,6 +6,7 @@ use bytes::Bytes;
 use odgm_transport::session::{Sample, Timestamp};
 
 use super::ask::{Question, Repeats};
+use super::attempt::Target;
 use super::{ClientError, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectKey, Value};
 use crate::protocol::{Code, Plane};
@@ -98,9 +99,10 @@ impl GridClient {
         let partition = self.partition(collection, &key.object).await?;
         let parameters: Vec<_> = consistency.parameter().into_iter().collect();
         let call = self.call(self.options.keys.object(Plane::Data, collection, partition, key), &parameters);
+        let target = Target { plane: Plane::Data, collection, partition, key };
         let (collection, repeats) = (Some(collection.clone()), Repeats::Harmless);
         let question = Question { call, collection, rid: None, changes: false, repeats };
-        Found::read(self.ask(&question).await?)
+        Found::read(self.ask_about(Some(target), &question).await?)
     }
 
     /// Like [`GridClient::get`], but returns `None` for a key without a value.

@@ -9,6 +9,7 @@ use odgm_transport::session::Sample;
 use serde_json::Value;
 
 use super::ask::{Question, Repeats};
+use super::attempt::Target;
 use super::{ClientError, ClientOptions, GridClient, Result, wire};
 use crate::object::{CollectionName, ObjectId, ObjectKey, Partition, partition_of};
 use crate::protocol::encode::condition_parameter;
@@ -288,18 +289,26 @@ impl GridClient {
             return Err(ClientError::Invalid("invalid rid: must be 1 to 64 bytes".into()));
         }
         let partition = self.partition(collection, &key.object).await?;
-        self.send(
-            collection,
-            self.options.keys.object(Plane::Command, collection, partition, key),
-            request,
-            rid,
-        )
-        .await
+        let target =
+            request.wait.is_zero().then_some(Target { plane: Plane::Command, collection, partition, key });
+        let key = self.options.keys.object(Plane::Command, collection, partition, key);
+        self.send_to(target, collection, key, request, rid).await
     }
 
     /// Sends a command until its outcome is known.
     pub(super) async fn send(
         &self,
+        collection: &CollectionName,
+        key: KeyExpr<'static>,
+        request: Request,
+        rid: &str,
+    ) -> Result<Sample> {
+        self.send_to(None, collection, key, request, rid).await
+    }
+
+    async fn send_to(
+        &self,
+        target: Option<Target<'_>>,
         collection: &CollectionName,
         key: KeyExpr<'static>,
         request: Request,
@@ -316,7 +325,7 @@ impl GridClient {
         let (collection, repeats) = (Some(collection.clone()), Repeats::Once);
         let question = Question { call, collection, rid: Some(rid.to_owned()), changes: true, repeats };
         if wait.is_zero() {
-            return self.ask(&question).await;
+            return self.ask_about(target, &question).await;
         }
         self.with_timeouts(self.options.deadline + wait, self.options.attempt).ask(&question).await
     }

@@ -1,0 +1,63 @@
+//! Clients do not notice planned leadership transfers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use odgm_harness::{Cluster, Setup};
+use zenoh::Session;
+
+use crate::zenoh_client::{self, answered, ask};
+
+const PAUSE: Duration = Duration::from_millis(2);
+
+/// Sends plain puts to distinct keys until `stop` is set, and returns their number.
+async fn publish(session: Session, stop: Arc<AtomicBool>) -> u64 {
+    let mut sent = 0;
+    while !stop.load(Ordering::Relaxed) {
+        session.put(format!("odgm/default/0/sample-{sent}"), "x").await.unwrap();
+        sent += 1;
+        tokio::time::sleep(PAUSE).await;
+    }
+    sent
+}
+
+/// Increments a counter without request ids or retries, reads it back, and returns the number of increments.
+async fn count(session: Session, stop: Arc<AtomicBool>) -> u64 {
+    let mut sent = 0;
+    while !stop.load(Ordering::Relaxed) {
+        sent += 1;
+        // The timeout makes each command differ from the others.
+        let selector = format!("odgm/@cmd/default/0/counter?op=increment;timeout={}ms", 5_000 + sent);
+        let done = ask(&session, &selector, None).await.one();
+        assert_eq!(done.payload().try_to_string().unwrap(), sent.to_string());
+        let read = ask(&session, "odgm/default/0/counter", None).await;
+        assert!(read.codes().is_empty() && !read.keys().is_empty(), "read {sent}: {:?}", read.codes());
+    }
+    sent
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_is_lost_refused_or_repeated_during_transfers_and_a_shutdown() {
+    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    cluster.await_serving("default");
+    let (session, stop) = (answered(cluster[0].endpoint()).await, Arc::new(AtomicBool::new(false)));
+    zenoh_client::until(&session, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
+    let publishing = tokio::spawn(publish(session.clone(), stop.clone()));
+    let counting = tokio::spawn(count(session.clone(), stop.clone()));
+
+    for node in [1, 0, 2, 1, 2, 0, 1] {
+        cluster[0].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{node}")]);
+        assert_eq!(cluster.await_serving("default"), node);
+    }
+    assert_eq!(cluster[1].terminate(), Some(0));
+    stop.store(true, Ordering::Relaxed);
+
+    let (published, counted) = (publishing.await.unwrap(), counting.await.unwrap());
+    assert!(published > 100 && counted > 10, "{published} puts, {counted} increments");
+    // Every change takes one revision.
+    let revision = || cluster[0].shard("default").unwrap()["revision"].as_u64().unwrap();
+    odgm_harness::until("all puts are applied", || revision() >= published + counted);
+    assert_eq!(ask(&session, "odgm/default/0/*", None).await.keys().len() as u64, published + 1);
+    assert_eq!(revision(), published + counted);
+}
