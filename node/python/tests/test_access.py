@@ -104,9 +104,13 @@ def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(
                 things.put("arm-7", "mine")
                 until(lambda: "arm-7" in cache)
             assert [event.text for event in things.history("arm-7")] == ["mine"]
+            arms = {f"arm-{number}": "mine" for number in range(20, 40)}
+            assert things.get_many(things.put_many(arms)).keys() == arms.keys()
             forbidden: list[Callable[[], object]] = [
                 lambda: things.put("leg-1", ""),
                 lambda: things.get("leg-1"),
+                lambda: things.put_many({"arm-8": "", "leg-1": ""}),
+                lambda: things.get_many(["arm-8", "leg-1"]),
                 lambda: things.lock("dock").acquire(),
                 lambda: grid.collection("other").get("arm-7"),
                 lambda: grid.delete_collection("default"),

@@ -48,6 +48,11 @@ class Client:
         self._fetched: dict[str, float] = {}
         self._rid_window = 60.0
 
+    @property
+    def retry_window(self) -> float:
+        """How long a command may be retried. A retry that arrives after the nodes' window would run again."""
+        return self._rid_window * 0.75
+
     def start(self, key: str, request: Request, timeout: float) -> Attempt:
         return Attempt(self.channel, key, request, timeout, self.root_chunks)
 
@@ -144,8 +149,7 @@ class Client:
         self.permissions.check("query", key)
         timeout = self.timeout if timeout is None else timeout
         if request.rid is not None:
-            # A retry that arrives after the window would run again.
-            timeout = min(timeout, self._rid_window * 0.75)
+            timeout = min(timeout, self.retry_window)
         deadline, pause, repeats, is_unknown = started + timeout, _FIRST_PAUSE, 0, False
         last: Error | None = None
         while True:

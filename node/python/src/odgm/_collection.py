@@ -6,7 +6,7 @@ from typing import TypedDict, Unpack
 
 import zenoh
 
-from . import _decode, _encode, _transaction, _watch
+from . import _decode, _encode, _many, _transaction, _watch
 from ._attempt import Request
 from ._cache import Cache
 from ._claim import Claim, Queue
@@ -84,6 +84,35 @@ class Collection:
                 key, options, parameters, *_encode.payload(value, encoding), attachment
             )
         )
+
+    def get_many(self, keys: Iterable[str], *, local: bool = False) -> dict[str, Item]:
+        """Reads many keys with few queries, and returns those that have a value. The reads are independent."""
+        if isinstance(keys, str):
+            raise TypeError("keys must be an iterable of keys, not a str")
+        request = Request({"cons": "local" if local else None})
+        return _many.get(
+            self._client,
+            self.name,
+            keys,
+            request,
+            lambda key: self.get(key, local=local),
+        )
+
+    def put_many(
+        self,
+        values: Mapping[str, Value],
+        *,
+        ttl: Duration | None = None,
+        encoding: str | None = None,
+    ) -> dict[str, Written]:
+        """Sets many values with few queries. The writes are independent: after an error, any of them may be applied."""
+        parameters, commands = {"op": "put", "ttl": _encode.ttl(ttl)}, []
+        for key, value in values.items():
+            _encode.split_key(key)
+            commands.append(
+                (key, Request(parameters, *_encode.payload(value, encoding)))
+            )
+        return _many.write(self._client, self.name, commands)
 
     def delete(self, key: str, **options: Unpack[WriteOptions]) -> Written:
         """Deletes an object with its entries, or one entry. Succeeds if there is nothing to delete."""

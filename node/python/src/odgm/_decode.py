@@ -63,15 +63,15 @@ def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
         written(sample).incarnation,
     )
     data, events = sample.payload.to_bytes(), []
-    count, at = _length(data, 1)
+    count, at = length(data, 1)
     for _ in range(count):
-        key, at = _sequence(data, at)
+        key, at = sequence(data, at)
         revision, created, version, expires, time, deleted = _CHANGE.unpack_from(
             data, at
         )
-        encoding, at = _sequence(data, at + _CHANGE.size)
-        value, at = _sequence(data, at)
-        attachment, at = _sequence(data, at)
+        encoding, at = sequence(data, at + _CHANGE.size)
+        value, at = sequence(data, at)
+        attachment, at = sequence(data, at)
         events.append(
             Event(
                 key=key.decode(),
@@ -84,7 +84,7 @@ def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
                 expires=_expiry(expires),
                 incarnation=incarnation,
                 partition=partition,
-                time=_time(time),
+                time=time_of(time),
                 deleted=deleted,
                 source="replayed",
             )
@@ -94,9 +94,9 @@ def pack(sample: zenoh.Sample, prefix_chunks: int) -> list[Event]:
 
 def _fields(sample: zenoh.Sample, prefix_chunks: int) -> dict[str, Any]:
     *_, partition, key = str(sample.key_expr).split("/", prefix_chunks + 1)
-    numbers, attachment = _numbers(sample)
+    fields, attachment = _numbers(sample)
     timestamp = sample.timestamp
-    return numbers | {
+    return fields | {
         "key": key,
         "value": sample.payload.to_bytes(),
         "encoding": str(sample.encoding),
@@ -105,21 +105,25 @@ def _fields(sample: zenoh.Sample, prefix_chunks: int) -> dict[str, Any]:
         # The text of a timestamp has the exact NTP64 value, so the time equals that of the same change in a pack.
         "time": None
         if timestamp is None
-        else _time(int(str(timestamp).partition("/")[0])),
+        else time_of(int(str(timestamp).partition("/")[0])),
     }
 
 
 def _numbers(sample: zenoh.Sample) -> tuple[dict[str, Any], bytes]:
-    data = b"" if sample.attachment is None else sample.attachment.to_bytes()
+    return numbers(b"" if sample.attachment is None else sample.attachment.to_bytes())
+
+
+def numbers(data: bytes) -> tuple[dict[str, Any], bytes]:
+    """Decodes the attachment of a reply into the fields of `Written` and the writer's attachment."""
     revision, created, version, expires, incarnation = _ATTACHMENT.unpack_from(data)
-    numbers = {
+    fields = {
         "revision": revision,
         "created_revision": created,
         "version": version,
         "expires": _expiry(expires),
         "incarnation": incarnation.hex(),
     }
-    return numbers, _sequence(data, _ATTACHMENT.size)[0]
+    return fields, sequence(data, _ATTACHMENT.size)[0]
 
 
 def _expiry(unix_ms: int) -> datetime | None:
@@ -127,11 +131,11 @@ def _expiry(unix_ms: int) -> datetime | None:
     return _EPOCH + timedelta(milliseconds=min(unix_ms, latest_ms)) if unix_ms else None
 
 
-def _time(ntp64: int) -> datetime:
+def time_of(ntp64: int) -> datetime:
     return _EPOCH + timedelta(microseconds=(ntp64 * 1_000_000) >> 32)
 
 
-def _length(data: bytes, at: int) -> tuple[int, int]:
+def length(data: bytes, at: int) -> tuple[int, int]:
     """Reads a LEB128 number, and returns it with the offset after it."""
     number = shift = 0
     while True:
@@ -141,6 +145,6 @@ def _length(data: bytes, at: int) -> tuple[int, int]:
             return number, at
 
 
-def _sequence(data: bytes, at: int) -> tuple[bytes, int]:
-    length, at = _length(data, at)
-    return data[at : at + length], at + length
+def sequence(data: bytes, at: int) -> tuple[bytes, int]:
+    size, at = length(data, at)
+    return data[at : at + size], at + size

@@ -41,6 +41,19 @@ class Permissions:
             )
             raise Forbidden(f"this login may not {verb} {key}: {reason}")
 
+    def batch_key(self, partition: str, path: str) -> str:
+        """Returns the widest allowed key for a batch with `path`, given the key of its partition. Raises `Forbidden`."""
+        self.check("query", key := f"{partition}/{path}")
+        if self._roles is None or _allows(self._roles, "query", partition):
+            return partition
+        # A grant of some objects has the form `{collection}/*/{pattern}`.
+        prefix = partition.rpartition("/")[0] + "/*/"
+        for role in self._roles.values():
+            for granted in role["query"]:
+                if str(granted).startswith(prefix) and granted.includes(key):
+                    return f"{partition}/{str(granted).removeprefix(prefix)}"
+        return key
+
     def _fetch(self, timeout: float) -> _Roles | None:
         roles: _Roles = {}
         with self._channel.call():
