@@ -1,99 +1,92 @@
-//! Benchmarks acknowledged puts and reads on odgm, etcd and NATS KV. The systems take turns running the same
-//! closed loop.
+//! Runs closed loops of acknowledged puts and reads against three nodes of odgm, etcd or NATS KV, and prints one
+//! line of JSON per workload. `../peers.py` starts the nodes and this program:
 //!
-//! `run.sh` starts three nodes of each system and then this program. Every system has one replicated group,
-//! eight connections spread over its nodes, and its own client library.
+//! `odgm-peers CLIENT PORT,PORT,PORT PID,PID,PID SECONDS WORKLOAD...`
+//!
+//! A workload is `put:N` or `get:N` for N concurrent callers, or `trickle` for 100 gets per second.
 
 mod system;
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use rand::Rng;
 use tokio::task::JoinSet;
 
-use crate::system::{Client, System};
+use crate::system::Client;
 
-/// Six rounds let a single client use each of the three nodes twice, because it matters whether that node is
-/// the leader.
-const ROUNDS: usize = 6;
-const TURN: Duration = Duration::from_millis(1500);
-const CLIENTS: [usize; 2] = [1, 64];
-const CONNECTIONS: usize = 8;
-const OBJECTS: u32 = 10_000;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+const OBJECTS: usize = 10_000;
 const VALUE_BYTES: usize = 256;
+const FILL_CALLERS: usize = 256;
+const TRICKLE_INTERVAL: Duration = Duration::from_millis(10);
+/// Time before each measurement in which the same load runs.
+const WARM_UP: Duration = Duration::from_millis(500);
+/// A new leader in odgm publishes events for this long even if it knows of no subscriber.
+const SETTLING: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 enum Operation {
     Put,
     Get,
+    /// A get at a fixed interval.
+    Trickle,
 }
 
-/// The combined results of all turns of one kind.
-struct Measured {
-    latencies: Histogram<u64>,
-    rates: Vec<f64>,
-}
-
-impl Measured {
-    fn new() -> anyhow::Result<Self> {
-        Ok(Measured { latencies: Histogram::new(3)?, rates: Vec::new() })
-    }
-
-    fn row(&mut self) -> String {
-        self.rates.sort_by(f64::total_cmp);
-        let ms = |quantile| self.latencies.value_at_quantile(quantile) as f64 / 1e6;
-        let (median, least) = (self.rates[self.rates.len() / 2], self.rates[0]);
-        let most = self.rates[self.rates.len() - 1];
-        format!("{median:.0} ({least:.0} to {most:.0}) | {:.2} | {:.2}", ms(0.5), ms(0.99))
-    }
-}
-
-async fn turn(
+/// Runs the callers for `time`, and returns their latencies in nanoseconds. Each caller uses the connections in
+/// turn, because it matters whether a node is the leader.
+async fn run(
     clients: &[Client],
-    count: usize,
     operation: Operation,
-    into: &mut Measured,
-) -> anyhow::Result<()> {
-    let start = Instant::now();
-    let mut tasks = JoinSet::new();
-    for n in 0..count {
-        let mut client = clients[n % clients.len()].clone();
+    callers: usize,
+    time: Duration,
+) -> anyhow::Result<Histogram<u64>> {
+    let (start, mut tasks) = (Instant::now(), JoinSet::new());
+    for caller in 0..callers {
+        let mut clients = clients.to_vec();
         tasks.spawn(async move {
-            let mut latencies = Histogram::<u64>::new(3)?;
-            while start.elapsed() < TURN {
-                let object = format!("object-{}", rand::rng().random_range(0..OBJECTS));
-                let begun = Instant::now();
-                match operation {
-                    Operation::Put => client.put(&object, value()).await?,
-                    Operation::Get => client.get(&object).await?,
+            let (mut latencies, mut interval) = (Vec::new(), tokio::time::interval(TRICKLE_INTERVAL));
+            for turn in (caller..).take_while(|_| start.elapsed() < time) {
+                if operation == Operation::Trickle {
+                    interval.tick().await;
                 }
-                latencies.record(u64::try_from(begun.elapsed().as_nanos())?)?;
+                let connection = if callers == 1 { turn } else { caller } % clients.len();
+                let (object, begun) = (name(rand::rng().random_range(0..OBJECTS)), Instant::now());
+                match operation {
+                    Operation::Put => clients[connection].put(&object, value()).await?,
+                    Operation::Get | Operation::Trickle => clients[connection].get(&object).await?,
+                }
+                latencies.push(u64::try_from(begun.elapsed().as_nanos())?);
             }
             anyhow::Ok(latencies)
         });
     }
-    let before = into.latencies.len();
-    while let Some(latencies) = tasks.join_next().await {
-        into.latencies.add(latencies??)?;
+    let mut histogram = Histogram::new(3)?;
+    for latencies in tasks.join_all().await {
+        latencies?.into_iter().try_for_each(|latency| histogram.record(latency))?;
     }
-    into.rates.push((into.latencies.len() - before) as f64 / start.elapsed().as_secs_f64());
-    Ok(())
+    Ok(histogram)
 }
 
 async fn fill(clients: &[Client]) -> anyhow::Result<()> {
     let mut tasks = JoinSet::new();
-    for (first, mut client) in (0..).zip(clients.to_vec()) {
+    for (first, mut client) in (0..FILL_CALLERS).zip(clients.iter().cycle().cloned()) {
         tasks.spawn(async move {
-            for object in (first..OBJECTS).step_by(CONNECTIONS) {
-                client.put(&format!("object-{object}"), value()).await?;
+            for object in (first..OBJECTS).step_by(FILL_CALLERS) {
+                client.put(&name(object), value()).await?;
             }
             Ok(())
         });
     }
     tasks.join_all().await.into_iter().collect()
+}
+
+fn name(object: usize) -> String {
+    format!("object-{object}")
 }
 
 fn value() -> Bytes {
@@ -102,39 +95,54 @@ fn value() -> Bytes {
     value.into()
 }
 
+/// Returns the user and system time of some processes in seconds; see proc_pid_stat(5).
+fn processor_time(pids: &str) -> anyhow::Result<f64> {
+    let mut ticks = 0.0;
+    for pid in pids.split(',') {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        for field in stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2) {
+            ticks += field.parse::<f64>()?;
+        }
+    }
+    Ok(ticks / 100.0)
+}
+
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let mut systems = Vec::new();
-    for system in System::ALL {
-        let mut clients = Vec::new();
-        for n in 0..CONNECTIONS {
-            clients.push(system.connect(n).await.with_context(|| format!("connecting to {system:?}"))?);
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let [client, ports, pids, seconds, workloads @ ..] = arguments.as_slice() else {
+        bail!("usage: odgm-peers CLIENT PORT,PORT,PORT PID,PID,PID SECONDS WORKLOAD...");
+    };
+    let endpoints: Vec<String> = ports.split(',').map(|port| format!("127.0.0.1:{port}")).collect();
+    let clients = Client::connect(client, &endpoints).await.context("failed to connect")?;
+    fill(&clients).await.context("failed to create the objects")?;
+    let filled = Instant::now();
+    for workload in workloads {
+        let (operation, callers) = match workload.split_once(':') {
+            Some(("put", callers)) => (Operation::Put, callers.parse()?),
+            Some(("get", callers)) => (Operation::Get, callers.parse()?),
+            None if workload == "trickle" => (Operation::Trickle, 1),
+            _ => bail!("unknown workload {workload}"),
+        };
+        if operation == Operation::Put && matches!(clients[0], Client::Zenoh(..) | Client::Odgm(_)) {
+            tokio::time::sleep(SETTLING.saturating_sub(filled.elapsed())).await;
         }
-        // Create all objects before any reads.
-        fill(&clients).await.with_context(|| format!("{system:?}"))?;
-        systems.push((system, clients));
+        run(&clients, operation, callers, WARM_UP).await?;
+        let (start, servers, own) = (Instant::now(), processor_time(pids)?, processor_time("self")?);
+        let latencies = run(&clients, operation, callers, Duration::from_secs_f64(seconds.parse()?)).await?;
+        let (servers, own) = (processor_time(pids)? - servers, processor_time("self")? - own);
+        let (count, elapsed) = (latencies.len() as f64, start.elapsed().as_secs_f64());
+        let ms = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e6;
+        println!(
+            r#"{{"workload":"{workload}","rate":{},"p50_ms":{},"p99_ms":{},"server_us":{},"client_us":{},"cores":{}}}"#,
+            count / elapsed,
+            ms(0.5),
+            ms(0.99),
+            servers * 1e6 / count,
+            own * 1e6 / count,
+            servers / elapsed,
+        );
     }
-    println!(
-        "| {VALUE_BYTES} B, median of {ROUNDS} turns | operations/s | p50 ms | p99 ms |\n|---|---|---|---|"
-    );
-    for operation in [Operation::Put, Operation::Get] {
-        for count in CLIENTS {
-            let mut measured = systems.iter().map(|_| Measured::new()).collect::<anyhow::Result<Vec<_>>>()?;
-            for round in 0..ROUNDS {
-                for n in 0..systems.len() {
-                    let n = (n + round) % systems.len();
-                    let (system, clients) = &systems[n];
-                    let mut clients = clients.clone();
-                    clients.rotate_left(round);
-                    turn(&clients, count, operation, &mut measured[n])
-                        .await
-                        .with_context(|| format!("{system:?}"))?;
-                }
-            }
-            for ((system, _), measured) in systems.iter().zip(&mut measured) {
-                println!("| {operation:?}, {count} clients, {system} | {} |", measured.row());
-            }
-        }
-    }
-    Ok(())
+    // The clients need no orderly shutdown, and the nodes are stopped next.
+    std::process::exit(0)
 }

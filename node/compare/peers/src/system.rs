@@ -1,107 +1,93 @@
 //! Clients for the three systems, set up as their users normally would.
 
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use async_nats::jetstream::{self, kv};
+use async_nats::jetstream::{self, kv, stream};
 use bytes::Bytes;
+use odgm::client::{Collection, GridClient};
 use rand::Rng;
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum System {
-    Odgm,
-    Etcd,
-    /// With `sync_interval: always`.
-    NatsSynced,
-    Nats,
-}
-
-/// The ports of the nodes, as assigned by `run.sh`.
-const ODGM: [u16; 3] = [7447, 7457, 7467];
-const ETCD: [u16; 3] = [12379, 12479, 12579];
-const NATS: [u16; 3] = [14222, 14322, 14422];
-const NATS_SYNCED: [u16; 3] = [15222, 15322, 15422];
-
-impl System {
-    pub(crate) const ALL: [System; 4] = [System::Odgm, System::Etcd, System::NatsSynced, System::Nats];
-
-    /// Opens the n-th connection. Connections go to the nodes round-robin.
-    pub(crate) async fn connect(self, n: usize) -> anyhow::Result<Client> {
-        match self {
-            System::Odgm => {
-                let mut config = zenoh::Config::default();
-                let endpoint = format!("[\"tcp/127.0.0.1:{}\"]", ODGM[n % ODGM.len()]);
-                let settings = [
-                    ("mode", "\"client\""),
-                    ("connect/endpoints", endpoint.as_str()),
-                    ("scouting/multicast/enabled", "false"),
-                ];
-                for (key, value) in settings {
-                    config.insert_json5(key, value).map_err(anyhow::Error::from_boxed)?;
-                }
-                Ok(Client::Odgm(zenoh::open(config).await.map_err(anyhow::Error::from_boxed)?))
-            }
-            System::Etcd => {
-                let endpoint = format!("http://127.0.0.1:{}", ETCD[n % ETCD.len()]);
-                Ok(Client::Etcd(etcd_client::Client::connect([endpoint], None).await?.kv_client()))
-            }
-            System::NatsSynced => bucket(NATS_SYNCED[n % NATS_SYNCED.len()]).await,
-            System::Nats => bucket(NATS[n % NATS.len()]).await,
-        }
-    }
-}
-
-async fn bucket(port: u16) -> anyhow::Result<Client> {
-    let connected = async_nats::connect(format!("127.0.0.1:{port}")).await?;
-    let config = kv::Config { bucket: "bench".into(), num_replicas: 3, ..kv::Config::default() };
-    Ok(Client::Nats(Box::new(jetstream::new(connected).create_key_value(config).await?)))
-}
-
-impl fmt::Display for System {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            System::Odgm => "odgm",
-            System::Etcd => "etcd",
-            System::NatsSynced => "NATS KV, synced",
-            System::Nats => "NATS KV",
-        })
-    }
-}
 
 #[derive(Clone)]
 pub(crate) enum Client {
-    Odgm(zenoh::Session),
-    Etcd(etcd_client::KvClient),
-    Nats(Box<kv::Store>),
+    /// A stock zenoh session, and the number of partitions.
+    Zenoh(zenoh::Session, u32),
+    Odgm(Collection<'static>),
+    Etcd(Box<etcd_client::KvClient>),
+    /// The bucket, and its stream for reads from the leader.
+    Nats(Box<(kv::Store, stream::Stream)>),
 }
 
 impl Client {
+    /// Connects to all nodes. `kind` is `zenoh:PARTITIONS`, `odgm`, `etcd` or `nats`.
+    pub(crate) async fn connect(kind: &str, endpoints: &[String]) -> anyhow::Result<Vec<Client>> {
+        if kind == "odgm" {
+            let grid = GridClient::connect(&endpoints.join(",")).await?;
+            return Ok(vec![Client::Odgm(grid.collection("default")?)]);
+        }
+        let mut clients = Vec::new();
+        for endpoint in endpoints {
+            clients.push(match kind.split_once(':') {
+                Some(("zenoh", partitions)) => Client::Zenoh(session(endpoint).await?, partitions.parse()?),
+                None if kind == "etcd" => {
+                    let client = etcd_client::Client::connect([format!("http://{endpoint}")], None).await?;
+                    Client::Etcd(Box::new(client.kv_client()))
+                }
+                None if kind == "nats" => Client::Nats(Box::new(bucket(endpoint).await?)),
+                _ => bail!("unknown client {kind}"),
+            });
+        }
+        Ok(clients)
+    }
+
     /// Puts a value and waits for the acknowledgement.
     pub(crate) async fn put(&mut self, object: &str, value: Bytes) -> anyhow::Result<()> {
         match self {
-            Client::Odgm(session) => {
-                let rid: u128 = rand::rng().random();
-                let selector = format!("odgm/@cmd/bench/0/{object}?op=put;rid={rid:032x}");
-                ask(session, &selector, Some(value)).await
+            Client::Zenoh(session, partitions) => {
+                let (path, rid) = (path(object, *partitions), rand::rng().random::<u128>());
+                ask(session, &format!("odgm/@cmd/{path}?op=put;rid={rid:032x}"), Some(value)).await
             }
+            Client::Odgm(collection) => Ok(collection.put(object, value).await.map(drop)?),
             Client::Etcd(client) => Ok(client.put(object, value, None).await.map(drop)?),
-            Client::Nats(store) => Ok(store.put(object, value).await.map(drop)?),
+            Client::Nats(nats) => Ok(nats.0.put(object, value).await.map(drop)?),
         }
     }
 
-    /// Reads an existing object with the library's default consistency: linearizable for odgm and etcd, from
-    /// any replica for NATS.
+    /// Reads an existing object from the leader.
     pub(crate) async fn get(&mut self, object: &str) -> anyhow::Result<()> {
-        match self {
-            Client::Odgm(session) => ask(session, &format!("odgm/bench/0/{object}"), None).await,
-            Client::Etcd(client) => {
-                let found = client.get(object, None).await?;
-                found.kvs().first().map(drop).context("object not found")
+        let found = match self {
+            Client::Zenoh(session, partitions) => {
+                return ask(session, &format!("odgm/{}", path(object, *partitions)), None).await;
             }
-            Client::Nats(store) => store.get(object).await?.map(drop).context("object not found"),
-        }
+            Client::Odgm(collection) => collection.get(object).await?.is_some(),
+            Client::Etcd(client) => !client.get(object, None).await?.kvs().is_empty(),
+            // `Store::get` asks any replica, which may be stale.
+            Client::Nats(nats) => {
+                !nats.1.get_last_raw_message_by_subject(&format!("$KV.bench.{object}")).await?.payload.is_empty()
+            }
+        };
+        found.then_some(()).context("object not found")
     }
+}
+
+fn path(object: &str, partitions: u32) -> String {
+    format!("default/{}/{object}", crc32fast::hash(object.as_bytes()) % partitions)
+}
+
+async fn session(endpoint: &str) -> anyhow::Result<zenoh::Session> {
+    let (mut config, endpoints) = (zenoh::Config::default(), format!("[\"tcp/{endpoint}\"]"));
+    let settings =
+        [("mode", "\"client\""), ("connect/endpoints", &endpoints), ("scouting/multicast/enabled", "false")];
+    for (key, value) in settings {
+        config.insert_json5(key, value).map_err(anyhow::Error::from_boxed)?;
+    }
+    zenoh::open(config).await.map_err(anyhow::Error::from_boxed)
+}
+
+async fn bucket(endpoint: &str) -> anyhow::Result<(kv::Store, stream::Stream)> {
+    let config = kv::Config { bucket: "bench".into(), num_replicas: 3, ..kv::Config::default() };
+    let context = jetstream::new(async_nats::connect(endpoint).await?);
+    Ok((context.create_key_value(config).await?, context.get_stream("KV_bench").await?))
 }
 
 /// Sends a request, retrying after no reply or a retryable error as the protocol requires. Retries count
