@@ -60,7 +60,7 @@ enum Server {
 }
 
 /// A leader that reports itself as serving has a majority, even if this node cannot reach that majority. The
-/// local replica may be stale: it may be hibernating, or following a leader that has lost its majority.
+/// local replica may be stale: it may be following a leader that has lost its majority.
 fn condition(has_enough_replicas: bool, server: Server) -> Condition {
     match (server, has_enough_replicas) {
         (Server::Reported, _) | (Server::Assumed, true) => Condition::Served,

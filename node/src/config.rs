@@ -309,7 +309,7 @@ impl Default for HttpOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RaftOptions {
-    /// The heartbeat interval of a leader. Default 100 ms.
+    /// The interval of the heartbeats that a node sends to each other node, for all partitions that it leads. Default 100 ms.
     pub heartbeat: Period,
     /// The range of the election timeout, after which a follower that has not heard from a leader starts an
     /// election. Default `400ms..600ms`.

@@ -2,7 +2,7 @@
 //!
 //! 1. Every replica pins its view and returns the view's log position.
 //! 2. If the positions differ, as under load, the leader commits a marker, and each replica pins its view there. If they
-//!    are equal, nothing is written, and a hibernating group does not wake.
+//!    are equal, nothing is written.
 //! 3. Every replica computes the digest of that view, while writes continue.
 //! 4. Every replica receives the report.
 

@@ -109,7 +109,7 @@ async fn update(
 }
 
 async fn fix_replica_counts(system: &SystemShard) {
-    // The local records are checked first, because a change wakes a hibernating system shard.
+    // The local records are checked first, because a change writes to the system shard.
     let is_due = recovery::fix_replica_counts(&system.map().borrow()).is_some();
     if is_due && let Err(error) = system.change_if(|map| Ok((recovery::fix_replica_counts(map), ()))).await {
         tracing::debug!(%error, "failed to record the replica counts after a recovery; will retry");
