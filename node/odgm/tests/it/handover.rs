@@ -7,7 +7,7 @@ use std::time::Duration;
 use odgm_harness::{Cluster, Setup};
 use zenoh::Session;
 
-use crate::zenoh_client::{self, answered, ask};
+use crate::zenoh_client::{self, ask, session};
 
 const PAUSE: Duration = Duration::from_millis(2);
 
@@ -41,7 +41,7 @@ async fn count(session: Session, stop: Arc<AtomicBool>) -> u64 {
 async fn no_request_is_lost_refused_or_repeated_during_transfers_and_a_shutdown() {
     let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     cluster.await_serving("default");
-    let (session, stop) = (answered(cluster[0].endpoint()).await, Arc::new(AtomicBool::new(false)));
+    let (session, stop) = (session(cluster[0].endpoint()).await, Arc::new(AtomicBool::new(false)));
     zenoh_client::until(&session, "odgm/default/0/counter", |read| read.codes() == ["NOT_FOUND"]).await;
     let publishing = tokio::spawn(publish(session.clone(), stop.clone()));
     let counting = tokio::spawn(count(session.clone(), stop.clone()));

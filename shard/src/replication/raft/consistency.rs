@@ -6,6 +6,7 @@ use odgm_transport::timer::BoxFuture;
 use openraft::ServerState;
 use openraft_rt::WatchReceiver;
 
+use super::group_heartbeats::renew_write_lease;
 use super::pins::{MARKER, Pin};
 use super::quarantine::AppendsPaused;
 use super::shard::RaftShard;
@@ -17,8 +18,7 @@ use crate::state::Position;
 use crate::{Error, Result};
 
 impl<R: Runtime> RaftShard<R> {
-    /// Pins the current view and the views at subsequent markers. Does not wake a hibernating group. May
-    /// block on disk I/O.
+    /// Pins the current view and the views at subsequent markers. May block on disk I/O.
     ///
     /// # Errors
     /// Fails if the applied position cannot be read.
@@ -34,10 +34,11 @@ impl<R: Runtime> RaftShard<R> {
         if self.router.refuses_commands() {
             return Box::pin(async { Err(Error::Busy("the disk of this node is full")) });
         }
-        // The barrier wakes a hibernating group and renews the lease, without which openraft refuses the write.
+        let liveness = self.liveness.clone();
         let (raft, barrier, deadline) = (self.raft.clone(), self.read_barrier(), self.options.deadline);
         Box::pin(async move {
             barrier.await?;
+            renew_write_lease(&raft, &liveness).await;
             match R::timeout(deadline, raft.client_write(MARKER.clone())).await {
                 Ok(Ok(written)) => Ok(position(&written.log_id)),
                 Ok(Err(openraft::errors::RaftError::APIError(error))) => Err(refusal(error)),

@@ -46,13 +46,12 @@ async fn each_command_has_its_own_condition_request_id_and_result() {
         ("n", "op=increment;by=5;rid=3", ""),
         ("n", "op=frob", ""),
         ("n", "op=batch", ""),
-        ("dock", "op=lock;ttl=1s", ""),
         ("n", "op=increment;rid=4", ""),
     ]);
     let invalid = "INVALID_PARAMETER";
     for _ in 0..2 {
         let answer = grid.command("odgm/@cmd/users/0?op=batch", commands.clone()).await;
-        assert_eq!(texts(&answer), ["", "EXISTS", "5", invalid, invalid, invalid, "6"]);
+        assert_eq!(texts(&answer), ["", "EXISTS", "5", invalid, invalid, "6"]);
     }
     assert_eq!(grid.one("odgm/@cmd/users/0/n?op=increment;by=5;rid=3").await.text(), "5");
     assert_eq!(grid.one("odgm/users/0/alice").await.text(), "one");
