@@ -13,8 +13,10 @@
 
 use std::any::Any;
 use std::collections::{BTreeSet, HashMap};
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -45,8 +47,6 @@ const JOIN_TIME: Duration = Duration::from_secs(1);
 const CLOSING: Duration = Duration::from_millis(50);
 /// Maximum time to wait for a link that joined too late to stop.
 const JOINED: Duration = Duration::from_secs(1);
-/// Maximum time that a link takes to stop after its loss is reported.
-const STOPPING: Duration = Duration::from_millis(5);
 
 /// The most recent transport with each peer, if still alive, and the time it was opened.
 type Last = Mutex<HashMap<ZenohIdProto, (TransportUnicast, Instant)>>;
@@ -254,27 +254,25 @@ impl Watched {
     /// Closes a link that joined an old transport. Nothing is received over the link before this returns.
     /// Nothing is sent over it while another link exists, since zenoh prefers the older one; without another
     /// link, it can be used only briefly.
+    ///
+    /// Returns as soon as the link is stopping, because zenoh deletes a transport only after this call. If the peer
+    /// redialed before that, the deletion would unregister its new transport, which would be refused in turn.
     fn refuse(&self, link: Link, reason: &'static str) {
         tracing::info!(peer = self.peer, %link, reason, "closing link");
         let (transport, closed) = (self.transport.clone(), link.clone());
         let mut closing = Box::pin(async move { transport.close_link(closed).await });
-        // The last link closes with its transport, which waits for this call to return.
-        let stopped = async {
-            while self.lost().as_ref() != Some(&link) {
-                tokio::time::sleep(STOPPING).await;
-            }
-            tokio::time::sleep(STOPPING).await;
-        };
-        let runtime = tokio::runtime::Handle::current();
-        // Start closing on this thread, without waiting for another thread to become free.
-        let over = runtime.block_on(async {
-            tokio::select! {
-                biased;
-                _ = &mut closing => true,
-                () = stopped => false,
-                () = tokio::time::sleep(JOINED) => false,
+        // zenoh reports the loss on another thread, and stops the link's tasks when that thread wakes `closing`.
+        let stopping = poll_fn(|context| {
+            let was_reported = self.lost().as_ref() == Some(&link);
+            match closing.as_mut().poll(context) {
+                Poll::Ready(_) => Poll::Ready(true),
+                Poll::Pending if was_reported => Poll::Ready(false),
+                Poll::Pending => Poll::Pending,
             }
         });
+        let runtime = tokio::runtime::Handle::current();
+        // Start closing on this thread, without waiting for another thread to become free.
+        let over = runtime.block_on(async { tokio::time::timeout(JOINED, stopping).await }) == Ok(true);
         if !over {
             runtime.spawn(closing);
         }

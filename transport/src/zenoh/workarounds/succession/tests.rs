@@ -19,6 +19,7 @@ use zenoh_transport::{
 };
 
 use crate::options::SessionOptions;
+use crate::tcp_proxy::TcpProxy;
 use crate::zenoh::ZenohSession;
 use crate::zenoh::workarounds::links;
 
@@ -31,14 +32,32 @@ async fn listener() -> Arc<ZenohSession> {
     ZenohSession::open(&options, "listener").await.unwrap()
 }
 
-/// Opens a session that dials `listener`; returns it, and the listener's transport with it.
-async fn dialer(listener: &ZenohSession) -> (Arc<ZenohSession>, TransportUnicast) {
-    let options = SessionOptions::cluster(Vec::new(), listener.locators());
+/// A session that dials the listener through a proxy.
+struct Dialer {
+    _session: Arc<ZenohSession>,
+    proxy: TcpProxy,
+    /// The listener's first transport with the session.
+    transport: TransportUnicast,
+}
+
+impl Dialer {
+    /// Closes the transport, and holds back the redial until it is deleted. A link that joined the closing transport
+    /// would cause another race than the one that a test forces.
+    async fn disconnect(&self) {
+        self.proxy.there().block();
+        links::end(&self.transport).await;
+        self.proxy.there().restore();
+    }
+}
+
+async fn dialer(listener: &ZenohSession) -> Dialer {
+    let proxy = TcpProxy::to(&listener.locators()[0]);
+    let options = SessionOptions::cluster(Vec::new(), vec![proxy.endpoint().to_owned()]);
     let dialer = ZenohSession::open(&options, "dialer").await.unwrap();
     let reply = |query: zenoh::query::Query| drop(query.reply(SERVED, "").wait());
     dialer.zenoh().declare_queryable(SERVED).callback(reply).background().await.unwrap();
     until_replies(listener, SERVED, &["answer"]).await;
-    (dialer, listener.links.transports().remove(0).1)
+    Dialer { _session: dialer, proxy, transport: listener.links.transports().remove(0).1 }
 }
 
 /// Repeats a query until it returns exactly the expected replies.
@@ -135,9 +154,9 @@ async fn queries_complete_after_a_late_deletion_unregisters_the_next_transport()
         has_happened: has_happened.clone(),
     };
     runtime.new_handler(Arc::new(late));
-    let (_dialer, transport) = dialer(&listener).await;
+    let dialer = dialer(&listener).await;
 
-    links::end(&transport).await;
+    dialer.disconnect().await;
     while !has_happened.load(Ordering::SeqCst) {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -148,11 +167,11 @@ async fn queries_complete_after_a_late_deletion_unregisters_the_next_transport()
 async fn queries_complete_after_a_declaration_arrives_from_a_closed_transport() {
     const LATE: &str = "succession/late";
     let listener = listener().await;
-    let (_dialer, transport) = dialer(&listener).await;
+    let dialer = dialer(&listener).await;
 
     // The test acts as a receiving task that is preempted between reading a declaration and applying it.
-    let receiving = transport.get_callback().unwrap().unwrap();
-    links::end(&transport).await;
+    let receiving = dialer.transport.get_callback().unwrap().unwrap();
+    dialer.disconnect().await;
     let queryable = DeclareQueryable {
         id: u32::MAX,
         wire_expr: LATE.to_owned().into(),
