@@ -179,20 +179,6 @@ impl Query {
         self.responder.has_room(bytes)
     }
 
-    /// Returns any number of copies, for several servers. The query ends when the iterator and all copies are gone.
-    pub fn copies(self) -> impl Iterator<Item = Query> {
-        let Query { key, parameters, payload, encoding, attachment, responder } = self;
-        let responder = SharedResponder(responder.into());
-        std::iter::repeat_with(move || Query {
-            key: key.clone(),
-            parameters: parameters.clone(),
-            payload: payload.clone(),
-            encoding: encoding.clone(),
-            attachment: attachment.clone(),
-            responder: Box::new(responder.clone()),
-        })
-    }
-
     /// Converts the query into a stream for multiple replies. Use only on threads that may block.
     pub fn stream(self) -> ReplyStream {
         ReplyStream { responder: self.responder }
@@ -225,28 +211,6 @@ pub trait Responder: Send + Sync + Debug {
     }
     /// Sends one of multiple replies. May block.
     fn send(&self, reply: Reply) -> Result<()>;
-    /// Queues one of multiple replies. An implementation whose [`Responder::send`] blocks must override this.
-    fn queue(&self, reply: Reply) {
-        // As with `respond`, the caller receives nothing after a failure.
-        let _ = self.send(reply);
-    }
-}
-
-#[derive(Debug, Clone)]
-struct SharedResponder(Arc<dyn Responder>);
-
-impl Responder for SharedResponder {
-    fn respond(self: Box<Self>, reply: Reply) {
-        self.0.queue(reply);
-    }
-
-    fn has_room(&self, bytes: usize) -> bool {
-        self.0.has_room(bytes)
-    }
-
-    fn send(&self, reply: Reply) -> Result<()> {
-        self.0.send(reply)
-    }
 }
 
 /// Called for each query on the session's receiving thread. Must not block.

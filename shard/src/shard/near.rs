@@ -93,7 +93,8 @@ impl Collection {
         Ok(())
     }
 
-    /// Returns a handler that passes a query to the replicas whose own queryables would have received it.
+    /// Returns a handler that passes a query to the replica whose own queryable would have received it. A query for
+    /// several partitions is invalid, so one replica is enough to refuse it.
     fn dispatcher(&self) -> QueryHandler {
         let replicas: Vec<_> =
             self.replicas.values().map(|it| (it.key.clone(), it.handler.clone())).collect();
@@ -101,15 +102,11 @@ impl Collection {
         let partition_chunk = self.key.split('/').count() - 2;
         Arc::new(move |query| {
             let mut head = query.key.split('/').take_while(|chunk| !chunk.contains('*'));
-            let named = head.nth(partition_chunk).map(|chunk| chunk.parse::<usize>().ok());
-            let Some(named) = named else {
-                let key = query.key.clone();
-                let matching = replicas.iter().filter(|(own, _)| own.intersects(&key));
-                return matching.zip(query.copies()).for_each(|((_, handler), query)| handler(query));
+            let candidates = match head.nth(partition_chunk).map(str::parse::<usize>) {
+                Some(named) => named.ok().and_then(|at| replicas.get(at..=at)).unwrap_or_default(),
+                None => &replicas,
             };
-            if let Some((own, handler)) = named.and_then(|partition| replicas.get(partition))
-                && own.intersects(&query.key)
-            {
+            if let Some((_, handler)) = candidates.iter().find(|(own, _)| own.intersects(&query.key)) {
                 handler(query);
             }
         })

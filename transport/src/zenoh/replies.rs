@@ -246,13 +246,6 @@ impl Responder for ZenohResponder {
         let _turn = turn.lock().unpoisoned();
         self.replies.send(query, reply)
     }
-
-    fn queue(&self, reply: Reply) {
-        if let Some(query) = &self.query {
-            self.streamed.store(true, Ordering::Relaxed);
-            self.replies.push(query.clone(), Some(reply));
-        }
-    }
 }
 
 impl Drop for ZenohResponder {

@@ -32,9 +32,11 @@ async fn near_reads_reach_their_replicas_before_and_after_one_replica_stops() {
         get.await.unwrap().recv_async().await.is_ok()
     };
     assert!(complete().await);
+    assert_eq!(grid.one("odgm/@near/users/*/alice").await.code(), "INVALID_KEY");
 
     grid.replicas[0].state.become_(Role::Stopped, None);
     grid.eventually(bob, <[Answer]>::is_empty).await;
     grid.eventually(alice, |answers| sorted_keys(answers) == [alice]).await;
+    assert!(!complete().await);
     grid.close().await;
 }
