@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use super::frame::{LogOffset, SegmentHeader};
-use crate::disk::{Disk, DiskFile, Margin, OpenMode};
+use crate::disk::{ALIGNED, Disk, DiskFile, Margin, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::repair::one_byte;
 use crate::unpoisoned::Unpoisoned;
@@ -326,9 +326,13 @@ impl Segments {
         !self.pool().spares.is_empty() && !self.leaves_enough()
     }
 
+    /// Writes zeroes in the mode of the active segment. With direct I/O, they do not pass through the page cache.
     fn fill(&self, path: &Path, bytes: u64) -> Result<()> {
-        let file = self.disk.open(path, OpenMode::CreateNew)?;
-        let zeroes = vec![0; ZEROES.min(bytes as usize)];
+        self.disk.open(path, OpenMode::CreateNew)?;
+        let file = self.disk.open(path, self.mode)?;
+        let chunk = ZEROES.min(bytes as usize);
+        let buffer = vec![0; ALIGNED + chunk];
+        let zeroes = &buffer[buffer.as_ptr().align_offset(ALIGNED)..][..chunk];
         let mut offset = 0;
         while offset < bytes {
             let len = zeroes.len().min((bytes - offset) as usize);
