@@ -1,4 +1,4 @@
-//! The Rust client batches concurrent calls, and sends them straight to the serving nodes.
+//! Batches on real nodes. The Rust client builds them from concurrent calls, and sends them to the serving nodes.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +6,9 @@ use futures_util::future::{join_all, try_join_all};
 use odgm::{Code, Collection, GridClient, Login};
 use odgm_harness::{Cluster, DEADLINE, Node, Setup};
 use odgm_transport::tcp_proxy::TcpProxy;
+use zenoh_ext::{z_deserialize, z_serialize};
+
+use crate::zenoh_client::{ask, session, until};
 
 const CALLS: i64 = 200;
 
@@ -109,4 +112,30 @@ async fn a_busy_client_reaches_the_serving_node_directly_and_falls_back_to_anoth
     direct.back().block();
     assert_eq!(count(&things, "n").await, (1..=CALLS).collect());
     client.session().close().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_in_a_batch_is_granted_only_if_it_does_not_wait() {
+    type Results = Vec<(u8, u64, String, Vec<u8>, Vec<u8>)>;
+    let node = Node::start();
+    node.done(&["collection", "create", "locks", "--partitions", "1"]);
+    let session = session(node.endpoint()).await;
+    until(&session, "odgm/locks/0/dock", |read| read.codes() == ["NOT_FOUND"]).await;
+    let requests = ["rid=1", "wait=0;rid=2", "wait=0;rid=3"].map(|rest| {
+        (
+            "dock".to_owned(),
+            format!("op=lock;ttl=1m;{rest}"),
+            String::new(),
+            Vec::<u8>::new(),
+            Vec::<u8>::new(),
+        )
+    });
+    let batch = z_serialize(&(1_u8, requests.to_vec()));
+    let reply = ask(&session, "odgm/@cmd/locks/0?op=batch", Some(&batch.to_bytes())).await.one();
+    let (_, _, results): (u8, Vec<u8>, Results) = z_deserialize(reply.payload()).unwrap();
+    let outcomes = results.iter().map(|(.., payload, _)| {
+        let outcome: serde_json::Value = serde_json::from_slice(payload).unwrap();
+        outcome["code"].as_str().map_or_else(|| format!("token {outcome}"), str::to_owned)
+    });
+    assert_eq!(Vec::from_iter(outcomes), ["INVALID_PARAMETER", "token 1", "LOCKED"]);
 }

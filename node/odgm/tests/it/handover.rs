@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odgm_harness::{Cluster, Setup};
+use odgm_harness::{Cluster, DEADLINE, Setup, eventually};
+use tokio::time::timeout;
 use zenoh::Session;
 
+use crate::coordination::waiters;
 use crate::zenoh_client::{self, ask, session};
 
 const PAUSE: Duration = Duration::from_millis(2);
@@ -60,4 +62,27 @@ async fn no_request_is_lost_refused_or_repeated_during_transfers_and_a_shutdown(
     odgm_harness::until("all puts are applied", || revision() >= published + counted);
     assert_eq!(ask(&session, "odgm/default/0/*", None).await.keys().len() as u64, published + 1);
     assert_eq!(revision(), published + counted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_and_a_caller_that_waits_for_a_lock_resume_after_transfers() {
+    const TTL: Duration = Duration::from_secs(600);
+    let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    cluster.await_serving("default");
+    let things = cluster.client(0).await.collection("default").unwrap();
+    let held = things.lock("dock", TTL).await.unwrap();
+    let waiting = tokio::spawn(things.lock("dock", TTL).into_future());
+    eventually("the caller is queued", async || waiters(&cluster[0], "default").await == Some(1)).await;
+    let mut watch = things.watch_from_now("n").await.unwrap();
+
+    for node in [1, 2, 0] {
+        cluster[0].done(&["shard", "transfer", "default/0", "--to", &format!("odgm-{node}")]);
+        let written = things.put("n", node.to_string()).await.unwrap();
+        let (_, event) = timeout(DEADLINE, watch.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!(event.found.revision, written.revision);
+    }
+    assert!(held.is_held() && !waiting.is_finished());
+    let token = held.token();
+    held.release().await.unwrap();
+    assert!(timeout(DEADLINE, waiting).await.unwrap().unwrap().unwrap().token() > token);
 }
