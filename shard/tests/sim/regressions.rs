@@ -82,3 +82,10 @@ fn a_snapshot_replaces_a_conflicting_log() {
 fn hibernating_replicas_with_slow_clocks_detect_the_loss_of_their_leader() {
     holds(1275);
 }
+
+/// A restored follower was sent a snapshot, while the leader's append stream kept reading entries that had been
+/// purged since. The follower never received the entries after the snapshot.
+#[test]
+fn a_restored_follower_catches_up_after_its_snapshot() {
+    holds(3482);
+}

@@ -116,6 +116,11 @@ where
     pub(crate) async fn next(&mut self) -> Option<Answer<R>> {
         loop {
             match self.event().await {
+                Event::Input(Some(request)) if skips_entries::<R>(&request) => {
+                    self.input = None;
+                    self.release();
+                    self.send(request);
+                }
                 Event::Input(Some(request)) => self.accept(request),
                 Event::Input(None) => {
                     self.input = None;
@@ -213,6 +218,14 @@ where
         self.bytes += sent.bytes;
         self.waiting.push_back(Waiting { sent, is_empty });
     }
+}
+
+/// Returns whether an append is empty although committed entries follow it, as when they were purged.
+///
+/// This ends the stream. openraft may have sent a snapshot since the stream began, but it switches to the entries
+/// after the snapshot only when the stream ends or has caught up. It would try to read the purged entries forever.
+fn skips_entries<R: Runtime>(request: &Append<R>) -> bool {
+    request.entries.is_empty() && request.prev_log_id < request.leader_commit
 }
 
 /// Returns whether `next` starts where `first` ends.

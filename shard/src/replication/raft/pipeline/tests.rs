@@ -229,3 +229,17 @@ async fn appends_with_a_gap_are_not_merged() {
     stir(&mut pipeline).await;
     assert_eq!(follower.has(), [1, 2]);
 }
+
+#[tokio::test]
+async fn stream_ends_when_its_next_entries_were_purged() {
+    let follower = Follower::default();
+    let (input, mut pipeline) = pipeline(&follower, NEVER);
+    for _ in 0..2 {
+        input.send(Request { leader_commit: Some(at(9)), ..append(5, 0) }).unwrap();
+    }
+    stir(&mut pipeline).await;
+    assert_eq!(follower.has(), [0]);
+    follower.answer(matched(5));
+    assert_eq!(index(pipeline.next().await), 5);
+    assert!(pipeline.next().await.is_none());
+}
