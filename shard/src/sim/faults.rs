@@ -17,7 +17,6 @@ use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
 use super::{lease_faults, life, restore, world};
 use crate::object::{NodeId, ReplicaId};
-use crate::replication::Role;
 
 /// One hour in nanoseconds.
 const HOUR: i64 = 3_600_000_000_000;
@@ -344,7 +343,7 @@ async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
             let Some(raft) = running.raft() else { continue };
             let status = running.status();
             let votes = |replica: u64| status.voters.iter().any(|(voter, _)| voter.0 == replica);
-            if votes(new) && !votes(old) && status.role == Role::Serving {
+            if votes(new) && raft.is_without(ReplicaId(old)) {
                 break;
             }
             // Each step is idempotent; a failed step is retried.

@@ -311,7 +311,9 @@ impl VolumeGuard {
     /// Returns whether a restart would find nothing left to recover.
     #[cfg(feature = "sim")]
     pub(crate) fn has_saved_recovery(&self) -> bool {
-        self.state().saved.recovery.is_complete()
+        let state = self.state();
+        // A restore whose detection was not saved is detected again.
+        state.saved.recovery.is_complete() && state.saved.recovery == state.ledger.recovery
     }
 
     /// Persists the ledger if it has changed. Blocks on disk I/O.
