@@ -23,7 +23,7 @@ use super::single::{Shared, SingleCopy};
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 /// Timeout after which a query is retried. A query that is in flight while its key or token is undeclared may
 /// not finish before its deadline.
-const LOST: Duration = Duration::from_secs(2);
+pub(crate) const LOST: Duration = Duration::from_secs(2);
 pub(crate) const ELECTION: Duration = Duration::from_millis(200);
 pub(crate) const INCARNATION: [u8; 16] = *b"the-incarnation!";
 pub(crate) const INCARNATION_HEX: &str = "7468652d696e6361726e6174696f6e21";

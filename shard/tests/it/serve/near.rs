@@ -1,14 +1,26 @@
 //! `@near` reads on a node whose replicas share one queryable.
 
 use odgm_shard::replication::Role;
+use zenoh::query::QueryTarget;
 
-use super::grid::{Answer, Grid};
+use super::grid::{Answer, Grid, LOST, SOON};
 use super::single::put;
 
 fn sorted_keys(answers: &[Answer]) -> Vec<&str> {
     let mut keys: Vec<_> = answers.iter().map(Answer::key).collect();
     keys.sort_unstable();
     keys
+}
+
+/// Only a queryable for all partitions is complete for a key with `*` as its partition.
+async fn until_shared(grid: &Grid, is_shared: bool) {
+    let get = || grid.client.get("odgm/@near/users/*/alice").target(QueryTarget::AllComplete).timeout(LOST);
+    let waiting = async {
+        while get().await.unwrap().recv_async().await.is_ok() != is_shared {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(SOON, waiting).await.unwrap_or_else(|_| panic!("shared is never {is_shared}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,17 +38,12 @@ async fn near_reads_reach_their_replicas_before_and_after_one_replica_stops() {
     ] {
         grid.eventually(selector, |answers| sorted_keys(answers) == expected).await;
     }
-    // Only a queryable for all partitions is complete for this key.
-    let complete = || async {
-        let get = grid.client.get("odgm/@near/users/*/alice").target(zenoh::query::QueryTarget::AllComplete);
-        get.await.unwrap().recv_async().await.is_ok()
-    };
-    assert!(complete().await);
+    until_shared(&grid, true).await;
     assert_eq!(grid.one("odgm/@near/users/*/alice").await.code(), "INVALID_KEY");
 
     grid.replicas[0].state.become_(Role::Stopped, None);
     grid.eventually(bob, <[Answer]>::is_empty).await;
     grid.eventually(alice, |answers| sorted_keys(answers) == [alice]).await;
-    assert!(!complete().await);
+    until_shared(&grid, false).await;
     grid.close().await;
 }
