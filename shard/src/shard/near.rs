@@ -25,6 +25,7 @@ pub(super) struct NearQueryables(Mutex<HashMap<CollectionId, Collection>>);
 
 struct Collection {
     session: Arc<dyn Session>,
+    keys: Keys,
     key: KeyExpr<'static>,
     partitions: u32,
     replicas: BTreeMap<ReplicaKey, Replica>,
@@ -33,6 +34,7 @@ struct Collection {
 }
 
 struct Replica {
+    shard: ShardAddress,
     key: KeyExpr<'static>,
     handler: QueryHandler,
     own: Option<Box<dyn Declaration>>,
@@ -61,6 +63,7 @@ impl NearQueryables {
         let mut collections = self.0.lock().unpoisoned();
         let collection = collections.entry(id.clone()).or_insert_with(|| Collection {
             session: session.clone(),
+            keys: keys.clone(),
             key,
             partitions: shard.partitions,
             replicas: BTreeMap::new(),
@@ -70,7 +73,7 @@ impl NearQueryables {
         collection.joined += 1;
         let replica = (shard.partition, collection.joined);
         let key = keys.shard(Plane::Near, &shard.collection, shard.partition);
-        collection.replicas.insert(replica, Replica { key, handler, own: None });
+        collection.replicas.insert(replica, Replica { shard: shard.clone(), key, handler, own: None });
         let declared = collection.declare();
         drop(collections);
         let registration = Registration { queryables: self.clone(), collection: id, replica };
@@ -93,20 +96,23 @@ impl Collection {
         Ok(())
     }
 
-    /// Returns a handler that passes a query to the replica whose own queryable would have received it. A query for
-    /// several partitions is invalid, so one replica is enough to refuse it.
+    /// Returns a handler that passes a query to the replica whose own queryable would have answered it. A query for
+    /// several partitions is invalid, so one replica is enough to refuse it: the owner of the object, if it names one.
     fn dispatcher(&self) -> QueryHandler {
         let replicas: Vec<_> =
-            self.replicas.values().map(|it| (it.key.clone(), it.handler.clone())).collect();
+            self.replicas.values().map(|it| (it.key.clone(), it.shard.clone(), it.handler.clone())).collect();
         // The key ends with the partition and `**`.
-        let partition_chunk = self.key.split('/').count() - 2;
+        let (keys, partition_chunk) = (self.keys.clone(), self.key.split('/').count() - 2);
         Arc::new(move |query| {
             let mut head = query.key.split('/').take_while(|chunk| !chunk.contains('*'));
-            let candidates = match head.nth(partition_chunk).map(str::parse::<usize>) {
-                Some(named) => named.ok().and_then(|at| replicas.get(at..=at)).unwrap_or_default(),
-                None => &replicas,
+            let matches = |own: &KeyExpr<'_>| own.intersects(&query.key);
+            let replica = match head.nth(partition_chunk).map(str::parse::<usize>) {
+                Some(named) => named.ok().and_then(|at| replicas.get(at)).filter(|(own, ..)| matches(own)),
+                None => replicas.iter().find(|(own, shard, _)| {
+                    matches(own) && !matches!(keys.data_query(Plane::Near, &query.key, shard), Ok(None))
+                }),
             };
-            if let Some((_, handler)) = candidates.iter().find(|(own, _)| own.intersects(&query.key)) {
+            if let Some((.., handler)) = replica {
                 handler(query);
             }
         })

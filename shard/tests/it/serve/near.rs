@@ -39,7 +39,9 @@ async fn near_reads_reach_their_replicas_before_and_after_one_replica_stops() {
         grid.eventually(selector, |answers| sorted_keys(answers) == expected).await;
     }
     until_shared(&grid, true).await;
-    assert_eq!(grid.one("odgm/@near/users/*/alice").await.code(), "INVALID_KEY");
+    for objects in ["alice", "bob", "*"] {
+        assert_eq!(grid.one(&format!("odgm/@near/users/*/{objects}")).await.code(), "INVALID_KEY");
+    }
 
     grid.replicas[0].state.become_(Role::Stopped, None);
     grid.eventually(bob, <[Answer]>::is_empty).await;
