@@ -36,6 +36,8 @@ struct State {
     allowance: Allowance,
     /// Bytes reserved for snapshots in progress.
     reserved_bytes: u64,
+    /// Bytes of values that were accepted and are not applied yet.
+    unapplied_bytes: u64,
     behind: BTreeSet<GroupId>,
     full_followers: BTreeSet<(GroupId, NodeId)>,
 }
@@ -47,10 +49,19 @@ pub(super) struct SnapshotReservation {
     bytes: u64,
 }
 
+/// The space for values that are accepted but not applied, released on drop.
+#[derive(Debug)]
+pub(crate) struct ValueReservation {
+    room: Arc<Room>,
+    bytes: u64,
+}
+
 impl Room {
-    /// Updates the budget with the result of a new disk check.
+    /// Updates the budget with the result of a new disk check, less the values that are not applied yet.
     pub fn allow(&self, allowance: Allowance) {
-        self.lock().allowance = allowance;
+        let mut state = self.lock();
+        let value_bytes = allowance.value_bytes.saturating_sub(state.unapplied_bytes);
+        state.allowance = Allowance { value_bytes, ..allowance };
     }
 
     /// Returns the groups whose local replica lags because the latest entries or snapshot did not fit.
@@ -78,6 +89,12 @@ impl Room {
     pub(super) fn take(&self, bytes: u64) -> bool {
         let left = &mut self.lock().allowance.value_bytes;
         left.checked_sub(bytes).map(|rest| *left = rest).is_some()
+    }
+
+    /// Deducts `bytes` of accepted values from later budgets too, until the result is dropped.
+    pub(super) fn reserve_values(self: &Arc<Self>, bytes: u64) -> ValueReservation {
+        self.lock().unapplied_bytes += bytes;
+        ValueReservation { room: self.clone(), bytes }
     }
 
     /// Reserves `bytes` of stored snapshot data, if they fit.
@@ -112,6 +129,12 @@ pub(super) fn is_majority(
 impl Drop for SnapshotReservation {
     fn drop(&mut self) {
         self.room.lock().reserved_bytes -= self.bytes;
+    }
+}
+
+impl Drop for ValueReservation {
+    fn drop(&mut self) {
+        self.room.lock().unapplied_bytes -= self.bytes;
     }
 }
 

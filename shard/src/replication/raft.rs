@@ -50,6 +50,7 @@ pub mod stopped;
 mod suite;
 mod transfer;
 mod types;
+mod unapplied;
 mod writes;
 
 #[cfg(feature = "sim")]

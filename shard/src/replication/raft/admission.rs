@@ -12,8 +12,8 @@ use openraft_rt::WatchReceiver;
 
 use super::encode::decode_batch;
 use super::router::RaftRouter;
-use super::state_machine::Raft;
-use super::types::{Entry, EntryPayload, Types};
+use super::state_machine::{Raft, ReplicaState};
+use super::types::{Entry, EntryPayload, Types, position};
 use crate::object::{GroupId, NodeId};
 use crate::runtime::Runtime;
 
@@ -21,14 +21,20 @@ use crate::runtime::Runtime;
 pub(crate) struct Admission<R: Runtime> {
     router: Arc<RaftRouter<R>>,
     raft: Raft<R>,
+    state: Arc<ReplicaState>,
     group: GroupId,
     /// The sender and number of the last rejected stream. Its later appends would leave a gap in the log.
     refused: Option<(u64, u64)>,
 }
 
 impl<R: Runtime> Admission<R> {
-    pub(crate) fn new(router: Arc<RaftRouter<R>>, raft: Raft<R>, group: GroupId) -> Self {
-        Admission { router, raft, group, refused: None }
+    pub(crate) fn new(
+        router: Arc<RaftRouter<R>>,
+        raft: Raft<R>,
+        state: Arc<ReplicaState>,
+        group: GroupId,
+    ) -> Self {
+        Admission { router, raft, state, group, refused: None }
     }
 
     /// Returns whether to accept an append from the stream with this sender and number.
@@ -38,10 +44,19 @@ impl<R: Runtime> Admission<R> {
         }
         let admitted = !self.router.is_disk_full() && !self.rejects(append);
         self.refused = (!admitted).then_some(stream);
-        match (admitted, append.entries.is_empty()) {
-            (_, true) => {}
-            (true, false) => self.router.room().catches_up(self.group),
-            (false, false) => self.router.room().falls_behind(self.group),
+        let (Some(first), Some(last)) = (append.entries.first(), append.entries.last()) else {
+            return admitted;
+        };
+        let (room, unapplied) = (self.router.room(), &self.state.unapplied);
+        unapplied.release_from(position(&first.log_id));
+        if admitted {
+            room.catches_up(self.group);
+            unapplied
+                .push(position(&last.log_id), room.reserve_values(append.entries.iter().map(bytes).sum()));
+            // The entries may be repeats of applied ones.
+            unapplied.release_through(self.state.applied());
+        } else {
+            room.falls_behind(self.group);
         }
         admitted
     }

@@ -132,7 +132,7 @@ async fn open<R: Runtime>(
     let work = Work {
         mailbox,
         rounds: router.rounds(status::POSITIONS_ROUND),
-        admission: Admission::new(router.clone(), raft.clone(), group),
+        admission: Admission::new(router.clone(), raft.clone(), state.clone(), group),
         handler,
         status: status_sender,
         proposals,

@@ -28,6 +28,7 @@ use super::types::{
     Entry, EntryPayload, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, Types, io_error, log_id,
     position,
 };
+use super::unapplied::Unapplied;
 use crate::planted::{Bug, planted};
 use crate::replication::ChangeSink;
 use crate::replication::timeline::Timeline;
@@ -56,6 +57,7 @@ pub(crate) struct ReplicaState {
     pub(crate) pins: Pins,
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) timeline: Arc<Timeline>,
+    pub(crate) unapplied: Unapplied,
 }
 
 impl ReplicaState {
@@ -65,8 +67,8 @@ impl ReplicaState {
         let applied = Mutex::new(table.applied());
         let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
         quarantine.load(&*snapshots.data())?;
-        let (table, timeline) = (Mutex::new(table), Arc::default());
-        Ok(ReplicaState { table, views, applied, snapshots, growth, pins, quarantine, timeline })
+        let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
+        Ok(ReplicaState { table, views, applied, snapshots, growth, pins, quarantine, timeline, unapplied })
     }
 
     /// Returns a view of the current state.
@@ -88,8 +90,13 @@ impl ReplicaState {
     fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
         let mut table = self.table();
         let applied = table.apply_some(inputs)?;
-        *self.applied.lock().unpoisoned() = table.applied();
+        self.set_applied(table.applied());
         Ok(applied)
+    }
+
+    fn set_applied(&self, applied: Option<Position>) {
+        *self.applied.lock().unpoisoned() = applied;
+        self.unapplied.release_through(applied);
     }
 
     fn table(&self) -> MutexGuard<'_, ObjectTable> {
@@ -102,7 +109,7 @@ impl ReplicaState {
         let applied = table.applied();
         *self.views.write().unpoisoned() = table.views();
         *self.table() = table;
-        *self.applied.lock().unpoisoned() = applied;
+        self.set_applied(applied);
         self.quarantine.load(&*self.snapshots.data())?;
         Ok(applied)
     }

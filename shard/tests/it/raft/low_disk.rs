@@ -7,7 +7,7 @@ use odgm_shard::replication::{Allowance, ShardState};
 use odgm_shard::state::{Command, Operation};
 use odgm_storage::snapshot::checkpoints;
 
-use super::grid::{GROUP, Grid, Layers, TIMEOUT, key, read, write};
+use super::grid::{GROUP, Grid, Layers, TIMEOUT, key, put, read, write};
 use super::options;
 
 /// Leaves a node no free space for values or snapshots. The nodes in `others` have free space.
@@ -27,8 +27,8 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 }
 
 /// Starts three replicas and returns their nodes, leader first.
-async fn three() -> (Grid, [u64; 3]) {
-    let grid = Grid::bootstrap(Layers::Memory, 3, options()).await;
+async fn three(layers: Layers) -> (Grid, [u64; 3]) {
+    let grid = Grid::bootstrap(layers, 3, options()).await;
     let leader = grid.leader().await;
     write(grid.shard(leader), "old", "1").await;
     grid.settled(leader).await;
@@ -37,7 +37,7 @@ async fn three() -> (Grid, [u64; 3]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_out_of_space_accepts_deletes_and_defers_values_until_space_is_free() {
-    let (grid, [leader, other, short]) = three().await;
+    let (grid, [leader, other, short]) = three(Layers::Memory).await;
     fill_disk(&grid, short, &[leader, other]);
     let operation = Operation::Delete { key: key("old"), if_revision: None };
     grid.shard(leader).write(Command { rid: None, operation }).await.unwrap();
@@ -55,8 +55,36 @@ async fn follower_out_of_space_accepts_deletes_and_defers_values_until_space_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn values_count_against_the_free_space_until_they_are_applied() {
+    let (grid, [leader, other, short]) = three(Layers::Disk).await;
+    let room = grid.nodes[&short].router.room();
+    let others_with_room = [leader, other].map(NodeId).into();
+    let one_value = Allowance { value_bytes: 1500, others_with_room, ..Allowance::default() };
+    let value = |object| tokio::spawn(grid.shard(leader).write(put(object, vec![0_u8; 1000])));
+    let last = || grid.shard(short).present_status().last_log_index;
+
+    // Nothing commits while the majority cannot sync.
+    let (held, before) = ([leader, other].map(|node| grid.nodes[&node].disk.hold()), last());
+    room.allow(one_value.clone());
+    let first = value("first");
+    until("it accepts the first value", async || last() > before).await;
+    room.allow(one_value.clone());
+    let second = value("second");
+    until("it rejects the second value", async || room.behind().contains(&GROUP)).await;
+
+    drop(held);
+    first.await.unwrap().unwrap();
+    second.await.unwrap().unwrap();
+    until("it accepts the second value after applying the first", async || {
+        room.allow(one_value.clone());
+        read(grid.shard(short), "second").is_some()
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn followers_out_of_space_accept_values_when_needed_for_a_quorum() {
-    let (grid, [leader, first, second]) = three().await;
+    let (grid, [leader, first, second]) = three(Layers::Memory).await;
     fill_disk(&grid, first, &[leader]);
     fill_disk(&grid, second, &[leader]);
     write(grid.shard(leader), "new", "2").await;
@@ -65,7 +93,7 @@ async fn followers_out_of_space_accept_values_when_needed_for_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_with_space_only_for_a_snapshot_receives_one() {
-    let (grid, [leader, other, short]) = three().await;
+    let (grid, [leader, other, short]) = three(Layers::Memory).await;
     let room = grid.nodes[&short].router.room();
     let others_with_room = [leader, other].map(NodeId).into();
     room.allow(Allowance { value_bytes: 0, others_with_room, ..Allowance::default() });
