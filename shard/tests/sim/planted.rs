@@ -62,22 +62,22 @@ fn an_acknowledgement_before_the_fsync_is_detected() {
 
 #[test]
 fn a_vote_before_its_fsync_is_detected() {
-    finds(Bug::VoteBeforeFsync, 5, "durable votes");
+    finds(Bug::VoteBeforeFsync, 7, "durable votes");
 }
 
 #[test]
 fn a_snapshot_without_request_ids_is_detected() {
-    finds(Bug::ForgetRequestIds, 5, "state machine safety");
+    finds(Bug::ForgetRequestIds, 7, "state machine safety");
 }
 
 #[test]
 fn a_read_before_the_first_commit_of_the_term_is_detected() {
-    finds(Bug::ReadBeforeCommit, 35, "read barrier");
+    finds(Bug::ReadBeforeCommit, 39, "read barrier");
 }
 
 #[test]
 fn a_dropped_truncation_is_detected() {
-    finds(Bug::DropTruncation, 20, "no failure without a fault");
+    finds(Bug::DropTruncation, 24, "no failure without a fault");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn an_ignored_fsync_failure_is_detected() {
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds(Bug::ReuseReplicaId, 61, "leader completeness");
+    finds(Bug::ReuseReplicaId, 154, "election safety");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 37, "time to live");
+    finds(Bug::StandingLogTime, 53, "time to live");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn trusting_a_restored_volume_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 228, "read barrier");
+    finds(Bug::NoVoteDelay, 247, "read barrier");
 }
 
 #[test]
@@ -127,27 +127,27 @@ fn a_lease_measured_from_a_late_reply_is_detected() {
 
 #[test]
 fn a_lease_based_on_the_leaders_own_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 116);
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 164);
 }
 
 #[test]
 fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
-    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 324);
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 404);
 }
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 265);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 281);
 }
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 3, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 5, "one holder");
 }
 
 #[test]
 fn a_repeat_that_reports_an_old_lease_is_detected() {
-    finds_in_coordination(Bug::RepeatFirstGrant, 3, "leases");
+    finds_in_coordination(Bug::RepeatFirstGrant, 7, "leases");
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_token_that_does_not_grow_is_detected() {
 
 #[test]
 fn a_waiter_that_is_overtaken_is_detected() {
-    finds_in_coordination(Bug::RepeatLosesPlace, 8, "first come, first served");
+    finds_in_coordination(Bug::RepeatLosesPlace, 10, "first come, first served");
 }
 
 #[test]
