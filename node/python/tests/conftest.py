@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import signal
 import uuid
 from collections.abc import Iterator
 
@@ -11,6 +12,12 @@ from nodes import Node, Proxy, release_ports, until
 
 for variable in [name for name in os.environ if name.startswith("ODGM_")]:
     del os.environ[variable]
+
+
+@pytest.fixture(scope="session", autouse=True)
+def interruptible() -> None:
+    """A shell ignores SIGINT in a background job, and its children would inherit that."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 @pytest.fixture(scope="session", autouse=True)
