@@ -25,7 +25,7 @@ use odgm_transport::session::{Declaration, Query};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use self::request::{AdminRequest, respond};
+use self::request::AdminRequest;
 use crate::context::NodeContext;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
@@ -54,8 +54,8 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
                     continue;
                 }
                 tokio::spawn(async move {
-                    let outcome = answer(&context, &system, &query).await;
-                    respond(query, outcome);
+                    let answer = async |request: &AdminRequest| answer(&context, &system, request).await;
+                    request::serve(&context.config.cluster.root, query, answer).await;
                 });
             },
         }
@@ -80,8 +80,11 @@ fn is_shard(context: &NodeContext, map: &ClusterMap, query: &Query) -> bool {
     })
 }
 
-async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query) -> Result<Value, Refusal> {
-    let request = AdminRequest::parse(&context.config.cluster.root, query)?;
+async fn answer(
+    context: &Arc<NodeContext>,
+    system: &SystemShard,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     system.raft.read_barrier().await?;
     match (path.as_slice(), request.op.as_deref()) {
@@ -90,14 +93,14 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
         }
         (["collections", name], None) => collections::describe(context, system, name),
         (["collections", name], Some("create" | "restore")) => {
-            collections::create(context, system, name, &request).await
+            collections::create(context, system, name, request).await
         }
-        (["collections", name], Some("delete")) => collections::delete(context, system, name, &request).await,
+        (["collections", name], Some("delete")) => collections::delete(context, system, name, request).await,
         (["collections", name], Some("update" | "restored")) => {
-            collections::update(context, system, name, &request).await
+            collections::update(context, system, name, request).await
         }
         (["collections", name], Some("repartition")) => {
-            collections::repartition(context, system, name, &request).await
+            collections::repartition(context, system, name, request).await
         }
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
         (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
@@ -106,18 +109,18 @@ async fn answer(context: &Arc<NodeContext>, system: &SystemShard, query: &Query)
             Ok(nodes::list(context, &ClusterMap::read(&system.raft.view())?).await)
         }
         (["nodes", name], None) => nodes::describe(context, system, name).await,
-        (["nodes", name], Some("replace")) => nodes::replace(context, system, name, &request).await,
+        (["nodes", name], Some("replace")) => nodes::replace(context, system, name, request).await,
         (["nodes", name], Some("drain")) => {
             let state = json!({"node": name, "drained": true});
-            nodes::change(context, system, &request, state, |map, limits| {
+            nodes::change(context, system, request, state, |map, limits| {
                 moves::drain_node(map, name, true, limits)
             })
             .await
         }
-        (["nodes", name], Some("undrain")) => nodes::undrain(context, system, name, &request).await,
+        (["nodes", name], Some("undrain")) => nodes::undrain(context, system, name, request).await,
         (["nodes", name], Some("remove")) => {
             let state = json!({"removed": name});
-            nodes::change(context, system, &request, state, |map, limits| {
+            nodes::change(context, system, request, state, |map, limits| {
                 moves::remove_node(map, name, limits)
             })
             .await

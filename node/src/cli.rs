@@ -51,6 +51,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(if error.use_stderr() { output::USAGE } else { output::DONE });
         }
     };
+    crate::crash::end_on_panic();
     ExitCode::from(run(cli))
 }
 

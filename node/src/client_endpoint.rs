@@ -16,6 +16,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, Weak};
 
+use odgm_shard::containment::{contain, guarded};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::{
@@ -260,6 +261,8 @@ impl Session for ClientEndpoint {
         handler: QueryHandler,
     ) -> Result<Box<dyn Declaration>> {
         let key = key.clone();
+        // A handler only decodes and queues a query, or answers it from memory.
+        let handler: QueryHandler = Arc::new(move |query| drop(contain(|| handler(guarded(query)))));
         Ok(Box::new(
             self.declare(Kind::Other, move |session| session.serve(&key, complete, handler.clone()))?,
         ))

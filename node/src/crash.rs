@@ -1,17 +1,17 @@
-//! Exits the process when any of its threads panics.
+//! Exits the process when any of its threads panics, unless the panic is
+//! [contained](odgm_shard::containment) in one request.
 //!
 //! A panic poisons the locks that the thread held, in both zenoh and the node. The process would appear
 //! alive, with links that cannot send and shards that do not respond. A restart recovers fully, because all
 //! acknowledged writes are on disk.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use odgm_storage::unwind;
 
 use crate::output;
 
-/// Whether the process is already stopping.
-static STOPPING: AtomicBool = AtomicBool::new(false);
-
-/// Installs a panic hook that prints and logs a panic in any thread, then exits with [`output::FAULT`].
+/// Installs a panic hook that prints and logs a panic in any thread, then exits with [`output::FAULT`]. A panic
+/// that affects only one request is printed, and that request is refused; this requires `panic = "unwind"`,
+/// which is cargo's default.
 ///
 /// `odgm start` calls this. A program that embeds a node should also call it, unless it detects panics and
 /// restarts on its own.
@@ -19,7 +19,7 @@ pub fn end_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
-        if cfg!(panic = "unwind") && STOPPING.load(Ordering::Relaxed) {
+        if unwind::is_caught() {
             return;
         }
         let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
@@ -30,12 +30,6 @@ pub fn end_on_panic() {
         );
         std::process::exit(output::FAULT.into());
     }));
-}
-
-/// Records that the process is stopping. If panics unwind, they no longer exit the process, so that shutdown
-/// can complete.
-pub(crate) fn stopping() {
-    STOPPING.store(true, Ordering::Relaxed);
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! The session of a client inside the node, such as the HTTP port. It reaches the shards of this node and of the
-//! others, and enforces no permissions.
+//! others, and enforces no permissions. A panic in zenoh is fatal, because it may leave a link locked.
 
 use std::sync::Arc;
 
+use odgm_storage::unwind::fatal;
 use odgm_transport::session::{
     Call, Congestion, Declaration, LivenessHandler, Priority, Publisher, QueryHandler, Replies, Sample,
     SampleHandler,
@@ -20,15 +21,15 @@ fn unsupported<T>() -> Result<T> {
 
 impl Session for LocalSession {
     fn call(&self, call: Call) -> Result<Replies> {
-        self.0.call(call)
+        fatal(|| self.0.call(call))
     }
 
     fn subscribe(&self, key: &KeyExpr<'static>, handler: SampleHandler) -> Result<Box<dyn Declaration>> {
-        self.0.subscribe_everywhere(key, handler)
+        fatal(|| self.0.subscribe_everywhere(key, handler))
     }
 
     fn watch(&self, key: &KeyExpr<'static>, handler: LivenessHandler) -> Result<Box<dyn Declaration>> {
-        self.0.watch(key, handler)
+        fatal(|| self.0.watch(key, handler))
     }
 
     fn serve(&self, _: &KeyExpr<'static>, _: bool, _: QueryHandler) -> Result<Box<dyn Declaration>> {

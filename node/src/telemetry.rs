@@ -79,7 +79,10 @@ impl Metrics {
             Ok(builder) => builder,
             Err(_) => PrometheusBuilder::new(),
         };
-        Metrics { handle: builder.install_recorder().ok().inspect(|_| describe()) }
+        let handle = builder.install_recorder().ok().inspect(|_| describe());
+        // Alerts on the increase of a counter need its initial value.
+        metrics::counter!(odgm_shard::containment::PANICS).increment(0);
+        Metrics { handle }
     }
 
     /// Renders the metrics in the Prometheus text format.

@@ -13,6 +13,7 @@
 pub mod client;
 pub mod cluster;
 pub mod codec;
+pub mod containment;
 pub mod error;
 pub mod ntp;
 pub mod object;

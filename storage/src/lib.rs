@@ -26,5 +26,6 @@ mod repair;
 #[cfg(feature = "engines")]
 pub mod snapshot;
 pub mod unpoisoned;
+pub mod unwind;
 
 pub use error::{Error, Result};

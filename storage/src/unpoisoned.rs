@@ -1,7 +1,7 @@
 //! Ignores lock poisoning.
 //!
-//! A node exits on its first panic, so it never sees a poisoned lock. In tests, the original panic is the
-//! failure to report, not a second panic at the lock.
+//! A node exits on any panic that may have left shared state half changed ([`unwind`](crate::unwind)). In tests,
+//! the original panic is the failure to report, not a second panic at the lock.
 
 use std::sync::{LockResult, PoisonError};
 

@@ -167,6 +167,12 @@ impl Query {
         Query { key, parameters, payload: None, encoding: String::new(), attachment: None, responder }
     }
 
+    /// Replaces the responder by one that wraps it.
+    #[must_use]
+    pub fn map_responder(self, wrap: impl FnOnce(Box<dyn Responder>) -> Box<dyn Responder>) -> Self {
+        Query { responder: wrap(self.responder), ..self }
+    }
+
     /// Sends a single reply and ends the query. Never blocks: the reply goes through the session's bounded
     /// queue. If the queue is full, the reply is dropped and counted, and the caller receives nothing.
     pub fn respond(self, reply: Reply) {

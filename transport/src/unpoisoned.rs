@@ -1,5 +1,5 @@
-//! Ignores lock poisoning, because a node exits on its first panic. The storage crate has the same helper for
-//! itself and its dependents, but this crate does not depend on it.
+//! Ignores lock poisoning, because a node exits on any panic in shared state. The storage crate has the same
+//! helper for itself and its dependents, but this crate does not depend on it.
 
 use std::sync::{LockResult, PoisonError};
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odgm_shard::cluster::ClusterMap;
 use odgm_shard::cluster::formats::{common_formats, held_back_by};
+use odgm_shard::containment::{contain, contain_future};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
@@ -51,7 +52,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
         if !answers(&context, &query) {
             continue;
         }
-        match AdminRequest::parse(&context.config.cluster.root, &query) {
+        match contain(|| AdminRequest::parse(&context.config.cluster.root, &query)).flatten() {
             Ok(request) if request.op.as_deref() == Some("overview") => {
                 while overviews.try_join_next().is_some() {}
                 if overviews.len() >= OVERVIEWS {
@@ -59,10 +60,11 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
                     continue;
                 }
                 let context = context.clone();
-                overviews
-                    .spawn(async move { respond(query, Ok(overview::overview(&context, INTERVALS).await)) });
+                overviews.spawn(async move {
+                    respond(query, contain_future(overview::overview(&context, INTERVALS)).await)
+                });
             }
-            request => respond(query, request.and_then(|request| answer(&context, &request))),
+            request => respond(query, request.and_then(|request| contain(|| answer(&context, &request))?)),
         }
     }
 }

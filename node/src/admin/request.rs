@@ -1,6 +1,7 @@
-//! Parses administration requests, and replies to them.
+//! Parses administration requests, replies to them, and logs the changes.
 
 use bytes::Bytes;
+use odgm_shard::containment::{contain, contain_future, planted_panic};
 use odgm_shard::protocol::{Code, Refusal};
 use odgm_transport::session::{Query, QueryHandler, Sample};
 use serde::de::DeserializeOwned;
@@ -8,6 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
+use tracing::field::display;
 use uuid::Uuid;
 
 use crate::client_endpoint::refuse;
@@ -26,6 +28,8 @@ pub(crate) struct AdminRequest {
 
 /// The parameters that are allowed, besides `op` and `rid`.
 const PARAMETERS: [&str; 5] = ["with", "to", "timeout", "id", "offset"];
+/// Longer text is truncated in the log.
+const LOGGED_CHARS: usize = 1024;
 
 impl AdminRequest {
     /// Parses a query under `{root}/@admin/`.
@@ -34,6 +38,7 @@ impl AdminRequest {
     /// The refusal names the problem and the allowed values.
     pub(crate) fn parse(root: &str, query: &Query) -> Result<Self, Refusal> {
         let behind = query.key.as_str().strip_prefix(&format!("{root}/@admin/")).unwrap_or_default();
+        planted_panic("decoding", behind);
         if behind.contains('*') {
             return Err(Refusal::new(Code::InvalidKey, "wildcards are not allowed in administration keys"));
         }
@@ -76,6 +81,42 @@ impl AdminRequest {
                 Refusal::new(Code::InvalidParameter, format!("{what}{error}"))
             })
     }
+}
+
+/// Returns whether an operation may change the cluster or a replica.
+pub(crate) fn is_change(op: &str) -> bool {
+    !["list", "status", "snapshots", "overview", "slow", "read", "check"].contains(&op)
+}
+
+/// Answers a query with the result of `answer`. A panic in it is contained: state changes only in the tasks of
+/// the shards.
+pub(crate) async fn serve(
+    root: &str,
+    query: Query,
+    answer: impl AsyncFnOnce(&AdminRequest) -> Result<Value, Refusal>,
+) {
+    let request = match contain(|| AdminRequest::parse(root, &query)).flatten() {
+        Ok(request) => request,
+        Err(refused) => return refuse(query, refused),
+    };
+    let outcome = contain_future(Box::pin(answer(&request))).await.flatten();
+    if let Some(op) = request.op.as_deref().filter(|op| is_change(op)) {
+        // zenoh does not tell who sent a query. The HTTP port logs its callers with the same `rid`.
+        let shown = |text: &str| format!("{:?}", text.chars().take(LOGGED_CHARS).collect::<String>());
+        let parameter = |name| request.parameter(name).map(|value| display(shown(value)));
+        let description = request.payload.as_deref().filter(|payload| !payload.is_empty());
+        tracing::info!(
+            op = %shown(op),
+            key = %shown(&request.path.join("/")),
+            result = outcome.as_ref().map_or_else(|refused| refused.code.name(), |_| "OK"),
+            to = parameter("to"),
+            with = parameter("with"),
+            rid = parameter("rid"),
+            description = description.map(|payload| display(shown(&String::from_utf8_lossy(payload)))),
+            "administrative change"
+        );
+    }
+    respond(query, outcome);
 }
 
 /// Returns the refusal for an unknown `op`.

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::admin::check::check;
-use crate::admin::request::{self, AdminRequest, respond};
+use crate::admin::request::{self, AdminRequest};
 use crate::context::NodeContext;
 use crate::context::shards::RunningReplica;
 use crate::message_handler::ask_system_shard;
@@ -49,8 +49,8 @@ pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica
             query = queries.recv() => if let Some(query) = query {
                 let (context, running) = (context.clone(), running.clone());
                 tokio::spawn(async move {
-                    let outcome = answer(&context, &running, &query).await;
-                    respond(query, outcome);
+                    let answer = async |request: &AdminRequest| answer(&context, &running, request).await;
+                    request::serve(&context.config.cluster.root, query, answer).await;
                 });
             },
         }
@@ -78,9 +78,8 @@ fn declare(
 async fn answer(
     context: &Arc<NodeContext>,
     running: &RunningReplica,
-    query: &Query,
+    request: &AdminRequest,
 ) -> Result<Value, Refusal> {
-    let request = AdminRequest::parse(&context.config.cluster.root, query)?;
     match request.op.as_deref() {
         None | Some("status") => Ok(describe(context, running)),
         Some("transfer") => transfer(context, running, request.parameter("to")).await,
@@ -94,7 +93,7 @@ async fn answer(
         }
         Some("export") => Ok(status::snapshot(&raft(running, "op=export")?.export().await?)),
         Some("check") => check(context, running.group, request.parameter("rid")).await,
-        Some("read") => read(running, &request).await,
+        Some("read") => read(running, request).await,
         Some("compact") => {
             compact(running, request.parameter("rid")).await?;
             Ok(describe(context, running))

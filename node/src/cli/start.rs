@@ -10,7 +10,6 @@ use tokio_util::sync::CancellationToken;
 use super::arguments::{Layers, Start};
 use super::configuration;
 use crate::config::{MemoryLimit, NodeConfig, ReloadedAccess};
-use crate::crash;
 use crate::gauges::Gauges;
 use crate::http::{DataAccess, HttpServer, Settings, Tls, TokenFile, Views};
 use crate::node::{self, Node};
@@ -22,7 +21,6 @@ const SECOND_SIGNAL_AFTER: std::time::Duration = std::time::Duration::from_secs(
 
 /// Runs a node until it gets a signal, or fails.
 pub(super) async fn run(start: Start) -> Result<u8, Failure> {
-    crash::end_on_panic();
     use_small_pages();
     let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
     for warning in &loaded.warnings {
@@ -65,7 +63,6 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
         }
     };
     let needs_restart = code != output::DONE && node.needs_restart();
-    crash::stopping();
     let is_forced = tokio::select! {
         () = node.stop_before_exit() => false,
         () = second_signal(&mut terminate) => true,
@@ -187,5 +184,4 @@ async fn signalled([terminate, interrupt]: &mut Signals) {
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
-    crash::stopping();
 }

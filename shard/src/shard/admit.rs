@@ -15,6 +15,7 @@ use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
 use super::traffic::Phase;
 use super::write::AdmittedWrite;
+use crate::containment::{contain, planted_panic};
 use crate::protocol::request::{self, Body};
 use crate::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
 use crate::runtime::Runtime;
@@ -42,6 +43,10 @@ enum Parsed {
 impl<R: Runtime> RequestHandler<R> {
     /// Parses and checks a request.
     pub(super) fn admit(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
+        contain(|| self.admit_request(queued)).unwrap_or(Admitted::Nothing)
+    }
+
+    fn admit_request(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
         let QueuedRequest { incoming, mut ticket } = queued;
         ticket.stopwatch.lap(Phase::Queued);
         let (plane, query) = match incoming {
@@ -104,11 +109,14 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     fn parse(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
-        match plane {
-            Plane::Data | Plane::Near => self.read(plane, query),
-            Plane::Command => self.command(query),
-            Plane::Event => self.replay(query),
-        }
+        contain(|| {
+            planted_panic("decoding", &query.key);
+            match plane {
+                Plane::Data | Plane::Near => self.read(plane, query),
+                Plane::Command => self.command(query),
+                Plane::Event => self.replay(query),
+            }
+        })?
     }
 
     fn admit_parsed(
@@ -230,8 +238,11 @@ impl<R: Runtime> RequestHandler<R> {
             (self.encoder.keys(), self.encoder.shard(), self.limits.borrow().value_bytes);
         let Sample { key, payload, encoding, attachment, .. } = sample;
         let body = Body { payload, encoding, attachment };
-        let parsed = request::plain(keys, shard, limit, key.as_str(), body);
-        let admitted = parsed.and_then(|command| {
+        let parsed = contain(|| {
+            planted_panic("decoding", &key);
+            request::plain(keys, shard, limit, key.as_str(), body)
+        });
+        let admitted = parsed.flatten().and_then(|command| {
             self.check_serving()?;
             if let Some(command) = &command {
                 self.check_restored()?;

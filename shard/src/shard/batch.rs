@@ -7,6 +7,7 @@ use odgm_transport::session::{Query, Reply, Responder, Sample};
 use odgm_transport::{Error, KeyExpr};
 
 use super::budget::Ticket;
+use crate::containment::guarded;
 use crate::protocol::batch::{self, Batch, MAX_REPLY_BYTES};
 use crate::protocol::pack;
 
@@ -23,7 +24,7 @@ pub(super) fn split(
     requests.into_iter().enumerate().map(move |(index, (key, parameters, body))| {
         let mut query = Query::new(key, parameters, Box::new(Part { joiner: joiner.clone(), index }));
         (query.payload, query.encoding, query.attachment) = (body.payload, body.encoding, body.attachment);
-        query
+        guarded(query)
     })
 }
 

@@ -5,6 +5,7 @@ use odgm_transport::session::{Query, Sample};
 use super::handler::RequestHandler;
 use super::refusal;
 use super::request::PointRead;
+use crate::containment::planted_panic;
 use crate::object::ObjectKey;
 use crate::protocol::Plane;
 use crate::protocol::refusal::not_found;
@@ -20,6 +21,7 @@ impl<R: Runtime> RequestHandler<R> {
         record: Record,
         keys_only: bool,
     ) -> Sample {
+        planted_panic("reading", key.object.as_str());
         if keys_only {
             self.encoder.record_key(plane, key, record)
         } else {

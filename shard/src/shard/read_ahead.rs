@@ -4,13 +4,15 @@
 //! as fast as one. The sending thread reads the first items itself, because starting a thread costs more than
 //! reading a few rows.
 
+use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
-use std::thread::{Builder, Scope};
+use std::thread::{Builder, Scope, ScopedJoinHandle};
 use std::vec;
 
 use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_storage::unwind::{self, Panic};
 use odgm_transport::session::Sample;
 
 use crate::Result;
@@ -29,15 +31,15 @@ const QUEUED_GROUPS: usize = 16;
 pub(super) struct ReadAhead<'scope, 'env, I: Iterator> {
     scope: &'scope Scope<'scope, 'env>,
     size_of: fn(&I::Item) -> usize,
-    source: Source<I>,
+    source: Source<'scope, I>,
     ready: vec::IntoIter<I::Item>,
 }
 
-enum Source<I: Iterator> {
+enum Source<'scope, I: Iterator> {
     /// Read by the sending thread. Holds the iterator and the number of items read.
     Inline(I, usize),
     /// Read by a scoped thread, which exits when the items are exhausted or the receiver is dropped.
-    Thread(Receiver<Vec<I::Item>>),
+    Thread(Receiver<Vec<I::Item>>, ScopedJoinHandle<'scope, Result<(), Panic>>),
     Ended,
 }
 
@@ -51,7 +53,7 @@ where
     }
 
     /// Starts a thread that reads the remaining items. If that fails, reading continues inline.
-    fn start_thread(&self, items: I) -> Source<I> {
+    fn start_thread(&self, items: I) -> Source<'scope, I> {
         let (groups, receiver) = sync_channel(QUEUED_GROUPS);
         let size_of = self.size_of;
         let shared = Arc::new(Mutex::new(Some(items)));
@@ -60,21 +62,21 @@ where
             let items = taken.lock().unpoisoned().take();
             let mut items = items.into_iter().flatten();
             loop {
-                let (group, bytes) = gather(&mut items, size_of);
+                let (group, bytes) = unwind::catch(|| gather(&mut items, size_of))?;
                 if group.is_empty() || groups.send(group).is_err() {
-                    return;
+                    return Ok(());
                 }
                 // A large group occupies several queue slots.
                 for _ in 1..(bytes / GROUP_BYTES).min(QUEUED_GROUPS) {
                     if groups.send(Vec::new()).is_err() {
-                        return;
+                        return Ok(());
                     }
                 }
             }
         });
         let left = || shared.lock().unpoisoned().take();
         match started {
-            Ok(_) => Source::Thread(receiver),
+            Ok(reader) => Source::Thread(receiver, reader),
             Err(error) => {
                 tracing::debug!(%error, "failed to spawn read-ahead thread");
                 left().map_or(Source::Ended, |items| Source::Inline(items, 0))
@@ -111,10 +113,17 @@ where
                     return Some(item);
                 }
                 Source::Inline(items, _) => self.source = self.start_thread(items),
-                Source::Thread(groups) => {
-                    self.ready = groups.recv().ok()?.into_iter();
-                    self.source = Source::Thread(groups);
-                }
+                Source::Thread(groups, reader) => match groups.recv() {
+                    Ok(group) => {
+                        (self.ready, self.source) = (group.into_iter(), Source::Thread(groups, reader))
+                    }
+                    // A panic of the reader continues here, or it would look like the end of the items.
+                    Err(_) => match reader.join() {
+                        Ok(Ok(())) => return None,
+                        Ok(Err(panic)) => resume_unwind(panic),
+                        Err(panic) => unwind::fatal(|| resume_unwind(panic)),
+                    },
+                },
                 Source::Ended => return None,
             }
         }
@@ -148,6 +157,13 @@ mod tests {
             let came: Vec<usize> = thread::scope(|scope| ReadAhead::new(scope, 0..length, |_| 1).collect());
             assert!(came.into_iter().eq(0..length), "length {length}");
         }
+    }
+
+    #[test]
+    fn a_panic_of_the_reader_does_not_look_like_the_end() {
+        let items = (0..).inspect(|number| assert_ne!(*number, 2 * ITEMS_BEFORE_THREAD));
+        let counted = thread::scope(|scope| unwind::catch(|| ReadAhead::new(scope, items, |_| 1).count()));
+        assert!(counted.is_err());
     }
 
     #[test]

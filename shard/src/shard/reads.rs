@@ -13,6 +13,7 @@ use super::handler::{Finished, RequestHandler, Task};
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind};
 use super::traffic::{Kind, Phase};
+use crate::containment::contain;
 use crate::protocol::Refusal;
 use crate::protocol::parameters::shown;
 use crate::runtime::Runtime;
@@ -88,7 +89,7 @@ impl<R: Runtime> RequestHandler<R> {
                         let key = query.key.clone();
                         ticket.stopwatch.lap(Phase::Queued);
                         match &view {
-                            Ok(view) => this.answer_point(view, plane, &point, query),
+                            Ok(view) => drop(contain(|| this.answer_point(view, plane, &point, query))),
                             Err(refused) => this.refuse(plane, query, refused.clone()),
                         }
                         this.metrics.read_seconds.record(arrived.elapsed());
@@ -123,7 +124,8 @@ impl<R: Runtime> RequestHandler<R> {
                 Ok(view) => view,
                 Err(refused) => return self.refuse(plane, query, refused),
             };
-            match kind {
+            // After a panic the query has been answered.
+            let _ = contain(|| match kind {
                 ReadKind::Point(point) => self.answer_point(&view, plane, &point, query),
                 ReadKind::List(list) if list.packed => {
                     self.stream_packed(view, plane, &list, query, streamed_until)
@@ -134,7 +136,7 @@ impl<R: Runtime> RequestHandler<R> {
                 ReadKind::List(list) => self.stream_list(&view, plane, &list, query, streamed_until),
                 ReadKind::Cache(cache) => self.stream_cache(&view, &cache, query, streamed_until),
                 ReadKind::Replay(replay) => self.stream_replay(&view, &replay, query, streamed_until),
-            }
+            });
             if let Some(key) = listed {
                 self.metrics.list_seconds.record(arrived.elapsed());
                 self.record_read(Kind::List, &key, &ticket, Phase::Applying);

@@ -1,4 +1,5 @@
-//! Wrappers around the layers that count every call and update the health of the layer on errors.
+//! Wrappers around the layers that count every call and update the health of the layer on errors. A panic
+//! in a layer is fatal, also while it serves a read.
 
 mod data;
 mod log;
@@ -15,6 +16,7 @@ pub(super) use snapshot::MeteredSnapshots;
 use super::health::{Call, FaultKind, Faults, Layer};
 use super::metrics::{LayerCounters, StorageCounters};
 use crate::log::{Durable, GroupId};
+use crate::unwind::fatal;
 use crate::{Error, Result};
 
 /// A monotonic clock: returns the time since an arbitrary origin.
@@ -55,7 +57,7 @@ impl LayerMeter {
     /// Runs an operation that may write.
     fn run<T>(&self, operation: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = (self.clock)();
-        let outcome = operation();
+        let outcome = fatal(operation);
         self.ended(start, Call::Write, outcome.as_ref().err());
         outcome
     }
@@ -63,7 +65,7 @@ impl LayerMeter {
     /// Runs an operation that only reads.
     fn run_read<T>(&self, operation: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = (self.clock)();
-        let outcome = operation();
+        let outcome = fatal(operation);
         self.ended(start, Call::Read, outcome.as_ref().err());
         outcome
     }
@@ -72,7 +74,7 @@ impl LayerMeter {
     /// it is counted but does not affect the health of this layer.
     fn run_foreign<T>(&self, operation: impl FnOnce() -> Result<T>) -> Result<T> {
         let start = (self.clock)();
-        let outcome = operation();
+        let outcome = fatal(operation);
         self.counters().operation((self.clock)().saturating_sub(start), outcome.is_err());
         outcome
     }

@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::inbox::{CaptureInbox, Get};
 use crate::Error;
 use crate::cluster::capture::Capture;
+use crate::containment::contain;
 use crate::object::{ObjectKey, Value, partition_of};
 use crate::protocol::parameters::shown;
 use crate::protocol::{Code, Plane, Refusal};
@@ -75,7 +76,9 @@ impl<R: Runtime> RequestHandler<R> {
         if !points.is_empty() {
             let (this, horizon) = (self.clone(), horizon.clone());
             R::seldom_blocking(move || match this.view(horizon) {
-                Ok(view) => points.into_iter().for_each(|get| this.answer_captured_key(&view, get)),
+                Ok(view) => {
+                    points.into_iter().for_each(|get| drop(contain(|| this.answer_captured_key(&view, get))))
+                }
                 Err(refused) => {
                     points.into_iter().for_each(|get| this.refuse(Plane::Data, get.query, refused.clone()))
                 }
@@ -104,12 +107,11 @@ impl<R: Runtime> RequestHandler<R> {
 
     async fn stream_captured(self: Arc<Self>, get: Get, horizon: Option<Horizon>, stop: CancellationToken) {
         let parse = |text| TimeWindow::parse(text, R::wall_clock()).ok_or_else(|| shown(text));
-        let window = match time_parameter(&get.query).map(parse).transpose() {
-            Ok(window) => window,
-            Err(text) => {
-                let message = format!("_time={text} is not a zenoh time range such as [now(-1h)..]");
-                return self.refuse(Plane::Data, get.query, Refusal::parameter(message));
-            }
+        let invalid =
+            |text| Refusal::parameter(format!("_time={text} is not a zenoh time range such as [now(-1h)..]"));
+        let window = match contain(|| time_parameter(&get.query).map(parse).transpose().map_err(invalid)) {
+            Ok(Ok(window)) => window,
+            Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
         };
         let limits = self.limits.borrow().clone();
         let Ok(mut permit) = R::timeout(limits.timeout, self.budget.stream_permit()).await else {
@@ -121,9 +123,9 @@ impl<R: Runtime> RequestHandler<R> {
             let (view, keys) = (self.view(horizon), query.key.clone());
             let replies = query.stream();
             let is_over = || stop.is_cancelled() || R::uptime() > deadline;
-            match view
-                .and_then(|view| self.send_captured(&view, (&capture, &keys), window, &replies, is_over))
-            {
+            let send =
+                |view| contain(|| self.send_captured(&view, (&capture, &keys), window, &replies, is_over))?;
+            match view.and_then(send) {
                 Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
                 Err(refused) => {
                     self.metrics.refused(Plane::Data.name(), refused.code.name());

@@ -11,6 +11,7 @@ use odgm_transport::session::{Declaration, Sample};
 use super::inbox::{Budgets, CaptureInbox};
 use super::sample::DropReason;
 use crate::cluster::capture::Capture;
+use crate::containment::contain;
 use crate::object::{CollectionName, GroupId, Partition, Value, partition_of};
 use crate::replication::Role;
 use crate::shard::budget::Budget;
@@ -123,7 +124,8 @@ impl Route {
             };
             return self.layouts.values().flat_map(HashMap::values).for_each(offer);
         }
-        let Some(stored) = self.capture.stored_key(&key) else {
+        let Ok(stored) = contain(|| self.capture.stored_key(&key)) else { return };
+        let Some(stored) = stored else {
             // The key has no partition, and only one node should count it.
             let first = self.layouts.values().filter_map(|inboxes| inboxes.get(&Partition(0)));
             let counting = first.filter(|inbox| inbox.role() != Role::Following);

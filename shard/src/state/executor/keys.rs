@@ -3,12 +3,14 @@
 
 use super::Executor;
 use crate::Result;
+use crate::containment::planted_panic;
 use crate::object::{ObjectKey, Value};
 use crate::state::layout::{Head, Stored};
 use crate::state::{Change, ChangeKind, Done, expiry, usage};
 
 impl Executor<'_, '_> {
     pub(crate) fn set(&mut self, key: ObjectKey, value: Value, expires_unix_ms: u64) -> Result<Done> {
+        planted_panic("applying", key.object.as_str());
         self.settle_deletion(&key)?;
         let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
         let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));

@@ -14,6 +14,7 @@ use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Direction, Durability, Keyspace, Row, SnapshotCapableStorage, WriteBatch, Writer,
 };
+use crate::unwind::fatal;
 
 /// A shard's data store whose calls are counted.
 #[derive(Debug)]
@@ -34,7 +35,7 @@ impl MeteredData {
 
 impl ApplicationDataStorage for MeteredData {
     fn view(&self) -> Box<dyn DataView> {
-        self.metered(self.inner.view())
+        self.metered(fatal(|| self.inner.view()))
     }
 
     fn lock_writer(&self) -> Writer<'_> {
@@ -151,7 +152,8 @@ impl DataView for MeteredView {
     ) -> Box<dyn Iterator<Item = Result<Row>> + Send + 'a> {
         // Rows are read lazily, so only the start of the scan is timed.
         let rows = self.meter.run_read(|| Ok(self.inner.scan(keyspace, from, to, direction)));
-        let rows = rows.into_iter().flatten();
+        let mut rows = rows.into_iter().flatten();
+        let rows = std::iter::from_fn(move || fatal(|| rows.next()));
         Box::new(rows.inspect(|row| match row {
             Ok((key, value)) => self.meter.counters().read((key.len() + value.len()) as u64),
             Err(error) => self.meter.note(Call::Read, error),
