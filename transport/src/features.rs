@@ -1,7 +1,9 @@
 //! zenoh configuration keys that have no effect here or are harmful. zenoh accepts all keys regardless of the
 //! features it was built with. The enabled features are those of `zenoh` in this workspace's `Cargo.toml`.
 
-use serde_json::{Map, Value};
+use serde_json::Value;
+
+use crate::settings::ZenohSettings;
 
 /// The built-in link protocols.
 pub(crate) const PROTOCOLS: [&str; 4] = ["tcp", "tls", "quic", "udp"];
@@ -38,16 +40,16 @@ const KEYS: &[(&str, Refused, &str)] = &[
 ];
 
 /// Returns the first rejected key and the reason.
-pub(crate) fn refused(config: &Map<String, Value>) -> Option<(String, String)> {
+pub(crate) fn refused(config: &ZenohSettings) -> Option<(String, String)> {
     let refused =
-        KEYS.iter().find(|(key, refused, _)| at(config, key).is_some_and(|value| refused.holds(value)));
+        KEYS.iter().find(|(key, refused, _)| config.get(key).is_some_and(|value| refused.holds(value)));
     if let Some((key, _, reason)) = refused {
         return Some(((*key).to_owned(), (*reason).to_owned()));
     }
     let key = "transport/link/protocols";
     let unknown =
         |protocol: &&Value| protocol.as_str().is_some_and(|protocol| !PROTOCOLS.contains(&protocol));
-    let protocol = at(config, key)?.as_array()?.iter().find(unknown)?;
+    let protocol = config.get(key)?.as_array()?.iter().find(unknown)?;
     Some((
         key.to_owned(),
         format!("{protocol} {NOT_BUILT_IN}; supported protocols: {}", PROTOCOLS.join(", ")),
@@ -55,12 +57,12 @@ pub(crate) fn refused(config: &Map<String, Value>) -> Option<(String, String)> {
 }
 
 /// Returns why an endpoint's protocol cannot be used, or `None` if it can.
-pub(crate) fn refused_endpoint(endpoint: &str, config: &Map<String, Value>) -> Option<String> {
+pub(crate) fn refused_endpoint(endpoint: &str, config: &ZenohSettings) -> Option<String> {
     let protocol = endpoint.split('/').next().unwrap_or_default();
     if !PROTOCOLS.contains(&protocol) {
         return Some(format!("{protocol} {NOT_BUILT_IN}; supported protocols: {}", PROTOCOLS.join(", ")));
     }
-    let allowed = at(config, "transport/link/protocols")?.as_array()?;
+    let allowed = config.get("transport/link/protocols")?.as_array()?;
     let is_allowed = allowed.iter().any(|allowed| allowed == protocol);
     (!is_allowed).then(|| format!("{protocol} is not listed in config.transport.link.protocols"))
 }
@@ -69,12 +71,8 @@ impl Refused {
     fn holds(self, value: &Value) -> bool {
         match self {
             Refused::Given => is_non_empty(value),
-            // Templates pass booleans and numbers as quoted strings.
-            Refused::On => *value == true || value == "true",
-            Refused::Many => {
-                let number = value.as_u64().or_else(|| value.as_str()?.parse().ok());
-                number.is_some_and(|links| links > 1)
-            }
+            Refused::On => *value == true,
+            Refused::Many => value.as_u64().is_some_and(|links| links > 1),
         }
     }
 }
@@ -89,12 +87,6 @@ fn is_non_empty(value: &Value) -> bool {
     }
 }
 
-pub(crate) fn at<'a>(config: &'a Map<String, Value>, key: &str) -> Option<&'a Value> {
-    let mut steps = key.split('/');
-    let first = config.get(steps.next()?)?;
-    steps.try_fold(first, |value, step| value.get(step))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -103,7 +95,7 @@ mod tests {
 
     fn key(config: Value) -> Option<String> {
         let Value::Object(config) = config else { panic!("not a map") };
-        refused(&config).map(|(key, _)| key)
+        refused(&ZenohSettings::new(&config)).map(|(key, _)| key)
     }
 
     #[test]
@@ -121,6 +113,7 @@ mod tests {
             (json!({"transport": {"link": {"protocols": ["tcp", "ws"]}}}), "transport/link/protocols"),
             (json!({"routing": {"peer": {"mode": "linkstate"}}}), "routing/peer"),
             (json!({"stats": {"filters": [{"key": "a"}]}}), "stats"),
+            (json!({"transport/unicast/lowlatency": "true"}), "transport/unicast/lowlatency"),
         ] {
             assert_eq!(key(config).as_deref(), Some(expected));
         }
@@ -143,8 +136,9 @@ mod tests {
         let Value::Object(tls) = json!({"transport": {"link": {"protocols": ["tls"]}}}) else {
             panic!("not a map")
         };
-        assert_eq!(refused_endpoint("tcp/127.0.0.1:1", &Map::new()), None);
-        assert!(refused_endpoint("ws/127.0.0.1:1", &Map::new()).unwrap().contains("ws is not built"));
+        let (tls, none) = (ZenohSettings::new(&tls), ZenohSettings::default());
+        assert_eq!(refused_endpoint("tcp/127.0.0.1:1", &none), None);
+        assert!(refused_endpoint("ws/127.0.0.1:1", &none).unwrap().contains("ws is not built"));
         assert_eq!(refused_endpoint("tls/127.0.0.1:1", &tls), None);
         assert!(refused_endpoint("tcp/127.0.0.1:1", &tls).unwrap().contains("protocols"));
     }

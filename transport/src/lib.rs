@@ -25,8 +25,10 @@ pub mod redact;
 pub mod relay;
 pub mod secrets;
 pub mod session;
+pub mod settings;
 #[cfg(feature = "testing")]
 pub mod sim;
+pub mod spelling;
 pub mod stream;
 #[cfg(feature = "testing")]
 pub mod suite;

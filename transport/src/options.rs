@@ -15,7 +15,8 @@ use crate::bandwidth::{LARGEST_REQUEST, WAIT_BEFORE_CLOSE, WAIT_BESIDE_NODES};
 use crate::node_identity::NodeIdentity;
 use crate::redact::strip_source_locations;
 use crate::relay::LOCAL_PROTOCOL;
-use crate::{Error, Result, endpoint, features, redact};
+use crate::settings::ZenohSettings;
+use crate::{Error, Result, endpoint, features, redact, spelling};
 
 /// The role of a session in the network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -59,7 +60,8 @@ pub struct SessionOptions {
     pub is_dialed: bool,
     /// Maximum number of concurrently connected sessions; further ones are refused. Default 10,000.
     pub sessions: usize,
-    /// Raw zenoh configuration as nested maps, merged over the defaults of this crate.
+    /// Raw zenoh configuration as nested maps or paths, merged over the defaults of this crate. Read it through
+    /// [`SessionOptions::settings`].
     pub config: Map<String, Value>,
     /// Accepted names in peer certificates. If empty, any name is accepted, and so is a peer without one.
     #[serde(skip)]
@@ -119,6 +121,10 @@ impl SessionOptions {
 
     /// Sets a raw zenoh key, `a/b/c`, replacing any existing value.
     pub fn set(&mut self, key: &str, value: Value) {
+        // An ambiguous key stays as it is, for `validate` to report.
+        if let Some(settings) = Some(self.settings()).filter(|settings| settings.fault().is_none()) {
+            self.config.clone_from(settings.tree());
+        }
         let (outer, last) = key.rsplit_once('/').unwrap_or(("", key));
         let mut map = &mut self.config;
         for step in outer.split('/').filter(|step| !step.is_empty()) {
@@ -132,9 +138,9 @@ impl SessionOptions {
         map.insert(last.to_owned(), value);
     }
 
-    /// Returns the value of a raw zenoh key, `a/b/c`, if it is set.
-    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
-        features::at(&self.config, key).filter(|value| !value.is_null())
+    /// Returns the raw zenoh keys in the form in which they are read.
+    pub fn settings(&self) -> ZenohSettings {
+        ZenohSettings::new(&self.config)
     }
 
     /// Returns the endpoints of `connect` that do not refer to `listen`.
@@ -193,10 +199,11 @@ impl SessionOptions {
 
     /// Builds the zenoh configuration with the endpoints that zenoh itself listens on and dials.
     pub(crate) fn to_zenoh_at(&self, listen: Vec<String>, connect: Vec<String>) -> Result<zenoh::Config> {
+        let settings = self.settings();
         for (key, endpoints) in [("listen", &self.listen), ("connect", &self.connect)] {
             for endpoint in endpoints {
                 endpoint.parse::<EndPoint>().map_err(|error| refused(key, &json!(endpoint), &error))?;
-                if let Some(reason) = features::refused_endpoint(endpoint, &self.config) {
+                if let Some(reason) = features::refused_endpoint(endpoint, &settings) {
                     return Err(refused(key, &json!(endpoint), &reason));
                 }
             }
@@ -204,7 +211,8 @@ impl SessionOptions {
         if self.mode == Mode::Client && !self.listen.is_empty() {
             return Err(Error::Configuration("listen: not allowed in client mode".into()));
         }
-        if let Some((key, reason)) = features::refused(&self.config) {
+        let fault = settings.fault().map(|(key, reason)| (key.to_owned(), reason.to_owned()));
+        if let Some((key, reason)) = fault.or_else(|| features::refused(&settings)) {
             return Err(Error::Configuration(format!("config.{}: {reason}", dotted(&key))));
         }
         let mut config = zenoh::Config::default();
@@ -214,11 +222,11 @@ impl SessionOptions {
         for (key, value) in self.defaults(listen, connect) {
             config.insert_json5(key, &value.to_string()).map_err(|error| refused(key, &value, &error))?;
         }
-        for (key, value) in &self.config {
+        for (key, value) in settings.tree() {
             merge(&mut config, key, value)?;
         }
         let key = "transport/link/protocols";
-        let mut protocols = self.get(key).cloned().unwrap_or_else(|| json!(features::PROTOCOLS));
+        let mut protocols = settings.get(key).cloned().unwrap_or_else(|| json!(features::PROTOCOLS));
         if let Some(protocols) = protocols.as_array_mut().filter(|_| is_relayed) {
             protocols.push(LOCAL_PROTOCOL.into());
         }
@@ -293,12 +301,8 @@ fn merge(config: &mut zenoh::Config, key: &str, value: &Value) -> Result<()> {
         )));
     }
     let whole = |config: &mut zenoh::Config| {
-        let Err(error) = config.insert_json5(key, &value.to_string()) else { return Ok(()) };
-        // Templates pass numbers and booleans in quotes.
-        let plain =
-            value.as_str().filter(|text| matches!(text.parse(), Ok(Value::Number(_) | Value::Bool(_))));
-        let unquoted = plain.is_some_and(|plain| config.insert_json5(key, plain).is_ok());
-        if unquoted { Ok(()) } else { Err(refused(key, value, &error)) }
+        let inserted = config.insert_json5(key, &value.to_string());
+        inserted.map_err(|error| misspelled(config, key).unwrap_or_else(|| refused(key, value, &error)))
     };
     let Value::Object(children) = value else { return whole(config) };
     let mut merged = config.clone();
@@ -310,6 +314,19 @@ fn merge(config: &mut zenoh::Config, key: &str, value: &Value) -> Result<()> {
     }
     *config = merged;
     Ok(())
+}
+
+/// Returns the error for an unknown key that resembles one of the keys beside it.
+fn misspelled(config: &zenoh::Config, key: &str) -> Option<Error> {
+    let (parent, given) = key.rsplit_once('/').unwrap_or(("", key));
+    let beside =
+        if parent.is_empty() { serde_json::to_string(config).ok()? } else { config.get_json(parent).ok()? };
+    let beside: Map<String, Value> = serde_json::from_str(&beside).ok()?;
+    let intended =
+        spelling::intended(given, beside.keys().map(String::as_str)).filter(|name| *name != given)?;
+    // What follows a separator may be a password.
+    let key = dotted(key.split([':', '=', ' ']).next().unwrap_or_default());
+    Some(Error::Configuration(format!("{key}: unknown key; did you mean {intended}?")))
 }
 
 fn refused(key: &str, value: &Value, reason: &dyn std::fmt::Display) -> Error {

@@ -31,7 +31,7 @@ use std::sync::OnceLock;
 use tokio::runtime::{Builder, Runtime};
 
 pub use self::certificate::ServerTls;
-pub use self::failures::FailureCounts;
+pub use self::failures::{FailureCounts, Failures};
 pub use self::gateway::{Aliases, Gateway};
 pub(crate) use self::local::{LOCAL_PROTOCOL, LocalSocket, SocketDirectory};
 pub(crate) use self::route::{Route, single_stream};

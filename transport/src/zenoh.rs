@@ -146,7 +146,8 @@ impl ZenohSession {
             large: LargeSamples::new(),
             _clients: limits.map(|limits| ClientWatch::start(links.clone(), limits, name)).transpose()?,
             links,
-            has_login: options.mode == Mode::Client && options.get("transport/auth/usrpwd/user").is_some(),
+            has_login: options.mode == Mode::Client
+                && options.settings().get("transport/auth/usrpwd/user").is_some(),
             tunnels,
             socket,
             gateway,

@@ -118,6 +118,14 @@ impl ServerTls {
         validity_problem(&chain.certificates().ok()?, now).map(|problem| invalid(&chain.source, &problem))
     }
 
+    /// Returns the certificate chain and its key, for a listener outside the relay.
+    ///
+    /// # Errors
+    /// [`Error::Credentials`] if none is configured.
+    pub fn certified_key(&self) -> Result<rustls::sign::CertifiedKey> {
+        self.certificate.as_ref().ok_or_else(|| invalid(LISTEN[0], "must be set"))?.parse()
+    }
+
     /// Whether both trust the same authorities.
     pub fn has_authorities_of(&self, other: &ServerTls) -> bool {
         self.authorities == other.authorities

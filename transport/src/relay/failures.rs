@@ -25,8 +25,9 @@ pub struct FailureCounts {
     pub handshakes: u64,
 }
 
+/// The failures at one port.
 #[derive(Debug, Default)]
-pub(super) struct Failures(Mutex<State>);
+pub struct Failures(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -37,6 +38,12 @@ struct State {
 }
 
 impl Failures {
+    /// Decides whether to log a failure, which `what` distinguishes from others of the same host. If so, returns
+    /// the number of failures suppressed since the last line.
+    pub fn admit(&self, address: SocketAddr, what: String) -> Option<u64> {
+        self.0.lock().unpoisoned().admit(address, what)
+    }
+
     /// Records a failed login. `user` is `None` for a client without a login.
     pub(super) fn login(&self, address: SocketAddr, user: Option<&str>) {
         let user: Option<String> = user.map(|user| user.chars().take(MAX_NAME_CHARS).collect());
@@ -67,8 +74,6 @@ impl Failures {
 }
 
 impl State {
-    /// Decides whether to log a failure. If so, returns the number of failures suppressed since the last
-    /// line.
     fn admit(&mut self, address: SocketAddr, what: String) -> Option<u64> {
         if self.window_began.is_none_or(|began| began.elapsed() >= WINDOW) {
             self.window_began = Some(Instant::now());

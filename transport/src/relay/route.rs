@@ -86,9 +86,10 @@ impl SessionOptions {
 /// Nodes with access control never dial through gossip, and their rules match on users.
 fn is_relayed(options: &SessionOptions) -> bool {
     let has_access_control = !options.identities.is_empty();
+    let settings = options.settings();
     let mut sections =
-        options.config.iter().filter(|(key, _)| !has_access_control || *key != "access_control");
-    let gossip = options.get("scouting/gossip/enabled").is_none_or(|on| *on != false && on != "false");
+        settings.tree().iter().filter(|(key, _)| !has_access_control || *key != "access_control");
+    let gossip = settings.flag("scouting/gossip/enabled") != Some(false);
     let is_in_mesh = options.mode != Mode::Client && !options.connect.is_empty();
     !sections.any(|(_, section)| selects_links(section)) && (has_access_control || !gossip || !is_in_mesh)
 }

@@ -41,7 +41,8 @@ impl std::fmt::Debug for Pem {
 impl Pem {
     /// Reads the PEM data, blocking on disk I/O. Returns `None` if the key is not set.
     pub(super) fn read(options: &SessionOptions, key: &'static str) -> Result<Option<Pem>> {
-        let text = |key: &str| setting(options, key).and_then(Value::as_str);
+        let settings = options.settings();
+        let text = |key: &str| settings.get(&format!("transport/link/tls/{key}")).and_then(Value::as_str);
         let (source, bytes) = match (text(key), text(&format!("{key}_base64"))) {
             (None, None) => return Ok(None),
             (Some(_), Some(_)) => return Err(invalid(key, &format!("cannot be combined with {key}_base64"))),
@@ -119,22 +120,17 @@ impl KeyPair {
     }
 }
 
-/// Reads a boolean key, which templates may pass in quotes.
+/// Reads a boolean key.
 pub(super) fn flag(options: &SessionOptions, key: &str) -> Option<bool> {
-    setting(options, key).map(|value| *value == true || value == "true")
+    options.settings().flag(&format!("transport/link/tls/{key}"))
 }
 
 /// Reads `so_sndbuf` and `so_rcvbuf` for `tcp` or `tls`.
 pub(super) fn socket_buffers(options: &SessionOptions, protocol: &str) -> SocketBuffers {
-    let bytes = |key: &str| {
-        let value = options.get(&format!("transport/link/{protocol}/{key}"))?;
-        value.as_u64().or_else(|| value.as_str()?.parse().ok())?.try_into().ok()
-    };
+    let settings = options.settings();
+    let bytes =
+        |key: &str| settings.get(&format!("transport/link/{protocol}/{key}"))?.as_u64()?.try_into().ok();
     SocketBuffers { send_bytes: bytes("so_sndbuf"), receive_bytes: bytes("so_rcvbuf") }
-}
-
-fn setting<'a>(options: &'a SessionOptions, key: &str) -> Option<&'a Value> {
-    options.get(&format!("transport/link/tls/{key}"))
 }
 
 fn kind(key: &str) -> &'static str {
