@@ -7,7 +7,7 @@
 pub mod attachment;
 pub mod batch;
 pub mod bulk;
-mod command;
+pub(crate) mod command;
 pub mod cursor;
 pub(crate) mod encode;
 mod encode_read;

@@ -46,7 +46,7 @@ impl Request {
         partition: Partition,
         partitions: u32,
     ) -> Result<(Reply, End), Failed> {
-        let error = match self.reply(pages, partition).await {
+        let error = match self.reply_in_turn(pages, partition).await {
             Ok((reply, end)) if end.partitions == partitions => return Ok((reply, end)),
             Ok(_) => {
                 ClientError::Refused(Refusal::new(Code::Compacted, "the number of partitions has changed"))
@@ -56,6 +56,24 @@ impl Request {
         let Pages { client, selected, .. } = pages;
         let meta = tokio::time::timeout(client.options.attempt, client.meta(&selected.collection)).await;
         Err((error, meta.ok().and_then(Result::ok)))
+    }
+
+    async fn reply_in_turn(self, pages: &Pages, partition: Partition) -> Result<(Reply, End)> {
+        let Some((buffer, turns)) = pages.client.shared.as_deref() else {
+            return self.reply(pages, partition).await;
+        };
+        let _turn = turns.take(&pages.selected.collection, partition).await;
+        let (mut reply, end) = self.reply(pages, partition).await?;
+        // The client's own buffer limits a page, except for its last change.
+        if let Reply::Replay(events) = &mut reply {
+            let bytes: usize =
+                events.iter().map(|event| event.found.value.len() + event.found.attachment.len()).sum();
+            let excess = bytes.saturating_sub(pages.client.buffer_bytes);
+            if let Some(last) = events.last_mut() {
+                last.found.value = buffer.reserve(excess).await.attach(std::mem::take(&mut last.found.value));
+            }
+        }
+        Ok((reply, end))
     }
 
     async fn reply(self, pages: &Pages, partition: Partition) -> Result<(Reply, End)> {

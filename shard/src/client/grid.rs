@@ -10,8 +10,10 @@ use odgm_transport::session::Call;
 use odgm_transport::{KeyExpr, Session};
 
 use super::batcher::Batcher;
+use super::buffer::SharedBuffer;
 use super::permissions::{Permissions, Roles};
 use super::routes::{Route, Routes};
+use super::turns::Turns;
 use super::{ClientError, ClientOptions, CollectionMeta, Result, wire};
 use crate::object::{CollectionName, Partition};
 use crate::protocol::{Code, Refusal, parameters};
@@ -36,6 +38,8 @@ pub struct GridClient {
     pub(super) refreshing: Arc<tokio::sync::Mutex<()>>,
     /// See [`GridClient::with_buffer`].
     pub(super) buffer_bytes: usize,
+    /// See [`GridClient::with_shared_buffer`].
+    pub(super) shared: Option<Arc<(SharedBuffer, Turns)>>,
     pub(super) batcher: Arc<Batcher>,
     /// `None` unless the client was given several endpoints.
     pub(super) routes: Option<Arc<Routes>>,
@@ -55,6 +59,7 @@ impl GridClient {
             permissions,
             refreshing,
             buffer_bytes: usize::MAX,
+            shared: None,
             batcher: Arc::default(),
             routes: None,
         }
@@ -65,6 +70,13 @@ impl GridClient {
     #[must_use]
     pub fn with_buffer(self, bytes: usize) -> Self {
         GridClient { buffer_bytes: bytes, ..self }
+    }
+
+    /// Makes all watches of this client and its clones take [`Turns`] when they catch up, and count the changes that
+    /// they have not returned yet against `buffer`.
+    #[must_use]
+    pub fn with_shared_buffer(self, buffer: SharedBuffer) -> Self {
+        GridClient { shared: Some(Arc::new((buffer, Turns::default()))), ..self }
     }
 
     /// Lowers the `limit` of a call whose replies exceeded the buffer after `fitting` keys.

@@ -10,7 +10,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 pub use self::held::Lock;
-use self::held::{Grant, RETRY_DELAY, Target, in_background, is_temporary};
+pub(super) use self::held::in_background;
+use self::held::{Grant, RETRY_DELAY, Target, is_temporary};
 use super::collection::invalid;
 use super::write::Request;
 use super::{ClientError, Collection, Result, wire};

@@ -32,10 +32,7 @@ pub struct RawRequest {
 
 impl GridClient {
     /// Sends a request until its outcome is known. Its `timeout` and `wait` extend the client's timeouts.
-    ///
-    /// # Errors
-    /// Fails if the grid refuses the request or does not reply before the deadline.
-    pub async fn send_raw(&self, request: RawRequest) -> Result<Sample> {
+    pub(super) async fn send_raw_once(&self, request: RawRequest) -> Result<Sample> {
         let RawRequest { key, collection, mut parameters, body, changes } = request;
         let rid = changes.then(|| parameters.entry("rid".into()).or_insert_with(wire::generated_rid).clone());
         let longer = duration(&parameters, "timeout") + duration(&parameters, "wait");

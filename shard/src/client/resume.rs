@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::catch_up::{Failed, Place, Reply};
 use super::page::{Pages, Selected};
-use super::track::{PAGE, Phase, Ready, Seen, Start, Track};
+use super::track::{Capacity, PAGE, Phase, Ready, Seen, Start, Track};
 use super::watch::QUEUE;
 use super::{ClientError, Collection, CollectionMeta, Consistency, Event, GridClient, Result, Watch};
 use crate::object::{CollectionName, ObjectId, Partition, partition_of};
@@ -196,7 +196,9 @@ impl Resumed<'_> {
             (None, Some(object)) => vec![partition_of(object, self.meta.partitions)],
             (None, None) => (0..self.meta.partitions).map(Partition).collect(),
         };
-        let (capacity, now) = (QUEUE / partitions.len().max(1), Instant::now());
+        let capacity =
+            Capacity { events: QUEUE / partitions.len().max(1), bytes: self.pages.client.buffer_bytes };
+        let now = Instant::now();
         let track = |partition| (partition, Track::new(partition, start, object.is_some(), capacity, now));
         self.tracks = partitions.into_iter().map(track).collect();
         self.places =

@@ -74,8 +74,8 @@ pub(super) struct Track {
     lost_until: u64,
     /// Events that follow a gap, with their arrival times.
     pending: VecDeque<(Instant, Event)>,
-    /// Capacity of `pending`. A replay returns the events that do not fit.
-    capacity: usize,
+    pending_bytes: usize,
+    capacity: Capacity,
     listed: PageRevisions,
     keys: Option<KnownKeys>,
     /// The continuity of the object, if the watch covers only one.
@@ -90,6 +90,15 @@ pub(super) struct Track {
     pub(super) due: Instant,
     /// All changes that were acknowledged before this time are ready or returned.
     pub(super) synced: Option<Instant>,
+}
+
+/// What a track may hold in memory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Capacity {
+    /// The number of events that follow a gap. A replay returns those that do not fit.
+    pub(super) events: usize,
+    /// The size of those events, and of a page.
+    pub(super) bytes: usize,
 }
 
 /// Proves without a replay that a gap contains no change of the only watched object.
@@ -114,7 +123,7 @@ impl Track {
         partition: Partition,
         start: Start,
         is_one_object: bool,
-        capacity: usize,
+        capacity: Capacity,
         now: Instant,
     ) -> Self {
         let (phase, next) = match start {
@@ -128,11 +137,12 @@ impl Track {
             place: Place { next, incarnation: None },
             lost_until: 0,
             pending: VecDeque::new(),
+            pending_bytes: 0,
             capacity,
             listed: PageRevisions::default(),
             keys: (start == Start::Values).then(KnownKeys::default),
             object: is_one_object.then(Continuity::default),
-            page: PAGE,
+            page: if capacity.bytes < PAGE_BYTES { *PAGES.start() } else { PAGE },
             asked: now,
             asked_from: 0,
             due: now,
@@ -162,11 +172,19 @@ impl Track {
 
     /// Takes a live event.
     pub(super) fn receive(&mut self, event: Event, now: Instant, ready: &mut Ready) {
-        if self.pending.len() >= self.capacity {
-            self.pending.pop_front();
-        }
+        self.pending_bytes += weight(&event);
         self.pending.push_back((now, event));
         self.drain(ready);
+        while self.pending.len() > self.capacity.events.max(1) || self.pending_bytes > self.capacity.bytes {
+            self.take_pending();
+            self.due = self.due.min(self.asked + GAP_PAUSE);
+        }
+    }
+
+    fn take_pending(&mut self) -> Option<Event> {
+        let (_, event) = self.pending.pop_front()?;
+        self.pending_bytes -= weight(&event);
+        Some(event)
     }
 
     /// Returns the pending events up to the first gap.
@@ -187,7 +205,7 @@ impl Track {
                 Phase::Following if self.object.as_ref().is_some_and(|object| object.is_next(event)) => {}
                 Phase::Following => return,
             }
-            let Some((_, event)) = self.pending.pop_front() else { return };
+            let Some(event) = self.take_pending() else { return };
             self.accept(Seen::Live, event, ready);
         }
     }
@@ -227,8 +245,8 @@ impl Track {
             Reply::Position => self.due = self.asked,
             Reply::List(keys) => self.take_page(keys, end, ready),
             Reply::Replay(events) => {
-                let bytes = |event: &Event| event.found.value.len() + event.found.attachment.len();
-                self.page = next_page(events.len(), events.iter().map(bytes).sum());
+                let bytes = events.iter().map(|event| weight(event) - CHANGE_BYTES).sum();
+                self.page = next_page(events.len(), bytes, self.capacity.bytes);
                 events.into_iter().for_each(|event| self.accept(Seen::Replayed, event, ready));
                 let next = end.next.and_then(|next| next.parse().ok()).unwrap_or(end.revision + 1);
                 self.follow(next.max(self.place.next), end.incarnation);
@@ -237,7 +255,9 @@ impl Track {
                     return;
                 }
                 // The replay covers everything that was published before it was requested.
-                self.pending.retain(|(arrived, _)| *arrived >= self.asked);
+                while self.pending.front().is_some_and(|(arrived, _)| *arrived < self.asked) {
+                    self.take_pending();
+                }
                 (self.synced, self.listed) = (Some(self.asked), PageRevisions::default());
                 if let Some(object) = self.object.as_mut().filter(|_| end.deleting == Some(false)) {
                     object.settled = end.revision;
@@ -285,7 +305,7 @@ impl Track {
     /// Starts again with a list.
     pub(super) fn list(&mut self) {
         self.restart(Phase::Listing(None));
-        self.pending.clear();
+        (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
         self.keys.iter_mut().for_each(KnownKeys::start_list);
     }
 
@@ -325,9 +345,18 @@ impl Track {
 }
 
 /// Returns the number of changes to request in the next page, based on the sizes in the previous one.
-fn next_page(changes: usize, bytes: usize) -> usize {
+fn next_page(changes: usize, bytes: usize, capacity: usize) -> usize {
     let mean = bytes / changes.max(1) + CHANGE_BYTES;
-    (PAGE_BYTES / mean).clamp(*PAGES.start(), *PAGES.end())
+    match capacity {
+        PAGE_BYTES.. => (PAGE_BYTES / mean).clamp(*PAGES.start(), *PAGES.end()),
+        // The node sends all that was requested, also what is dropped here because it does not fit.
+        _ if changes == 0 => *PAGES.start(),
+        _ => (capacity / mean).max(1),
+    }
+}
+
+fn weight(event: &Event) -> usize {
+    event.found.value.len() + event.found.attachment.len() + CHANGE_BYTES
 }
 
 #[cfg(test)]
@@ -336,9 +365,10 @@ mod tests {
 
     #[test]
     fn page_holds_as_many_changes_as_fit_and_at_least_one() {
-        assert_eq!(next_page(0, 0), 20_000, "nothing is known");
-        assert_eq!(next_page(1000, 1000 * 768), 8192);
-        assert_eq!(next_page(1, 0), 20_000);
-        assert_eq!(next_page(2, 16 << 20), 16);
+        assert_eq!(next_page(0, 0, usize::MAX), 20_000, "nothing is known");
+        assert_eq!(next_page(1000, 1000 * 768, usize::MAX), 8192);
+        assert_eq!(next_page(1, 0, usize::MAX), 20_000);
+        assert_eq!(next_page(2, 16 << 20, usize::MAX), 16);
+        assert_eq!([0, 1, 1 << 10].map(|changes| next_page(changes, 768 << 10, 64 << 10)), [16, 1, 64]);
     }
 }

@@ -66,7 +66,7 @@ impl GridClient {
         let subscription = self.session.subscribe(
             &key,
             Arc::new(move |sample: Sample| {
-                let bytes = sample.size();
+                let bytes = weight(&sample);
                 let is_full = queued.fetch_add(bytes, Ordering::Relaxed) > buffer_bytes;
                 if is_full || sender.try_send(sample).is_err() {
                     queued.fetch_sub(bytes, Ordering::Relaxed);
@@ -107,7 +107,7 @@ impl Watch {
                 return Err(ClientError::Lagged);
             }
             let Some(sample) = self.events.recv().await else { return Ok(None) };
-            self.queued_bytes.fetch_sub(sample.size(), Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
             let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
             let deleted = sample.payload.is_none();
             let found = Found::read(sample)?;
@@ -149,6 +149,11 @@ impl Watch {
     pub(super) fn reset(&mut self, partition: Partition) {
         self.seen.retain(|(of, _), _| *of != partition);
     }
+}
+
+/// Returns the memory that a queued sample uses.
+fn weight(sample: &Sample) -> usize {
+    sample.size() + sample.key.len() + size_of::<Sample>()
 }
 
 /// Decodes the events of a pack.

@@ -18,7 +18,7 @@ pub const MAX_RID_BYTES: usize = 64;
 /// Maximum size of the payload of a lock or claim.
 const MAX_HOLDER_BYTES: u64 = 4 << 10;
 /// How long a lock request waits if it has neither `wait` nor `timeout`.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
+pub(crate) const LOCK_WAIT: Duration = Duration::from_secs(5);
 
 const OPERATIONS: &str = "put, delete, increment, touch, merge, lock, txn, claim, batch";
 

@@ -155,7 +155,7 @@ pub(super) fn is_temporary(error: &ClientError) -> bool {
 }
 
 /// Runs cleanup on the current runtime. Without a runtime, the lock or the place expires by itself.
-pub(super) fn in_background(cleanup: impl Future<Output = ()> + Send + 'static) {
+pub(in crate::client) fn in_background(cleanup: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = tokio::runtime::Handle::try_current() {
         runtime.spawn(cleanup);
     }
