@@ -35,12 +35,19 @@ export async function request(path, options = {}) {
 export const json = async (path, signal) => (await request(path, { signal })).json();
 
 /**
- * Returns the path of a key. The slashes are escaped too, or the browser would resolve an object named `..`.
+ * Returns the path of a key, relative to the page. The browser would resolve an object named `..`, so such a key
+ * goes into a parameter.
  * @type {(chunks: (string | number)[], parameters?: Record<string, string | number | undefined>) => string}
  */
 export function url(chunks, parameters = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== "");
-  return `/${encodeURIComponent(chunks.join("/"))}?${new URLSearchParams(given)}`;
+  const key = String(chunks.at(-1));
+  const hasDots = key.split("/").some((chunk) => chunk === "." || chunk === "..");
+  if (hasDots) given.push(["key", key]);
+  const segments = (hasDots ? chunks.slice(0, -1) : chunks).join("/").split("/");
+  // `$` belongs to the wildcard `$*`, and must stay literal like the `*`.
+  const path = segments.map((segment) => encodeURIComponent(segment).replaceAll("%24", "$")).join("/");
+  return `./${path}?${new URLSearchParams(given)}`;
 }
 
 /** @type {(response: Response, separator: string) => AsyncGenerator<string>} */

@@ -80,7 +80,7 @@ function open() {
 /** @type {() => Promise<void>} */
 async function poll() {
   try {
-    Object.assign(state, { cluster: await json("/console/overview", AbortSignal.timeout(5000)), error: undefined });
+    Object.assign(state, { cluster: await json("console/overview", AbortSignal.timeout(5000)), error: undefined });
   } catch (error) {
     if (error.status === 401) location.reload();
     state.error = error;

@@ -10,7 +10,7 @@ import { card, failure, field, fill, h } from "./dom.js";
 export async function logIn(main) {
   for (;;) {
     try {
-      return await json("/console/session");
+      return await json("console/session");
     } catch (error) {
       if (error.status === 401) {
         setLogin(await ask(main, error.challenge === "Bearer", hasLogin() && error));

@@ -49,7 +49,7 @@ async function show(context, key, place) {
   const command = new URLSearchParams({ key: [session.root, "@cmd", collection, "*", key].join("/") });
   const [response, { may_query }] = await Promise.all([
     request(pathOf(context, key), { signal }),
-    json(`/console/session?${command}`, signal),
+    json(`console/session?${command}`, signal),
   ]);
   const [headers, content] = [response.headers, new Uint8Array(await response.arrayBuffer())];
   const stored = { headers, content, text: decode(content) };

@@ -55,6 +55,7 @@ async function follow({ session, collection, signal }, pattern, { arrived, statu
     try {
       for await (const frame of events(url([session.root, "@ev", collection, "*", pattern]), id, signal)) {
         id = frame.id ?? id;
+        if (frame.event === "busy") break;
         if (frame.retry) fill(status, badge("live", "good"));
         if (frame.event === "put" || frame.event === "delete") {
           if (arrived.push(JSON.parse(frame.data)) > KEPT) arrived.shift();

@@ -52,7 +52,7 @@ struct Opener {
     config: NodeConfig,
     /// The session between the nodes.
     nodes: Arc<ZenohSession>,
-    max_sessions: usize,
+    files: open_files::Shares,
     gateway: Option<Gateway>,
     /// The captured keys that the rules of the next session cover.
     captured: Mutex<CapturedKeys>,
@@ -75,10 +75,11 @@ impl ClientPort {
     ) -> anyhow::Result<Self> {
         let credentials = Credentials { access, tls: ServerTls::read(&config.client_session())? };
         let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
-        let mut opener = Opener { config: config.clone(), nodes, max_sessions: 0, gateway: None, captured };
+        let mut opener =
+            Opener { config: config.clone(), nodes, files: Default::default(), gateway: None, captured };
         let options = opener.options(&credentials);
-        opener.max_sessions =
-            open_files::raise_limit(options.unrelayed_endpoints().0.len() < options.listen.len());
+        let is_relayed = options.unrelayed_endpoints().0.len() < options.listen.len();
+        opener.files = open_files::raise_limit(is_relayed, &config.http);
         let options = opener.options(&credentials);
         opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
         let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
@@ -94,6 +95,11 @@ impl ClientPort {
     /// Returns the users and roles, which are `None` without access control.
     pub(crate) fn access(&self) -> watch::Receiver<Option<Access>> {
         self.access.subscribe()
+    }
+
+    /// Returns the number of file descriptors that are left for the HTTP port.
+    pub(crate) fn http_files(&self) -> u64 {
+        self.opener.files.http
     }
 
     pub(crate) fn endpoint(&self) -> Arc<ClientEndpoint> {
@@ -255,7 +261,7 @@ impl ClientPort {
 
 impl Opener {
     fn options(&self, credentials: &Credentials) -> SessionOptions {
-        let mut options = SessionOptions { sessions: self.max_sessions, ..self.config.client_session() };
+        let mut options = SessionOptions { sessions: self.files.sessions, ..self.config.client_session() };
         options.config.entry("id").or_insert_with(|| self.nodes.follower_id().into());
         options.identities = credentials.access.iter().flat_map(Access::identities).cloned().collect();
         credentials.tls.apply_to(&mut options);

@@ -21,22 +21,29 @@ pub(crate) mod access;
 mod check;
 mod convert;
 mod document;
+mod endpoints;
 mod error;
 mod files;
+mod http;
+mod layer;
 mod layers;
 mod memory;
+mod ports;
 mod provenance;
 mod reload;
 pub(crate) mod secret;
+mod slips;
 mod storage;
 
 pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub(crate) use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
+pub use http::{HttpLimits, HttpOptions};
 pub use layers::{Loaded, SetError, Setting};
 pub use memory::MemoryLimit;
 pub use odgm_shard::quantity::{Period, PeriodRange, Size};
+pub(crate) use ports::DataAccess;
 pub(crate) use reload::ReloadedAccess;
 pub use secret::Password;
 pub use storage::{
@@ -244,7 +251,8 @@ pub struct ZenohOptions {
     /// the node learns the other nodes' endpoints over the cluster port.
     #[serde(serialize_with = "secret::endpoints_without_secrets")]
     pub connect: Vec<String>,
-    /// Native zenoh settings, which override the others.
+    /// Native zenoh settings, which override the others. Keys are nested maps or paths such as
+    /// `transport/link/tls/enable_mtls`.
     #[serde(serialize_with = "secret::without_secrets")]
     pub config: serde_json::Map<String, serde_json::Value>,
 }
@@ -270,39 +278,6 @@ pub enum ZenohMode {
     Client,
     /// Relays messages for other sessions.
     Router,
-}
-
-/// The HTTP port.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct HttpOptions {
-    /// `host:port`. Default `127.0.0.1:8090`.
-    pub listen: String,
-    /// A file with the token that remote callers must send as `Authorization: Bearer TOKEN` for everything
-    /// except the probes, or empty for none.
-    pub token_file: String,
-    /// Whether objects can be read and written over HTTP. By default they cannot, except that a node without a
-    /// configuration file and without `access`, whose HTTP port listens on localhost, lets them be read.
-    pub data: Option<bool>,
-    /// The host names under which the console and the data are served, besides `localhost` and IP addresses.
-    pub hosts: Vec<String>,
-    /// A PEM file with the certificate chain, or empty for HTTP without TLS. A renewed file needs no restart.
-    pub certificate_file: String,
-    /// A PEM file with the private key of the certificate.
-    pub key_file: String,
-}
-
-impl Default for HttpOptions {
-    fn default() -> Self {
-        HttpOptions {
-            listen: "127.0.0.1:8090".into(),
-            token_file: String::new(),
-            data: None,
-            hosts: Vec::new(),
-            certificate_file: String::new(),
-            key_file: String::new(),
-        }
-    }
 }
 
 /// Consensus.

@@ -1,18 +1,27 @@
 //! The HTTP port: probes, metrics, status, the console, and access to the data. This file has the routes that
-//! never wait for a quorum.
+//! never wait for a quorum, and that no limit applies to.
 
+mod body;
 mod browser;
+mod caller;
+mod conditions;
 mod connection;
 mod console;
 mod data;
 mod error;
 mod events;
+#[doc(hidden)]
+pub mod fuzz;
+mod headers;
 mod lines;
+mod logins;
+mod seats;
 mod single;
 mod site;
 mod target;
 mod tls;
 mod token;
+mod write;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -31,18 +40,20 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use self::connection::Bounds;
+use self::connection::{Bounds, Port};
+use self::seats::Seats;
+pub(crate) use self::site::Settings;
 use self::site::Site;
-pub(crate) use self::site::{DataAccess, Settings};
 pub(crate) use self::tls::Tls;
 pub use self::token::TokenFile;
 use crate::checks::Check;
+use crate::config::{DataAccess, HttpLimits};
 use crate::node::Node;
 
-/// Maximum number of concurrent status reads.
-const STATUS_READS: usize = 16;
-/// Timeout for reading the status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of concurrent reads of the status, and of the metrics.
+const READS: usize = 16;
+/// Timeout of such a read.
+const READ_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The node state exposed on the HTTP port.
 #[derive(Clone)]
@@ -75,7 +86,7 @@ impl HttpServer {
     /// # Errors
     /// Fails if the address cannot be bound.
     pub async fn start(listen: &str, views: Views) -> std::io::Result<Self> {
-        Self::bounded(listen, router(views), Bounds::default()).await
+        Self::bounded(listen, router(views), Bounds::default(), monitoring_limits()).await
     }
 
     /// Like `start`, but remote callers must present a token for everything except the probes.
@@ -84,7 +95,7 @@ impl HttpServer {
     /// Fails if the address cannot be bound.
     pub async fn start_with_token(listen: &str, views: Views, token: TokenFile) -> std::io::Result<Self> {
         let router = router(views).layer(middleware::from_fn_with_state(token, token::admit));
-        Self::bounded(listen, router, Bounds::default()).await
+        Self::bounded(listen, router, Bounds::default(), monitoring_limits()).await
     }
 
     /// Serves the views, the console and the data of a node.
@@ -94,34 +105,51 @@ impl HttpServer {
         mut settings: Settings,
     ) -> std::io::Result<Self> {
         let (context, access) = node.parts();
-        let listener = TcpListener::bind(&context.config.http.listen).await?;
+        let listener = connection::bind(&context.config.http.listen).await?;
         if settings.data == DataAccess::ReadOnly && !listener.local_addr()?.ip().is_loopback() {
             settings.data = DataAccess::Off;
         }
+        context.config.http_port(settings.data).log();
         let (mut router, tls) = (router(views), settings.tls.take());
         if let Some(token) = settings.token.clone() {
             router = router.route_layer(middleware::from_fn_with_state(token, token::admit));
         }
-        let site = Arc::new(Site::new(context, access, settings).map_err(std::io::Error::other)?);
+        let site = Arc::new(Site::new(context.clone(), access, settings).map_err(std::io::Error::other)?);
         let router = router
             .merge(console::router().fallback(data::serve).with_state(site.clone()))
             .layer(middleware::from_fn_with_state(site, browser::guard));
-        Self::serve(listener, router, Bounds::default(), tls)
+        let (seats, stop) =
+            (Seats::new(context.config.http.limits, node.http_files()), CancellationToken::new());
+        let port = Port { router, seats, bounds: Bounds::default(), tls: tls.clone(), stop };
+        Self::serve(listener, port, async move {
+            if let Some(tls) = tls {
+                tls.follow(&context.access).await;
+            }
+        })
     }
 
-    async fn bounded(listen: &str, router: Router, bounds: Bounds) -> std::io::Result<Self> {
-        Self::serve(TcpListener::bind(listen).await?, router, bounds, None)
-    }
-
-    fn serve(
-        listener: TcpListener,
+    async fn bounded(
+        listen: &str,
         router: Router,
         bounds: Bounds,
-        tls: Option<Tls>,
+        limits: HttpLimits,
     ) -> std::io::Result<Self> {
-        let address = listener.local_addr()?;
-        let stop = CancellationToken::new();
-        let task = tokio::spawn(connection::serve(listener, router, (bounds, tls), stop.clone()));
+        let (seats, stop) = (Seats::new(limits, u64::MAX), CancellationToken::new());
+        Self::serve(connection::bind(listen).await?, Port { router, seats, bounds, tls: None, stop }, async {
+        })
+    }
+
+    /// Serves connections, and runs `upkeep` beside them.
+    fn serve(
+        listener: TcpListener,
+        port: Port,
+        upkeep: impl Future<Output = ()> + Send + 'static,
+    ) -> std::io::Result<Self> {
+        let (address, stop) = (listener.local_addr()?, port.stop.clone());
+        let upkeep = stop.clone().run_until_cancelled_owned(upkeep);
+        let task = tokio::spawn(async move {
+            tokio::join!(connection::serve(listener, Arc::new(port)), upkeep);
+        });
         Ok(HttpServer { address, stop, task })
     }
 
@@ -140,35 +168,50 @@ impl HttpServer {
     }
 }
 
+/// The limits of a port that serves no data.
+fn monitoring_limits() -> HttpLimits {
+    HttpLimits { connections: 128, ..HttpLimits::default() }
+}
+
 fn router(views: Views) -> Router {
-    let reads = Arc::new(Semaphore::new(STATUS_READS));
-    let show = move |State(views): State<Views>| status(views, reads.clone());
+    let [of_status, of_metrics] = [(); 2].map(|()| Arc::new(Semaphore::new(READS)));
     Router::new()
         .route("/livez", get(|| async { "ok\n" }))
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
-        .route("/status", get(show))
-        .with_state(views)
+        .route("/status", get(status))
+        .with_state(Monitoring { views, of_status, of_metrics })
 }
 
-/// Reads the status, which may require disk I/O. If the disk hangs, pending requests fail after a timeout and
-/// further requests fail immediately.
-async fn status(views: Views, reads: Arc<Semaphore>) -> Response {
-    let refused = (StatusCode::SERVICE_UNAVAILABLE, "the disk is not responding: see /readyz?verbose\n");
-    let Ok(place) = reads.try_acquire_owned() else { return refused.into_response() };
-    let reading = tokio::task::spawn_blocking(move || {
-        let status = (views.status)();
-        drop(place);
-        status
-    });
-    match timeout(STATUS_TIMEOUT, reading).await {
-        Ok(Ok(status)) => Json(status).into_response(),
-        Ok(Err(error)) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
-        Err(_) => refused.into_response(),
-    }
+/// The views, and the turns to read them. Each has its own, because only the status can hang on the disk.
+#[derive(Clone)]
+struct Monitoring {
+    views: Views,
+    of_status: Arc<Semaphore>,
+    of_metrics: Arc<Semaphore>,
 }
 
-async fn readyz(State(views): State<Views>, RawQuery(query): RawQuery) -> Response {
+/// Reads a view on a thread that may block. Returns `None` after a timeout.
+async fn read<T: Send + 'static>(turns: Arc<Semaphore>, view: Arc<dyn Fn() -> T + Send + Sync>) -> Option<T> {
+    let reading = async {
+        let turn = turns.acquire_owned().await.ok()?;
+        tokio::task::spawn_blocking(move || (view(), turn).0).await.ok()
+    };
+    timeout(READ_TIMEOUT, reading).await.ok().flatten()
+}
+
+fn not_responding() -> Response {
+    (StatusCode::SERVICE_UNAVAILABLE, "the disk is not responding: see /readyz?verbose\n").into_response()
+}
+
+async fn status(State(Monitoring { views, of_status, .. }): State<Monitoring>) -> Response {
+    read(of_status, views.status).await.map_or_else(not_responding, |status| Json(status).into_response())
+}
+
+async fn readyz(
+    State(Monitoring { views, of_status, .. }): State<Monitoring>,
+    RawQuery(query): RawQuery,
+) -> Response {
     let verbose = query.is_some_and(|query| query.split('&').any(|flag| flag.starts_with("verbose")));
     let checks = (views.checks)();
     let (status, word) = match checks.iter().all(|check| check.failures.is_empty()) {
@@ -182,8 +225,8 @@ async fn readyz(State(views): State<Views>, RawQuery(query): RawQuery) -> Respon
         }
         lines.extend(check.failures.iter().map(|failure| format!("[-] {}: {failure}\n", check.name)));
     }
-    if verbose {
-        let status = (views.status)();
+    // The checks say so if the disk hangs.
+    if verbose && let Ok(Some(status)) = timeout(READ_TIMEOUT / 4, read(of_status, views.status)).await {
         lines.extend(nearly_full(&status));
         let problems = status["health"]["cluster"]["problems"].as_array().into_iter().flatten();
         lines.extend(problems.filter_map(|problem| Some(format!("[!] cluster: {}\n", problem.as_str()?))));
@@ -197,11 +240,11 @@ fn nearly_full(status: &serde_json::Value) -> Option<String> {
     Some(format!("[!] disk: only deletes are accepted, {}\n", disk["reason"].as_str()?))
 }
 
-async fn metrics(State(views): State<Views>) -> Response {
-    match tokio::task::spawn_blocking(move || (views.metrics)()).await {
-        Ok(text) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response(),
-        Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
-    }
+async fn metrics(State(Monitoring { views, of_metrics, .. }): State<Monitoring>) -> Response {
+    let text = read(of_metrics, views.metrics).await;
+    text.map_or_else(not_responding, |text| {
+        ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
+    })
 }
 
 #[cfg(test)]
@@ -213,7 +256,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
-    use super::connection::from_caller;
+    use super::caller::{Addresses, Caller};
     use super::*;
 
     async fn fetch(address: SocketAddr, path: &str) -> String {
@@ -235,8 +278,9 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn idle_connections_are_closed_and_do_not_block_others() {
-        let bounds = Bounds { connections: 4, head: Duration::from_millis(50), ..Bounds::default() };
-        let server = HttpServer::bounded("127.0.0.1:0", router(views()), bounds).await.unwrap();
+        let limits = HttpLimits { connections: 4, ..HttpLimits::default() };
+        let bounds = Bounds { head: Duration::from_millis(50), ..Bounds::default() };
+        let server = HttpServer::bounded("127.0.0.1:0", router(views()), bounds, limits).await.unwrap();
         let mut silent = Vec::new();
         for _ in 0..16 {
             let mut stream = TcpStream::connect(server.address()).await.unwrap();
@@ -284,8 +328,11 @@ mod tests {
         let guarded = router(views()).layer(middleware::from_fn_with_state(token, token::admit));
         let ask = async |from: &str, path: &str, shown: &str| {
             let request = axum::http::Request::get(path).header(header::AUTHORIZATION, shown);
-            let caller = TowerToHyperService::new(from_caller(&guarded, from.parse().unwrap()));
-            let answer = caller.call(request.body(axum::body::Body::empty()).unwrap()).await.unwrap();
+            let mut request = request.body(axum::body::Body::empty()).unwrap();
+            let [remote, local] = [from, "127.0.0.1"].map(|ip| SocketAddr::new(ip.parse().unwrap(), 1));
+            let caller = Caller::of(Addresses { remote, local }, &request);
+            request.extensions_mut().insert(caller);
+            let answer = TowerToHyperService::new(guarded.clone()).call(request).await.unwrap();
             answer.status().as_u16()
         };
         let right = "Bearer a token for prometheus";
@@ -298,6 +345,7 @@ mod tests {
             ("10.0.0.7", "/status", "Basic a token for prometheus", 401),
             ("10.0.0.7", "/status", right, 200),
             ("127.0.0.1", "/status", "", 200),
+            ("127.0.0.6", "/status", "", 401),
             ("::ffff:127.0.0.1", "/metrics", "", 200),
             ("::ffff:10.0.0.7", "/metrics", "", 401),
         ] {

@@ -66,6 +66,7 @@ impl Node {
     /// is in use.
     pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
         let cores = Cores::start().context("failed to start the core threads")?;
+        config.zenoh_ports().iter().for_each(|port| port.log());
         let secrets = config.read_secrets()?;
         let count = secrets.all().count();
         if count > 1 {
@@ -184,6 +185,11 @@ impl Node {
     /// Returns the shared state, and the users and roles in effect.
     pub(crate) fn parts(&self) -> (Arc<NodeContext>, watch::Receiver<Option<Access>>) {
         (self.context.clone(), self.port.access())
+    }
+
+    /// Returns the number of file descriptors that the HTTP port may use.
+    pub(crate) fn http_files(&self) -> u64 {
+        self.port.http_files()
     }
 
     /// Completes when the node has failed and must stop.

@@ -1,4 +1,4 @@
-//! Raises the open file limit and divides it between storage and clients.
+//! Raises the open file limit and divides it between storage, clients and HTTP.
 //!
 //! Services start with a soft limit of 1,024, intended for legacy programs, and may raise it to the hard
 //! limit. Each client session uses one file descriptor, or three behind the relay, and each storage table
@@ -7,17 +7,30 @@
 use odgm_transport::options::MOST_SESSIONS;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::config::HttpOptions;
+
 /// File descriptors reserved for storage, up to half of the limit.
 const STORAGE: u64 = 8_192;
-/// File descriptors for HTTP, inter-node connections, logs and system libraries.
-const OTHERS: u64 = 192;
+/// File descriptors for inter-node connections, logs and system libraries.
+const OTHERS: u64 = 64;
+/// File descriptors that the HTTP port always gets.
+const HTTP: u64 = 128;
 /// File descriptors per session behind the relay: its connection and both ends of a local socket.
 const RELAYED: u64 = 3;
 /// The limit to request when there is no hard limit: the kernel's default per-process maximum.
 const UNLIMITED: u64 = 1 << 20;
 
-/// Raises the soft limit to the hard limit. Returns the maximum number of client sessions.
-pub(crate) fn raise_limit(is_relayed: bool) -> usize {
+/// The shares of the open file limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Shares {
+    /// The maximum number of client sessions.
+    pub(crate) sessions: usize,
+    /// The maximum number of HTTP connections.
+    pub(crate) http: u64,
+}
+
+/// Raises the soft limit to the hard limit, and divides it.
+pub(crate) fn raise_limit(is_relayed: bool, http: &HttpOptions) -> Shares {
     let before = getrlimit(Resource::Nofile);
     let wanted = before.maximum.unwrap_or(UNLIMITED);
     let raised = Rlimit { current: Some(wanted), maximum: before.maximum };
@@ -32,7 +45,9 @@ pub(crate) fn raise_limit(is_relayed: bool) -> usize {
         Some(current) => current,
         None => wanted,
     };
-    let sessions = sessions_within(files, if is_relayed { RELAYED } else { 1 });
+    let wanted = if http.data == Some(true) { http.limits.all_connections() } else { 0 };
+    let shares = divide(files, if is_relayed { RELAYED } else { 1 }, wanted);
+    let sessions = shares.sessions;
     let was = before.current.unwrap_or(files);
     if sessions < MOST_SESSIONS {
         tracing::warn!(
@@ -44,15 +59,17 @@ pub(crate) fn raise_limit(is_relayed: bool) -> usize {
     } else {
         tracing::info!(files, was, sessions, "open file limit and maximum number of client sessions");
     }
-    sessions
+    shares
 }
 
-/// Returns the number of sessions that fit in the remaining descriptors, minus a reserve for pending
-/// connections: one fifth, up to 1,000.
-fn sessions_within(files: u64, per_session: u64) -> usize {
-    let clients = files.saturating_sub(STORAGE.min(files / 2) + OTHERS) / per_session;
-    let connecting = (clients / 5).min(1_000);
-    usize::try_from(clients - connecting).unwrap_or(usize::MAX).clamp(1, MOST_SESSIONS)
+/// HTTP gets the connections that it wants, up to a quarter of the files, and whatever the sessions leave. Of the
+/// share of the sessions, one fifth and at most 1,000 is a reserve for pending connections.
+fn divide(files: u64, per_session: u64, http_wanted: u64) -> Shares {
+    let http = http_wanted.min(files / 4).max(HTTP);
+    let clients = files.saturating_sub(STORAGE.min(files / 2) + OTHERS + http) / per_session;
+    let fitting = clients - (clients / 5).min(1_000);
+    let sessions = fitting.clamp(1, MOST_SESSIONS as u64);
+    Shares { sessions: sessions as usize, http: http + fitting.saturating_sub(sessions) * per_session }
 }
 
 #[cfg(test)]
@@ -64,7 +81,14 @@ mod tests {
         for (files, sessions) in
             [(0, 1), (256, 1), (1_024, 256), (4_096, 1_485), (20_000, 10_000), (1 << 20, 10_000)]
         {
-            assert_eq!(sessions_within(files, 1), sessions, "of {files}");
+            assert_eq!(divide(files, 1, 0).sessions, sessions, "of {files}");
         }
+    }
+
+    #[test]
+    fn http_gets_a_quarter_if_it_serves_data_and_also_what_the_sessions_leave() {
+        let shares =
+            [(4_096, 0), (4_096, 6_000), (65_536, 0)].map(|(files, wanted)| divide(files, 1, wanted));
+        assert_eq!(shares.map(|it| (it.sessions, it.http)), [(1_485, 128), (768, 1_024), (10_000, 46_280)]);
     }
 }

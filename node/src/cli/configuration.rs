@@ -50,14 +50,20 @@ pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
         errors.extend(TokenFile::open(token).err().map(|error| format!("http.token_file {token}: {error}")));
     }
     if !std::path::Path::new(&config.http.certificate_file).parent().is_some_and(is_unmounted) {
-        errors.extend(Tls::read(&config.http).err().map(|error| format!("{error:#}")));
+        let problem = Tls::read(&config.http).map_or_else(Some, |tls| tls?.validity_problem());
+        errors.extend(problem);
     }
     if !errors.is_empty() {
         return Err(Failure::Refused(errors.join("\n")));
     }
+    let mut ports = config.zenoh_ports();
+    ports.push(config.http_port(config.data_access(layers.config.is_some())));
     let printed = match format {
-        Format::Text => output::line("ok"),
-        Format::Json => output::line(json!({"ok": true}).to_string()),
+        Format::Text => {
+            ports.iter().for_each(|port| output::say(&port.to_string()));
+            output::line("ok")
+        }
+        Format::Json => output::line(json!({"ok": true, "ports": ports}).to_string()),
     };
     Ok(printed?)
 }

@@ -9,9 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::arguments::{Layers, Start};
 use super::configuration;
-use crate::config::{MemoryLimit, NodeConfig, ReloadedAccess};
+use crate::config::{HttpOptions, MemoryLimit, NodeConfig, ReloadedAccess};
 use crate::gauges::Gauges;
-use crate::http::{DataAccess, HttpServer, Settings, Tls, TokenFile, Views};
+use crate::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use crate::node::{self, Node};
 use crate::output::{self, Failure};
 use crate::telemetry::Metrics;
@@ -89,16 +89,9 @@ fn restart() -> std::io::Error {
 }
 
 fn http_settings(config: &NodeConfig, layers: &Layers) -> Result<Settings, Failure> {
-    // zenoh's own settings can require a login.
-    let is_unconfigured =
-        layers.config.is_none() && config.access.is_none() && config.zenoh.config.is_empty();
-    let data = match config.http.data {
-        Some(true) => DataAccess::ReadWrite,
-        None if is_unconfigured => DataAccess::ReadOnly,
-        Some(false) | None => DataAccess::Off,
-    };
-    let tls = Tls::read(&config.http).map_err(|error| Failure::Refused(format!("{error:#}")))?;
-    Ok(Settings { data, token: read_token(&config.http.token_file)?, tls })
+    let data = config.data_access(layers.config.is_some());
+    let tls = Tls::read(&config.http).map_err(Failure::Refused)?;
+    Ok(Settings { data, token: read_token(&config.http)?, tls })
 }
 
 /// Replaces the address of all interfaces by one that a browser on this machine can open.
@@ -109,8 +102,10 @@ fn reachable(mut address: SocketAddr) -> SocketAddr {
     address
 }
 
-fn read_token(path: &str) -> Result<Option<TokenFile>, Failure> {
-    let token = (!path.is_empty()).then(|| TokenFile::open(path)).transpose();
+fn read_token(http: &HttpOptions) -> Result<Option<TokenFile>, Failure> {
+    let path = &http.token_file;
+    let open = || TokenFile::open(path).map(|token| token.trusting_localhost(http.trust_localhost));
+    let token = (!path.is_empty()).then(open).transpose();
     token.map_err(|error| Failure::Refused(format!("http.token_file {path}: {error}")))
 }
 

@@ -7,8 +7,8 @@ use odgm_shard::object::{CollectionName, ObjectId};
 use odgm_transport::login::CERTIFICATE_USER;
 use odgm_transport::node_identity::NODE_USER;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::{Map, Value};
 
+use super::endpoints::{MUTUAL_TLS, host, is_mutual};
 use super::error::Fault;
 use super::secret::{Password, password_problem};
 use super::{NodeConfig, ZenohMode};
@@ -209,7 +209,7 @@ impl AccessOptions {
             let path = path.iter().map(|step| (*step).to_owned()).collect();
             faults.push(Fault { path, problem: problem.to_owned() });
         };
-        let zenoh = |path: &str| at(&config.zenoh.config, path).filter(|value| !value.is_null());
+        let settings = config.zenoh_settings();
         let cluster = &config.cluster;
         if config.zenoh.mode != ZenohMode::Peer {
             add(
@@ -217,13 +217,13 @@ impl AccessOptions {
                 "must be peer when access is configured: other modes accept messages relayed by others",
             );
         }
-        if zenoh("access_control").is_some() {
+        if settings.get("access_control").is_some() {
             add(
                 &["zenoh", "config", "access_control"],
                 "cannot be combined with access, which generates this setting",
             );
         }
-        if zenoh("transport/auth").is_some() {
+        if settings.get("transport/auth").is_some() {
             add(
                 &["zenoh", "config", "transport", "auth"],
                 "cannot be combined with access, which generates this setting",
@@ -237,9 +237,8 @@ impl AccessOptions {
                 );
             }
         }
-        let is_mutual = |value: &Value| *value == true || value == "true";
-        let everywhere = zenoh("transport/link/tls/enable_mtls").is_some_and(is_mutual);
-        let somewhere = config.zenoh.listen.iter().any(|endpoint| endpoint.contains("enable_mtls=true"));
+        let somewhere = config.zenoh.listen.iter().any(|endpoint| is_mutual(endpoint, &settings));
+        let everywhere = settings.flag(MUTUAL_TLS) == Some(true);
         if !self.certificates.is_empty() && !everywhere && !somewhere {
             let problem = "requires zenoh.config.transport.link.tls.enable_mtls, otherwise no client certificate is requested";
             add(&["access", "certificates"], problem);
@@ -309,17 +308,4 @@ fn fault(path: &[&str], problem: impl Into<String>) -> Fault {
 fn is_name(name: &str) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-' | b'@');
     !name.is_empty() && name.len() <= 63 && name.bytes().all(plain)
-}
-
-fn at<'a>(config: &'a Map<String, Value>, path: &str) -> Option<&'a Value> {
-    let mut steps = path.split('/');
-    let first = config.get(steps.next()?)?;
-    steps.try_fold(first, |value, step| value.get(step))
-}
-
-/// Returns the host of an endpoint.
-pub(super) fn host(endpoint: &str) -> &str {
-    let address = endpoint.split_once('/').map_or(endpoint, |(_, address)| address);
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }

@@ -11,11 +11,11 @@ use odgm_shard::protocol::Keys;
 use odgm_transport::node_identity::NodeIdentity;
 
 use super::convert::ORDINAL;
+use super::endpoints::{MUTUAL_TLS, is_encrypted, is_loopback, mutual_tls_slip};
 use super::error::Fault;
 use super::provenance::Provenance;
 use super::{
     Compression, ConfigErrors, DataBackend, LogBackend, NodeConfig, Period, Size, SnapshotBackend, ZenohMode,
-    access,
 };
 
 struct Faults(Vec<Fault>);
@@ -57,6 +57,8 @@ impl Faults {
                     &format!("{key}.{n}"),
                     "must be tcp|tls|quic|udp/host:port, such as tcp/127.0.0.1:7447",
                 );
+            } else if let Some(problem) = mutual_tls_slip(value) {
+                self.add(&format!("{key}.{n}"), problem);
             }
         }
         let distinct: BTreeSet<_> = values.iter().collect();
@@ -89,6 +91,7 @@ impl NodeConfig {
         let mut faults = Faults(Vec::new());
         self.check_identity(&mut faults);
         self.check_network(&mut faults);
+        self.check_http(&mut faults);
         self.check_storage(&mut faults);
         self.check_limits(&mut faults);
         self.check_collections(&mut faults);
@@ -166,13 +169,30 @@ impl NodeConfig {
             faults.add(&key, problem);
         }
         let others = !self.client_session().connect.is_empty() || self.cluster.expected_nodes > 1;
-        if others && self.login("dictionary_file").is_some() && self.login("user").is_none() {
+        let settings = self.zenoh_settings();
+        let has_login = |key: &str| settings.get(&format!("transport/auth/usrpwd/{key}")).is_some();
+        if others && has_login("dictionary_file") && !has_login("user") {
             faults.add(
                 "zenoh.config.transport.auth.usrpwd",
                 "dictionary_file requires the user and password of one of its entries, because the nodes \
                  also log in to each other",
             );
         }
+        if settings
+            .get("transport/link/tls")
+            .is_some_and(|tls| tls.get("enable_mtls").is_some_and(|on| on.is_null()))
+        {
+            faults.add("zenoh.config.transport.link.tls.enable_mtls", "must be true or false");
+        }
+    }
+
+    fn check_http(&self, faults: &mut Faults) {
+        let mut limits = self.http.limits;
+        for (key, count) in limits.counts() {
+            faults.number(key, (*count).into(), 1, 1_000_000);
+        }
+        faults.size("http.limits.body_bytes", limits.body_bytes, Size::mib(1), Size::mib(1 << 20));
+        faults.size("http.limits.response_bytes", limits.response_bytes, Size::mib(1), Size::mib(1 << 20));
         let port = self.http.listen.rsplit_once(':').filter(|(host, _)| !host.is_empty());
         if port.is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
             faults.add("http.listen", "must be host:port, such as 127.0.0.1:8090");
@@ -188,7 +208,30 @@ impl NodeConfig {
 
     /// Returns warnings about settings that are valid but may not behave as expected.
     pub(super) fn warnings(&self) -> Vec<String> {
-        self.open_password().into_iter().chain(self.tls_link()).collect()
+        [self.open_password(), self.tls_link(), self.unused_mutual_tls(), self.unused_rules()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    /// Returns a warning for the first endpoint on which `enable_mtls` has no effect.
+    fn unused_mutual_tls(&self) -> Option<String> {
+        self.zenoh_settings().flag(MUTUAL_TLS).filter(|is_on| *is_on)?;
+        let endpoint =
+            self.zenoh.listen.iter().find(|endpoint| !is_encrypted(endpoint))?.split('#').next()?;
+        Some(format!(
+            "zenoh.listen: {endpoint} requires no client certificate: enable_mtls applies only to tls/ and quic/"
+        ))
+    }
+
+    /// Returns a warning for access rules of zenoh that were written but not turned on.
+    fn unused_rules(&self) -> Option<String> {
+        let settings = self.zenoh_settings();
+        let has_rules = ["rules", "default_permission"]
+            .iter()
+            .any(|key| settings.get(&format!("access_control/{key}")).is_some());
+        (has_rules && settings.get("access_control/enabled").is_none())
+            .then(|| "zenoh.config.access_control has no effect without enabled: true".to_owned())
     }
 
     /// Returns a warning for the first TLS endpoint that bypasses the relay.
@@ -208,20 +251,12 @@ impl NodeConfig {
     /// Returns a warning for the first endpoint that exposes passwords and values to eavesdroppers.
     fn open_password(&self) -> Option<String> {
         self.access.as_ref()?;
-        let is_open = |endpoint: &&String| {
-            !endpoint.starts_with("tls/") && !endpoint.starts_with("quic/") && !is_loopback(endpoint)
-        };
+        let is_open = |endpoint: &&String| !is_encrypted(endpoint) && !is_loopback(endpoint);
         let endpoint = self.zenoh.listen.iter().find(is_open)?;
         Some(format!(
             "zenoh.listen: {endpoint} is not encrypted: an eavesdropper can read all values and guess \
              weak passwords. Use tls/… for encryption"
         ))
-    }
-
-    /// Returns a setting of zenoh's user and password authentication.
-    fn login(&self, key: &str) -> Option<&serde_json::Value> {
-        let login = self.zenoh.config.get("transport")?.get("auth")?.get("usrpwd")?;
-        login.get(key).filter(|value| !value.is_null())
     }
 
     /// Splits a zenoh configuration error into the odgm name of its leading key, and the problem.
@@ -233,8 +268,8 @@ impl NodeConfig {
         let all = "zenoh.config".to_owned();
         let Some((key, problem)) = message.split_once(": ") else { return (all, message) };
         let key = key.strip_prefix("config.").unwrap_or(key);
-        let mut steps = key.split('.');
-        let first = steps.next().and_then(|step| self.zenoh.config.get(step));
+        let (mut steps, settings) = (key.split('.'), self.zenoh_settings());
+        let first = steps.next().and_then(|step| settings.tree().get(step));
         match steps.try_fold(first, |value, step| Some(value?.get(step))) {
             Some(Some(_)) => (format!("{all}.{key}"), problem.to_owned()),
             _ => (all, message),
@@ -343,11 +378,6 @@ impl NodeConfig {
             faults.add("collections", format!("must contain {name:?}, which has captures"));
         }
     }
-}
-
-fn is_loopback(endpoint: &str) -> bool {
-    let host = access::host(endpoint);
-    host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 fn is_endpoint(text: &str) -> bool {

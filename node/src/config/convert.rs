@@ -13,6 +13,7 @@ use odgm_storage::log::{AppendLogOptions, FjallLogOptions};
 use odgm_storage::snapshot::{RetainPolicy, SnapshotStoreOptions};
 use odgm_transport::endpoint;
 use odgm_transport::options::{Mode, SessionOptions};
+use odgm_transport::settings::ZenohSettings;
 
 use super::{DataSync, LogBackend, NodeConfig, RetainOptions, RetainStrategy, ZenohMode};
 
@@ -42,6 +43,11 @@ impl NodeConfig {
             config: self.zenoh.config.clone(),
             ..SessionOptions::default()
         }
+    }
+
+    /// Returns `zenoh.config` in the form in which it is read.
+    pub(crate) fn zenoh_settings(&self) -> ZenohSettings {
+        ZenohSettings::new(&self.zenoh.config)
     }
 
     /// Returns the options of the inter-node session.
@@ -99,9 +105,7 @@ impl NodeConfig {
     /// Whether this node learns the client endpoints of the other nodes from them. Disabling zenoh's gossip
     /// means that only configured connections are wanted.
     pub(crate) fn discovers_client_endpoints(&self) -> bool {
-        let gossip =
-            self.zenoh.config.get("scouting").and_then(|scouting| scouting.pointer("/gossip/enabled"));
-        self.zenoh.connect.is_empty() && gossip.is_none_or(|enabled| *enabled != false)
+        self.zenoh.connect.is_empty() && self.zenoh_settings().flag("scouting/gossip/enabled") != Some(false)
     }
 
     /// Whether the configuration provides for other nodes.

@@ -4,6 +4,9 @@ use std::fmt;
 
 use figment::error::{Actual, Kind};
 use figment::value::Value;
+use odgm_transport::spelling::intended;
+
+use super::slips::misplaced_key;
 
 /// A configuration error.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,7 +78,9 @@ pub(super) fn explain(error: &figment::Error) -> (Vec<String>, String) {
             if path.last() != Some(field) {
                 path.push(field.clone());
             }
-            format!("unknown key, expected one of {}", expected.join(", "))
+            let intended = intended(field, expected.iter().copied()).or_else(|| misplaced_key(field));
+            let hint = intended.map(|key| format!(" (did you mean {key}?)")).unwrap_or_default();
+            format!("unknown key{hint}, expected one of {}", expected.join(", "))
         }
         Kind::MissingField(field) => {
             path.push(field.to_string());

@@ -1,18 +1,16 @@
 //! The layers of a configuration: defaults, YAML file, environment, `--set`. A later layer overrides the earlier ones.
-//!
-//! Variables and flags are strings. The type of the default value determines whether a string is parsed as a
-//! number, a list or a name, so `ODGM_NODE__NAME=7` is a name.
 
 use std::path::Path;
 
+use figment::Figment;
 use figment::providers::Serialized;
-use figment::value::{Dict, Map, Value};
-use figment::{Figment, Metadata, Profile, Provider};
+use figment::value::Value;
 
 use super::document::{self, Document};
+use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
 use super::provenance::Provenance;
 use super::secret::shown_setting;
-use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig, ReloadedAccess};
+use super::{ConfigError, ConfigErrors, MemoryLimit, NodeConfig, ReloadedAccess, slips};
 
 /// A loaded and validated configuration.
 #[derive(Debug, Clone)]
@@ -81,7 +79,9 @@ impl NodeConfig {
         environment: impl IntoIterator<Item = (String, String)>,
         settings: &[Setting],
     ) -> Result<Loaded, ConfigErrors> {
-        let Merged { figment, file, mut warnings } = Merged::read(file, environment, settings)?;
+        let mut layers = Merged::read(file, environment, settings)?;
+        let mut wrong = layers.check_ignored();
+        let Merged { figment, file, mut warnings, .. } = layers;
         let provenance = Provenance::new(&figment, file.as_ref());
         let refused = |error: &figment::Error| ConfigErrors::from(provenance.refused(error));
         let mut merged = figment.find_value("").map_err(|error| refused(&error))?;
@@ -94,8 +94,7 @@ impl NodeConfig {
         {
             config.cluster.bootstrap.clone_from(&config.node.name);
         }
-        let wrong: Vec<ConfigError> =
-            config.check().into_iter().map(|fault| provenance.error(&fault.path, fault.problem)).collect();
+        wrong.extend(config.check().into_iter().map(|fault| provenance.error(&fault.path, fault.problem)));
         if !wrong.is_empty() {
             return Err(ConfigErrors(wrong));
         }
@@ -127,7 +126,11 @@ impl NodeConfig {
 /// The layers, merged but not validated.
 struct Merged {
     figment: Figment,
+    /// The defaults.
+    shape: Value,
     file: Option<Document>,
+    /// The environment variables that set no key.
+    ignored: Vec<(String, String)>,
     warnings: Vec<String>,
 }
 
@@ -141,171 +144,72 @@ impl Merged {
         let shape = Value::serialize(&defaults).expect("the defaults are plain values");
         let mut figment = Figment::from(Named::new("the defaults", Serialized::defaults(&defaults)));
         let file = file.map(read_file).transpose()?;
-        if let Some(file) = &file {
-            figment = figment.merge(Layer::file(file)?);
-        }
         let mut warnings = Vec::new();
-        let mut variables: Vec<_> =
-            environment.into_iter().filter(|(name, _)| name.starts_with(PREFIX)).collect();
+        if let Some(file) = &file {
+            figment = Layer::file(file, &shape, &mut warnings)?.merge_into(figment, &mut warnings)?;
+        }
+        let mut variables: Vec<_> = environment.into_iter().collect();
         variables.sort();
-        for (name, value) in variables {
-            let path: Vec<String> =
-                name[PREFIX.len()..].split("__").map(|level| level.to_ascii_lowercase()).collect();
-            let source = format!("environment variable {name}");
-            let layer = Layer::single(source, &path, &value, &shape);
-            // Kubernetes sets such variables for services, and users may use the prefix for their own
-            // variables. `access` has no default, and ignoring it would leave the port open.
-            if path.len() == 1 && path[0] != "access" && !layer.fits(&shape) {
-                if CLIENTS.contains(&name.as_str()) {
-                    continue;
-                }
-                warnings
-                    .push(format!("environment variable {name} matches no configuration key and is ignored"));
-                continue;
+        let mut ignored = Vec::new();
+        for (name, value) in variables.into_iter().filter(|(name, _)| !CLIENTS.contains(&name.as_str())) {
+            match Layer::variable(&name, &value, &shape) {
+                Some(layer) => figment = layer.merge_into(figment, &mut warnings)?,
+                None => ignored.push((name, value)),
             }
-            figment = figment.merge(layer);
         }
         for Setting { path, value } in settings {
             let is_known = shape_at(&shape, path).is_some_and(|default| default.as_dict().is_none());
             let source = format!("--set {}={}", path.join("."), shown_setting(path, value, is_known));
-            figment = figment.merge(Layer::single(source, path, value, &shape));
+            figment = Layer::single(source, path, value, &shape).merge_into(figment, &mut warnings)?;
         }
-        Ok(Merged { figment, file, warnings })
+        Ok(Merged { figment, shape, file, ignored, warnings })
+    }
+
+    /// Returns an error for each ignored variable that was meant to protect a port, and warns about the others.
+    fn check_ignored(&mut self) -> Vec<ConfigError> {
+        let mut errors = Vec::new();
+        for (name, value) in &self.ignored {
+            let intended = slips::intended_key(name, value).filter(|_| !slips::is_service_link(name, value));
+            match intended.filter(|key| !self.has_effect(key, value)) {
+                Some(key) => {
+                    let variable = slips::variable_of(key);
+                    let problem = format!(
+                        "environment variable {name} matches no configuration key; did you mean {variable} ({key})? \
+                         If not, unset it for the node"
+                    );
+                    errors.push(ConfigError { key: String::new(), value: None, source: None, problem });
+                }
+                None if name.starts_with(PREFIX) => {
+                    self.warnings.push(format!(
+                        "environment variable {name} matches no configuration key and is ignored"
+                    ));
+                }
+                None => {}
+            }
+        }
+        errors
+    }
+
+    /// Whether the key is in effect anyway, as when a script passes its own variable on with `--set`.
+    fn has_effect(&self, key: &str, text: &str) -> bool {
+        let path: Vec<String> = key.split('.').map(str::to_owned).collect();
+        let default = shape_at(&self.shape, &path);
+        match self.figment.find_value(key) {
+            Ok(Value::String(_, file)) if key.ends_with("_file") => !file.is_empty(),
+            Ok(Value::Dict(_, section)) => !section.is_empty(),
+            Ok(value) => value == value_like(default, text),
+            Err(_) => false,
+        }
     }
 }
 
-const PREFIX: &str = "ODGM_";
 /// Variables read by the client commands. They are legitimate in a node's environment.
 const CLIENTS: [&str; 6] =
     ["ODGM_CONNECT", "ODGM_USER", "ODGM_PASSWORD_FILE", "ODGM_CACERT", "ODGM_CERT", "ODGM_KEY"];
-
-fn unreadable(source: String, problem: String) -> ConfigError {
-    ConfigError { key: String::new(), value: None, source: Some(source), problem }
-}
 
 fn read_file(path: &Path) -> Result<Document, ConfigErrors> {
     let source = path.display().to_string();
     let bytes = std::fs::read(path)
         .map_err(|error| unreadable(source.clone(), format!("failed to read file: {error}")))?;
     Ok(Document::parse(Some(source), &bytes)?)
-}
-
-/// A tree and the name of its source.
-struct Layer {
-    source: String,
-    tree: Dict,
-}
-
-impl Layer {
-    fn file(file: &Document) -> Result<Self, ConfigErrors> {
-        let source = file.source().unwrap_or_default().to_owned();
-        match without_nulls(file.tree().clone(), &mut Vec::new()) {
-            Some(Value::Dict(_, tree)) => Ok(Layer { source, tree }),
-            _ => Err(unreadable(source, "must be a map of keys".to_owned()).into()),
-        }
-    }
-
-    /// Whether the variable may be intended for this program: its first key exists and its value has the
-    /// right shape.
-    fn fits(&self, shape: &Value) -> bool {
-        self.tree.iter().all(|(key, value)| match shape_at(shape, std::slice::from_ref(key)) {
-            Some(Value::Dict(..)) => matches!(value, Value::Dict(..)),
-            known => known.is_some(),
-        })
-    }
-
-    /// Creates a layer with a single value at a path.
-    fn single(source: String, path: &[String], text: &str, shape: &Value) -> Self {
-        // As YAML, a password could lose a part that looks like a comment. Quotes are still removed.
-        let is_password = path.last().is_some_and(|key| key == "password") && !text.starts_with(['"', '\'']);
-        let leaf = if is_password { Value::from(text) } else { value_like(shape_at(shape, path), text) };
-        let tree =
-            path.iter().rev().fold(leaf, |value, step| Value::from(Dict::from([(step.clone(), value)])));
-        // Splitting a string always yields at least one segment.
-        let tree = match tree {
-            Value::Dict(_, tree) => tree,
-            _ => Dict::new(),
-        };
-        Layer { source, tree }
-    }
-}
-
-impl Provider for Layer {
-    fn metadata(&self) -> Metadata {
-        Metadata::named(self.source.clone())
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        Ok(Profile::Default.collect(self.tree.clone()))
-    }
-}
-
-/// Wraps a provider to give it a readable name.
-struct Named<P> {
-    name: &'static str,
-    provider: P,
-}
-
-impl<P> Named<P> {
-    fn new(name: &'static str, provider: P) -> Self {
-        Named { name, provider }
-    }
-}
-
-impl<P: Provider> Provider for Named<P> {
-    fn metadata(&self) -> Metadata {
-        Metadata::named(self.name)
-    }
-
-    fn data(&self) -> Result<Map<Profile, Dict>, figment::Error> {
-        self.provider.data()
-    }
-}
-
-fn shape_at<'a>(shape: &'a Value, path: &[String]) -> Option<&'a Value> {
-    path.iter().try_fold(shape, |value, step| match value {
-        Value::Dict(_, dict) => dict.get(step),
-        _ => None,
-    })
-}
-
-/// Parses a string as a value of the same type as the default.
-fn value_like(default: Option<&Value>, text: &str) -> Value {
-    let yaml = || match serde_yaml::from_str::<serde_yaml::Value>(text) {
-        Ok(yaml) => Value::serialize(&yaml).unwrap_or_else(|_| Value::from(text)),
-        Err(_) => Value::from(text),
-    };
-    match default {
-        Some(Value::String(..)) => Value::from(text),
-        Some(Value::Array(..)) if !text.trim_start().starts_with('[') => match yaml() {
-            list @ Value::Array(..) => list,
-            _ => {
-                let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-                Value::from(items.map(Value::from).collect::<Vec<_>>())
-            }
-        },
-        _ => yaml(),
-    }
-}
-
-/// A key without a value is treated as unset, except in zenoh's own configuration. In `access` it is
-/// rejected, because a setting intended to restrict a port must not leave it open. So is `{key:value}`,
-/// which YAML reads as one key without a value.
-fn without_nulls(value: Value, path: &mut Vec<String>) -> Option<Value> {
-    match value {
-        Value::Empty(..) if path.last().is_some_and(|key| key.contains(':')) => Some(value),
-        Value::Empty(..) if path.first().is_none_or(|section| section != "access") => None,
-        Value::Dict(tag, dict) if *path != ["zenoh", "config"] => {
-            let mut kept = Dict::new();
-            for (key, value) in dict {
-                path.push(key.clone());
-                if let Some(value) = without_nulls(value, path) {
-                    kept.insert(key, value);
-                }
-                path.pop();
-            }
-            Some(Value::Dict(tag, kept))
-        }
-        other => Some(other),
-    }
 }

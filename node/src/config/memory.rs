@@ -17,6 +17,8 @@ const REST: Size = Size::mib(128);
 const MESSAGE: (Size, Size) = (Size::mib(16), Size::mib(64));
 /// Memory per replica, used to limit the number of replicas. An idle replica uses a third of this.
 const REPLICA_BYTES: u64 = 2 << 20;
+/// Memory for each HTTP request of one kind, used to limit their number. An idle one uses a tenth of this.
+const HTTP_REQUEST_BYTES: u64 = 512 << 10;
 /// Lower bound on the derived replica limit.
 const MIN_REPLICAS: u32 = 256;
 
@@ -105,6 +107,8 @@ impl NodeConfig {
             ("storage.data.max_bytes", &mut data.max_bytes, part(2).max(Size::mib(16))),
             ("storage.log.cache_bytes", &mut self.storage.log.cache_bytes, part(32).max(Size::mib(4))),
             ("limits.inflight_bytes", &mut self.limits.inflight_bytes, part(32).max(value)),
+            ("http.limits.body_bytes", &mut self.http.limits.body_bytes, part(32).max(Size::mib(1))),
+            ("http.limits.response_bytes", &mut self.http.limits.response_bytes, part(32).max(Size::mib(1))),
         ] {
             if !gave(key) {
                 *budget = wanted.min(*budget);
@@ -114,6 +118,10 @@ impl NodeConfig {
             let capacity = (limit.bytes.bytes() / REPLICA_BYTES).max(MIN_REPLICAS.into());
             let replicas = &mut self.limits.replicas_per_node;
             *replicas = u32::try_from(capacity).unwrap_or(u32::MAX).min(*replicas);
+        }
+        let requests = u32::try_from(limit.bytes.bytes() / HTTP_REQUEST_BYTES).unwrap_or(u32::MAX).max(1);
+        for (_, count) in self.http.limits.counts().into_iter().filter(|(key, _)| !gave(key)) {
+            *count = requests.min(*count);
         }
         let message = part(8).clamp(least_message, most_message);
         if message < most_message {
@@ -214,6 +222,7 @@ mod tests {
         assert_eq!(small.storage.data.cache_bytes, Size::mib(64));
         assert_eq!(small.limits.inflight_bytes, Size::mib(16));
         assert_eq!(small.limits.replicas_per_node, 256);
+        assert_eq!((small.http.limits.event_streams, small.http.limits.body_bytes), (1_024, Size::mib(16)));
         assert_eq!(fitted(2_048, &[], |_| {}).unwrap().limits.replicas_per_node, 1_024);
         let smaller = fitted(256, &[], |_| {}).unwrap();
         assert_eq!(smaller.zenoh.config["transport"]["link"]["rx"]["max_message_size"], 32 << 20);

@@ -1,4 +1,4 @@
-//! The state of access control and of the certificate at the client port, as `/status` and the metrics report it.
+//! The state of access control and of the certificates, as `/status` and the metrics report it.
 
 use std::sync::Mutex;
 use std::time::SystemTime;
@@ -8,7 +8,11 @@ use odgm_transport::relay::FailureCounts;
 use serde_json::{Value, json};
 
 #[derive(Debug, Default)]
-pub(crate) struct AccessStatus(Mutex<AccessReport>);
+pub(crate) struct AccessStatus {
+    client_port: Mutex<AccessReport>,
+    /// The problems with the certificate of the HTTP port.
+    http_port: Mutex<Vec<String>>,
+}
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AccessReport {
@@ -21,38 +25,51 @@ pub(crate) struct AccessReport {
 impl AccessStatus {
     /// Replaces the report, updates the metrics, and logs new problems.
     pub(crate) fn publish(&self, report: AccessReport) {
-        metrics::gauge!("odgm_access_problems").set(report.problems.len() as f64);
         metrics::counter!("odgm_failed_logins_total").absolute(report.failures.logins);
         metrics::counter!("odgm_failed_tls_handshakes_total").absolute(report.failures.handshakes);
-        if let Some(expires) = report.expires_unix_seconds() {
+        if let Some(expires) = unix_seconds(report.certificate_expires) {
             metrics::gauge!("odgm_certificate_expiry_timestamp_seconds").set(expires as f64);
         }
-        let before = std::mem::replace(&mut *self.0.lock().unpoisoned(), report.clone()).problems;
-        for problem in report.problems.iter().filter(|problem| !before.contains(problem)) {
+        let before = std::mem::replace(&mut *self.client_port.lock().unpoisoned(), report.clone()).problems;
+        self.compare(&before, &report.problems);
+    }
+
+    /// Like `publish`, for the certificate of the HTTP port.
+    pub(crate) fn publish_http(&self, problems: Vec<String>, certificate_expires: Option<SystemTime>) {
+        if let Some(expires) = unix_seconds(certificate_expires) {
+            metrics::gauge!("odgm_http_certificate_expiry_timestamp_seconds").set(expires as f64);
+        }
+        let before = std::mem::replace(&mut *self.http_port.lock().unpoisoned(), problems.clone());
+        self.compare(&before, &problems);
+    }
+
+    fn compare(&self, before: &[String], now: &[String]) {
+        let all = self.problems();
+        metrics::gauge!("odgm_access_problems").set(all.len() as f64);
+        for problem in now.iter().filter(|problem| !before.contains(problem)) {
             tracing::warn!(problem, "the access configuration is not fully in effect");
         }
-        if report.problems.is_empty() && !before.is_empty() {
+        if all.is_empty() && !before.is_empty() {
             tracing::info!("the access configuration is fully in effect again");
         }
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.0.lock().unpoisoned().problems.clone()
+        let of_clients = self.client_port.lock().unpoisoned().problems.clone();
+        [of_clients, self.http_port.lock().unpoisoned().clone()].concat()
     }
 
     pub(crate) fn to_json(&self) -> Value {
-        let report = self.0.lock().unpoisoned();
+        let report = self.client_port.lock().unpoisoned().clone();
         json!({
-            "problems": report.problems,
-            "certificate_expires_unix_ms": report.expires_unix_seconds().map(|seconds| seconds * 1000),
+            "problems": self.problems(),
+            "certificate_expires_unix_ms": unix_seconds(report.certificate_expires).map(|seconds| seconds * 1000),
             "failed_logins": report.failures.logins,
             "failed_tls_handshakes": report.failures.handshakes,
         })
     }
 }
 
-impl AccessReport {
-    fn expires_unix_seconds(&self) -> Option<u64> {
-        Some(self.certificate_expires?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
-    }
+fn unix_seconds(time: Option<SystemTime>) -> Option<u64> {
+    Some(time?.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs())
 }

@@ -13,7 +13,9 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use odgm_shard::protocol::Code;
 
+use super::connection::MONITORED;
 use super::error::{HttpError, Result};
+use super::headers::single;
 use super::site::Site;
 use crate::config::HttpOptions;
 
@@ -27,9 +29,6 @@ const HEADERS: [(&str, &str); 5] = [
     ("cache-control", "no-store"),
 ];
 
-/// The routes that monitoring systems request under any host name.
-const MONITORED: [&str; 4] = ["/livez", "/readyz", "/metrics", "/status"];
-
 pub(super) async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
     let mut response = match check(&site.context.config.http, &request) {
         Ok(()) => next.run(request).await,
@@ -41,10 +40,11 @@ pub(super) async fn guard(State(site): State<Arc<Site>>, request: Request, next:
     response
 }
 
-fn check(options: &HttpOptions, request: &Request) -> Result<()> {
+pub(super) fn check(options: &HttpOptions, request: &Request) -> Result<()> {
     let text = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
-    let (path, host) = (request.uri().path(), text(header::HOST.as_str()));
+    let (path, host) = (request.uri().path(), single(request.headers(), &header::HOST)?);
     let is_browser = text(header::USER_AGENT.as_str()).is_some_and(|agent| agent.starts_with("Mozilla/"));
+    // Monitoring systems use any host name.
     let is_exempt = MONITORED.contains(&path) && !is_browser;
     if !is_exempt && !host.is_none_or(|host| is_known_host(options, host)) {
         let message = "this node is not known by the name in the Host header: add the name to http.hosts";
@@ -54,12 +54,18 @@ fn check(options: &HttpOptions, request: &Request) -> Result<()> {
         let authority = origin.strip_prefix("http://").or_else(|| origin.strip_prefix("https://"));
         authority.zip(host).is_some_and(|(authority, host)| authority.eq_ignore_ascii_case(host))
     };
-    let is_foreign = !text(header::ORIGIN.as_str()).is_none_or(is_own)
-        || !matches!(text("sec-fetch-site"), None | Some("same-origin" | "none"));
+    let is_foreign = match text("sec-fetch-site") {
+        // The browser's own verdict also holds behind a proxy that changes `Host`.
+        Some("same-origin") => false,
+        None | Some("none") => !text(header::ORIGIN.as_str()).is_none_or(is_own),
+        Some(_) => true,
+    };
+    // A browser sends `Origin` for the console's scripts, which are public.
+    let is_script = path.starts_with("/console/") && path.ends_with(".js");
     let is_link = request.method() == Method::GET
         && text("sec-fetch-mode") == Some("navigate")
         && (path == "/" || MONITORED.contains(&path));
-    if is_foreign && !is_link {
+    if is_foreign && !is_link && !is_script {
         return Err(HttpError::new(Code::Forbidden, "requests from other websites are not allowed"));
     }
     Ok(())

@@ -5,15 +5,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, Query, Request, State};
 use axum::http::{HeaderMap, header};
+use axum::middleware::map_request;
 use axum::response::Json;
 use axum::routing::get;
 use serde_json::{Value, json};
 
+use super::caller::Caller;
 use super::error::Result;
+use super::seats::Seat;
 use super::site::Site;
-use super::token::Caller;
 use crate::access::User;
 use crate::context::activity::INTERVALS;
 use crate::overview;
@@ -45,7 +47,14 @@ pub(super) fn router() -> Router<Arc<Site>> {
         let headers = [(header::CONTENT_TYPE, kind), (header::CONTENT_SECURITY_POLICY, POLICY)];
         router.route(path, get((headers, text)))
     });
-    routes.route("/console/session", get(session)).route("/console/overview", get(cluster))
+    routes
+        .route("/console/session", get(session))
+        .route("/console/overview", get(cluster))
+        .route_layer(map_request(admit))
+}
+
+async fn admit(Extension(seat): Extension<Arc<Seat>>, request: Request) -> Result<Request> {
+    seat.check_ordinary().map(|()| request)
 }
 
 /// Tells the console what it may offer to this visitor. `?key=` asks whether a key may be queried.
@@ -55,7 +64,7 @@ async fn session(
     Query(query): Query<HashMap<String, String>>,
     headers: HeaderMap,
 ) -> Result<Json<Value>> {
-    let user = site.admit(caller, &headers).await?.0;
+    let user = site.admit(&caller, &headers).await?.0;
     let key = query.get("key").and_then(|key| odgm_transport::keyexpr::new(key.as_str()).ok());
     Ok(Json(json!({
         "node": site.context.config.node.name,
@@ -72,6 +81,6 @@ async fn cluster(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
 ) -> Result<Json<Value>> {
-    site.admit(caller, &headers).await?.check_query(&site.client.options().keys.admin(&["health"])?)?;
+    site.admit(&caller, &headers).await?.check_query(&site.client.options().keys.admin(&["health"])?)?;
     Ok(Json(overview::overview(&site.context, INTERVALS).await))
 }

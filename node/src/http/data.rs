@@ -3,29 +3,39 @@
 use std::sync::Arc;
 
 use axum::extract::{Extension, Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
+use odgm_shard::containment::planted_panic;
 use odgm_shard::protocol::{Code, Plane};
+use uuid::Uuid;
 
+use super::caller::{Caller, loggable};
+use super::conditions::Conditions;
 use super::error::{HttpError, Result};
-use super::site::{DataAccess, Site};
+use super::headers::{accepts_events, add_request_id};
+use super::seats::{Kind, Seat};
+use super::site::Site;
 use super::target::{Objects, Parameters, Target, parse_parameters};
-use super::token::Caller;
 use super::{events, lines, single};
+use crate::admin::request::is_change;
+use crate::config::DataAccess;
 
 /// The parameters that make a read of one key a list.
 const LIST_PARAMETERS: [&str; 9] = ["end", "count", "where", "sum", "min", "max", "index", "tally", "pack"];
-/// The administrative operations that change nothing.
+/// The administrative operations that GET allows.
 const INQUIRIES: [&str; 5] = ["list", "status", "snapshots", "overview", "slow"];
 
 pub(super) async fn serve(
     State(site): State<Arc<Site>>,
     Extension(caller): Extension<Caller>,
+    Extension(seat): Extension<Arc<Seat>>,
     request: Request,
 ) -> Result<Response> {
     let (head, body) = request.into_parts();
     let (keys, headers) = (&site.client.options().keys, &head.headers);
-    let Some(target) = Target::parse(keys, &head.uri)? else {
+    planted_panic("http", head.uri.path());
+    let mut parameters = parse_parameters(&head.uri)?;
+    let Some(target) = Target::parse(keys, &head.uri, &mut parameters)? else {
         let message = format!("no such path; the keys of this grid start with /{}/", keys.root());
         return Err(HttpError::new(Code::NotFound, message));
     };
@@ -34,18 +44,37 @@ pub(super) async fn serve(
     // Taken before the login is checked, so that no later change of the users is missed.
     let mut access = site.access.clone();
     access.mark_unchanged();
-    let visitor = site.admit(caller, headers).await?;
-    let mut parameters = parse_parameters(&head.uri)?;
+    let visitor = site.admit(&caller, headers).await?;
+    let conditions = Conditions::parse(headers)?;
     match target {
         Target::Meta(key) | Target::Admin(key) if is_read => {
             visitor.check_query(&key)?;
             if parameters.get("op").is_some_and(|op| !INQUIRIES.contains(&op.as_str())) {
                 return Err(wrong_method("this operation needs POST", "POST"));
             }
+            seat.check_ordinary().and_then(|()| conditions.check_untagged())?;
             single::inquire(&site, key, parameters).await
         }
         Target::Admin(key) if head.method == Method::POST => {
-            visitor.check_query(&key)?;
+            add_request_id(headers, &mut parameters)?;
+            let rid =
+                parameters.entry("rid".into()).or_insert_with(|| Uuid::new_v4().simple().to_string()).clone();
+            let allowed = visitor.check_query(&key).and_then(|()| seat.check_ordinary());
+            let allowed = allowed.and_then(|()| conditions.check_untagged());
+            // Logged first, because the caller may leave. The node that makes the change logs its result.
+            if let Some(op) = parameters.get("op").filter(|op| is_change(op)) {
+                tracing::info!(
+                    op = %loggable(op),
+                    key = %loggable(&key),
+                    user = visitor.0.as_ref().map(|user| display(loggable(&user.name))),
+                    address = %caller.address,
+                    forwarded_for = caller.forwarded_for.as_ref().map(display),
+                    rid = %loggable(&rid),
+                    refused = allowed.as_ref().err().map(|error| error.refusal.code.name()),
+                    "administrative change requested over HTTP"
+                );
+            }
+            allowed?;
             single::administer(&site, key, parameters, (headers, body)).await
         }
         Target::Meta(_) => Err(wrong_method("metadata can only be read", "GET, HEAD")),
@@ -53,7 +82,7 @@ pub(super) async fn serve(
         Target::Objects(objects) if !is_read => {
             let objects = as_command(objects, &head.method, &mut parameters)?;
             visitor.check_query(&objects.key(keys)?)?;
-            single::command(&site, objects, parameters, (headers, body)).await
+            single::command(&site, &seat, (objects, parameters, conditions), (headers, body)).await
         }
         Target::Objects(objects) => {
             let key = objects.key(keys)?;
@@ -64,15 +93,19 @@ pub(super) async fn serve(
                 Plane::Command => Err(wrong_method("a command needs POST", "POST")),
                 Plane::Event if accepts_events(headers) => {
                     visitor.check_subscribe(&key)?;
-                    events::stream(&site, objects, parameters, (headers, access)).await
+                    events::stream(&site, &seat, objects, parameters, (headers, access)).await
                 }
                 Plane::Near if is_list => {
                     Err(HttpError::new(Code::Unsupported, "over HTTP, @near reads only single keys"))
                 }
                 Plane::Data | Plane::Near if !is_list => {
-                    single::read(&site, objects, parameters, headers).await
+                    seat.check_ordinary()?;
+                    single::read(&site, objects, parameters, &conditions).await
                 }
-                Plane::Data | Plane::Near | Plane::Event => lines::stream(&site, objects, parameters).await,
+                Plane::Data | Plane::Near | Plane::Event => {
+                    conditions.check_untagged()?;
+                    lines::stream(site.clone(), seat.occupy(Kind::Lists)?, objects, parameters).await
+                }
             }
         }
     }
@@ -109,11 +142,6 @@ fn as_command(objects: Objects, method: &Method, parameters: &mut Parameters) ->
         ));
     }
     Ok(Objects { plane: Plane::Command, ..objects })
-}
-
-fn accepts_events(headers: &HeaderMap) -> bool {
-    let accepted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
-    accepted.is_some_and(|accepted| accepted.contains("text/event-stream"))
 }
 
 fn wrong_method(message: &str, allowed: &'static str) -> HttpError {

@@ -2,20 +2,23 @@
 //! stream at any node, without a gap or a repetition.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
-use futures_util::{StreamExt, stream};
-use odgm_shard::client::{ClientError, Place, Resumed};
+use bytes::Bytes;
+use futures_util::stream;
+use odgm_shard::client::{ClientError, Event, Place, Resumed, SharedBuffer};
 use odgm_shard::object::{CollectionName, Partition};
 use odgm_shard::protocol::{Code, Refusal};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::body::streamed;
 use super::error::{HttpError, Result};
+use super::headers::{invalid, single};
+use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 use crate::access::Access;
@@ -23,6 +26,11 @@ use crate::output;
 
 /// An idle stream repeats its id at this interval, which keeps proxies from closing it and detects a lost caller.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// The range of the delay after which a caller that was sent away connects again, in milliseconds.
+const BUSY_RETRY_MS: std::ops::Range<u32> = 2_000..6_000;
+/// The headers of a stream. The second one makes nginx pass each event on at once.
+const HEADERS: [(HeaderName, &str); 2] =
+    [(header::CONTENT_TYPE, "text/event-stream"), (HeaderName::from_static("x-accel-buffering"), "no")];
 
 type Places = BTreeMap<Partition, Place>;
 
@@ -31,11 +39,13 @@ struct Events {
     watch: Resumed<'static>,
     /// The stream ends when the users or roles change, so that its caller logs in again.
     access: watch::Receiver<Option<Access>>,
-    _permit: OwnedSemaphorePermit,
+    memory: SharedBuffer,
+    _seat: Occupied,
 }
 
 pub(super) async fn stream(
     site: &Site,
+    seat: &Arc<Seat>,
     objects: Objects,
     mut parameters: Parameters,
     (headers, access): (&HeaderMap, watch::Receiver<Option<Access>>),
@@ -45,45 +55,56 @@ pub(super) async fn stream(
     if !parameters.is_empty() {
         return Err(invalid("an event stream takes only the parameter from"));
     }
-    let resumed = headers.get("last-event-id").map(|id| id.to_str().ok().and_then(decode_id));
-    let resumed = resumed.map(|places| places.ok_or_else(|| invalid("invalid Last-Event-ID"))).transpose()?;
+    let resumed = resumed_places(headers)?;
     let place = |partition| match &resumed {
         Some(places) => places.get(&partition).cloned(),
         None => from.map(|next| Place { next: next.max(1), incarnation: None }),
     };
     let Objects { collection, pattern, partition, .. } = objects;
-    let permit = site.open_stream()?;
-    let watch = site.client.watch_from(&collection, &pattern, partition, place).await?;
+    let opening = async {
+        let seat = seat.occupy(Kind::EventStreams)?;
+        Result::Ok((seat, site.watcher.watch_from(&collection, &pattern, partition, place).await?))
+    };
+    let (seat, watch) = match opening.await {
+        Err(HttpError { refusal, .. }) if refusal.code.retry() => {
+            return Ok(retry_later(&refusal, resumed.as_ref()));
+        }
+        opened => opened?,
+    };
     let mut first = format!("retry: 1000\nid: {}\n\n", encode_id(watch.places()));
     if resumed.is_some_and(|places| watch.places().keys().any(|partition| !places.contains_key(partition))) {
         let gap = Refusal::new(Code::Compacted, "Last-Event-ID has no position in some of the partitions");
         first.push_str(&refusal_frame("compacted", &gap));
     }
-    let events = Events { collection, watch, access, _permit: permit };
+    let events = Events { collection, watch, access, memory: site.memory.events.clone(), _seat: seat };
     let rest = stream::unfold(Some(events), async |events| {
         let mut events = events?;
         let (frame, continues) = events.next_frame().await?;
         Some((frame, continues.then_some(events)))
     });
-    let body = Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
-    Ok(([(header::CONTENT_TYPE, "text/event-stream")], body).into_response())
+    Ok((HEADERS, streamed(first.into(), rest)).into_response())
+}
+
+/// Returns a stream that ends at once, because an `EventSource` never connects again after a status other than 200.
+fn retry_later(refusal: &Refusal, resumed: Option<&Places>) -> Response {
+    let id = resumed.map(|places| format!("id: {}\n", encode_id(places))).unwrap_or_default();
+    let frame =
+        format!("retry: {}\n{id}{}", rand::random_range(BUSY_RETRY_MS), refusal_frame("busy", refusal));
+    (HEADERS, [(header::RETRY_AFTER, "2"), (header::CONNECTION, "close")], frame).into_response()
 }
 
 impl Events {
     /// Returns the next frame, and whether the stream continues after it.
-    async fn next_frame(&mut self) -> Option<(String, bool)> {
+    async fn next_frame(&mut self) -> Option<(Bytes, bool)> {
         let next = tokio::select! {
             biased;
             _ = self.access.changed() => return None,
             next = timeout(KEEP_ALIVE, self.watch.next()) => next,
         };
         let id = encode_id(self.watch.places());
-        Some(match next {
+        let (frame, continues) = match next {
             Ok(Ok(next)) => {
-                let (_, event) = next?;
-                let (kind, data) =
-                    (output::event_kind(&event), output::timed_event_json(&self.collection, &event));
-                (format!("id: {id}\nevent: {kind}\ndata: {data}\n\n"), true)
+                return Some((event_frame(&self.memory, &self.collection, &id, next?.1).await, true));
             }
             Ok(Err(ClientError::Refused(gap))) if gap.code == Code::Compacted => {
                 (refusal_frame("compacted", &gap), true)
@@ -93,8 +114,23 @@ impl Events {
                 refusal => (refusal_frame("refused", &refusal), false),
             },
             Err(_) => (format!("id: {id}\n\n"), true),
-        })
+        };
+        Some((frame.into(), continues))
     }
+}
+
+/// Encodes an event once there is memory for it. Until then, its value is shared with the other streams.
+async fn event_frame(memory: &SharedBuffer, collection: &CollectionName, id: &str, event: Event) -> Bytes {
+    // Base64 and escapes make a value larger, but seldom twice as large.
+    let reserved = memory.reserve(2 * (event.found.value.len() + event.found.attachment.len())).await;
+    let (kind, data) = (output::event_kind(&event), output::timed_event_json(collection, &event));
+    reserved.attach(format!("id: {id}\nevent: {kind}\ndata: {data}\n\n").into())
+}
+
+/// Returns the positions in `Last-Event-ID`.
+pub(super) fn resumed_places(headers: &HeaderMap) -> Result<Option<Places>> {
+    let id = single(headers, &HeaderName::from_static("last-event-id"))?;
+    id.map(|id| decode_id(id).ok_or_else(|| invalid("invalid Last-Event-ID"))).transpose()
 }
 
 fn refusal_frame(event: &str, refusal: &Refusal) -> String {
@@ -103,7 +139,7 @@ fn refusal_frame(event: &str, refusal: &Refusal) -> String {
 
 /// Lists the next revision of each partition, separated by dots. A revision is preceded by `INCARNATION-` if its
 /// incarnation differs from the previous one. A partition without a position has an empty field.
-fn encode_id(places: &Places) -> String {
+pub(super) fn encode_id(places: &Places) -> String {
     let (mut id, mut position, mut incarnation) = (String::new(), 0, None);
     for (Partition(partition), place) in places.iter().filter(|(_, place)| place.next > 0) {
         id.extend((position..*partition).map(|_| '.'));
@@ -129,10 +165,6 @@ fn decode_id(id: &str) -> Option<Places> {
         places.insert(Partition(partition), Place { next, incarnation: incarnation.map(str::to_owned) });
     }
     Some(places)
-}
-
-fn invalid(message: &str) -> HttpError {
-    HttpError::new(Code::InvalidParameter, message)
 }
 
 #[cfg(test)]

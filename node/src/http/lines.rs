@@ -1,19 +1,21 @@
 //! Lists and replays as JSON lines. The next page is requested only when the caller has read the previous one.
 
-use std::convert::Infallible;
 use std::ops::Range;
+use std::sync::Arc;
 
-use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use futures_util::{StreamExt, stream};
-use odgm_shard::client::GridClient;
+use bytes::Bytes;
+use futures_util::stream;
 use odgm_shard::object::{Partition, partition_of};
 use odgm_shard::protocol::refusal::former_partition;
 use odgm_shard::protocol::{Code, End, Plane};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
+use super::body::streamed;
 use super::error::{HttpError, Result};
+use super::seats::{Occupied, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 use crate::output;
@@ -25,7 +27,7 @@ const OF_ONE_PAGE: [&str; 7] = ["count", "sum", "min", "max", "indexed", "tally"
 
 /// A list or replay in progress.
 struct Lines {
-    client: GridClient,
+    site: Arc<Site>,
     objects: Objects,
     parameters: Parameters,
     /// The number of partitions of the collection.
@@ -46,8 +48,12 @@ struct Progress {
     revision: u64,
 }
 
-pub(super) async fn stream(site: &Site, objects: Objects, mut parameters: Parameters) -> Result<Response> {
-    let permit = site.open_stream()?;
+pub(super) async fn stream(
+    site: Arc<Site>,
+    seat: Occupied,
+    objects: Objects,
+    mut parameters: Parameters,
+) -> Result<Response> {
     let layout = site.client.meta(&objects.collection).await?.partitions;
     let partitions = match (objects.object(), objects.partition) {
         (Some(object), _) => partition_of(&object, layout).0..partition_of(&object, layout).0 + 1,
@@ -67,27 +73,38 @@ pub(super) async fn stream(site: &Site, objects: Objects, mut parameters: Parame
     // The node refuses an invalid limit.
     let limit =
         parameters.get("limit").map_or(Some(u64::MAX), |limit| limit.parse().ok()).filter(|_| !is_one_page);
-    let client = site.client.clone();
-    let mut lines =
-        Lines { client, objects, parameters, layout, partitions, limit, wants_end, progress: None };
+    let mut lines = Lines { site, objects, parameters, layout, partitions, limit, wants_end, progress: None };
     // The first page decides the status. A later refusal is the last line.
     let first = lines.page().await?;
-    let rest = stream::unfold((lines, permit), async |(mut lines, permit)| {
+    let rest = stream::unfold((lines, seat), async |(mut lines, seat)| {
         if lines.partitions.is_empty() {
             return None;
         }
         let page = lines.page().await.unwrap_or_else(|error| {
             lines.partitions = 0..0;
-            format!("{}\n", String::from_utf8_lossy(&error.refusal.encode().payload))
+            format!("{}\n", String::from_utf8_lossy(&error.refusal.encode().payload)).into()
         });
-        Some((page, (lines, permit)))
+        Some((page, (lines, seat)))
     });
-    let body = Body::from_stream(stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
-    Ok(([(header::CONTENT_TYPE, "application/jsonl")], body).into_response())
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], streamed(first, rest)).into_response())
 }
 
 impl Lines {
-    async fn page(&mut self) -> Result<String> {
+    /// Returns the next page. Until the memory for lists has taken it over, the page counts against its turn.
+    async fn page(&mut self) -> Result<Bytes> {
+        let site = self.site.clone();
+        let (collection, partition) = (&self.objects.collection, Partition(self.partitions.start));
+        let limit = site.client.options().deadline;
+        let _turn =
+            timeout(limit, site.pages.take(collection, partition)).await.map_err(|_| busy("lists"))?;
+        let text = self.text().await?;
+        let reserved = timeout(limit, site.memory.lists.reserve(text.len()))
+            .await
+            .map_err(|_| busy("response_bytes"))?;
+        Ok(reserved.attach(text.into()))
+    }
+
+    async fn text(&mut self) -> Result<String> {
         let (earlier, is_replay) = (self.progress.take(), self.objects.plane == Plane::Event);
         let (mut parameters, listed) = (self.parameters.clone(), earlier.as_ref().map_or(0, |it| it.count));
         if let Some(limit) = self.limit {
@@ -121,13 +138,14 @@ impl Lines {
         let Objects { collection, pattern, plane, .. } = &self.objects;
         let partition = Partition(self.partitions.start);
         if *plane == Plane::Event {
-            let (events, end) = self.client.replay_raw((collection, partition), pattern, parameters).await?;
+            let (events, end) =
+                self.site.client.replay_raw((collection, partition), pattern, parameters).await?;
             return Ok((
                 events.iter().map(|event| output::timed_event_json(collection, event)).collect(),
                 end,
             ));
         }
-        let (keys, end) = self.client.list_raw((collection, partition), pattern, parameters).await?;
+        let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
         let line = |listed: &odgm_shard::client::Listed| {
             output::found_json(collection, Some(partition), &listed.key, &listed.found, with_values)

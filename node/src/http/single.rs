@@ -1,14 +1,13 @@
-//! Requests with a single reply: reads of one key, commands and administration. This file translates between
-//! headers and parameters.
+//! Requests with a single reply: reads of one key, commands and administration. This file turns replies into
+//! responses.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use axum::body::{Body as HttpBody, HttpBody as _};
+use axum::body::Body as HttpBody;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
 use odgm_shard::client::RawRequest;
 use odgm_shard::object::ObjectKey;
 use odgm_shard::protocol::request::Body;
@@ -16,73 +15,59 @@ use odgm_shard::protocol::{Attachment, Code, Plane, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Sample;
 use serde_json::json;
-use tokio::sync::OwnedSemaphorePermit;
 
+use super::body::receive;
+use super::conditions::{Conditions, Tag};
 use super::error::{HttpError, Result};
+use super::headers::{ATTACHMENT, add_request_id};
+use super::seats::{Kind, Seat, busy};
 use super::site::Site;
 use super::target::{Objects, Parameters};
-
-/// Maximum size of a request body: that of a transaction.
-const BODY_BYTES: u32 = 32 << 20;
-/// Timeout for receiving a body.
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The writer's attachment, in base64.
-const ATTACHMENT: HeaderName = HeaderName::from_static("odgm-attachment");
-const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+use super::write;
 
 pub(super) async fn read(
     site: &Site,
     objects: Objects,
     mut parameters: Parameters,
-    headers: &HeaderMap,
+    conditions: &Conditions,
 ) -> Result<Response> {
     // A response cannot be left out.
     parameters.remove("missing");
-    let sample = site.client.send_raw(request(site, objects, parameters, Body::default()).await?).await?;
+    let sample = site.client.send_raw(request(site, objects, parameters).await?).await?;
     let numbers = numbers(&sample)?;
-    let (tag, mut described) = (entity_tag(&numbers), describe(&numbers));
-    let lists = |name| {
-        let is_current = |listed: &str| ["*", &tag].contains(&listed.trim().trim_start_matches("W/"));
-        Ok::<_, HttpError>(text(headers, &name)?.map(|tags| tags.split(',').any(is_current)))
-    };
-    if lists(header::IF_MATCH)? == Some(false) {
-        let refusal = Refusal::new(Code::Conflict, format!("the object is at revision {}", numbers.revision));
-        let error = HttpError::from(refusal.with("revision", numbers.revision));
-        return Err(error.with_status(StatusCode::PRECONDITION_FAILED));
-    }
-    if lists(header::IF_NONE_MATCH)? == Some(true) {
+    let mut described = describe(&numbers);
+    conditions.check_matching(tag(&numbers))?;
+    if conditions.is_excluded(tag(&numbers)) {
         return Ok((StatusCode::NOT_MODIFIED, described).into_response());
     }
+    let reserved = site.memory.values.try_reserve(sample.size()).ok_or_else(|| busy("response_bytes"))?;
     described.insert(header::CONTENT_TYPE, media_type(&sample.encoding));
     described.extend(
         HeaderValue::try_from(&sample.encoding).map(|it| (HeaderName::from_static("odgm-encoding"), it)),
     );
     let attachment = HeaderValue::try_from(STANDARD.encode(&numbers.user)).ok().filter(|it| !it.is_empty());
     described.extend(attachment.map(|attachment| (ATTACHMENT, attachment)));
-    Ok((described, sample.payload.unwrap_or_default()).into_response())
+    Ok((described, reserved.attach(sample.payload.unwrap_or_default())).into_response())
 }
 
 pub(super) async fn command(
     site: &Site,
-    objects: Objects,
-    mut parameters: Parameters,
+    seat: &Arc<Seat>,
+    (objects, mut parameters, conditions): (Objects, Parameters, Conditions),
     (headers, body): (&HeaderMap, HttpBody),
 ) -> Result<Response> {
-    let is_conditional = add_conditions(headers, &mut parameters)?;
     add_request_id(headers, &mut parameters)?;
-    let _waiting = parameters.contains_key("wait").then(|| site.open_stream()).transpose()?;
-    let (body, _memory) = receive(site, headers, body).await?;
-    let needs_value = parameters.get("op").is_some_and(|op| op == "put");
-    let body =
-        if needs_value { Body { payload: Some(body.payload.unwrap_or_default()), ..body } } else { body };
     let is_on_partition = objects.pattern.is_empty();
-    let sent = site.client.send_raw(request(site, objects, parameters, body).await?).await;
-    let sample = sent.map_err(HttpError::from).map_err(|error| match error.refusal.code {
-        Code::Conflict | Code::Exists | Code::NotFound | Code::Compacted if is_conditional => {
-            error.with_status(StatusCode::PRECONDITION_FAILED)
-        }
-        _ => error,
-    })?;
+    let mut command = request(site, objects.clone(), parameters).await?;
+    let _waiting = match command.waiting_time() {
+        Some(_) => Some(seat.occupy(Kind::Waits)?),
+        None => seat.check_ordinary().map(|()| None)?,
+    };
+    command.body = receive(&site.memory.requests, headers, body).await?;
+    if command.parameters.get("op").is_some_and(|op| op == "put") {
+        command.body.payload.get_or_insert_default();
+    }
+    let sample = write::send(&site.client, command, &conditions, current_tag(site, objects)).await?;
     let (numbers, payload) = (numbers(&sample)?, sample.payload.unwrap_or_default());
     if is_on_partition {
         return Ok((describe(&numbers), json_response(&payload)).into_response());
@@ -109,96 +94,32 @@ pub(super) async fn inquire(site: &Site, key: KeyExpr<'static>, parameters: Para
 pub(super) async fn administer(
     site: &Site,
     key: KeyExpr<'static>,
-    mut parameters: Parameters,
+    parameters: Parameters,
     (headers, body): (&HeaderMap, HttpBody),
 ) -> Result<Response> {
-    add_request_id(headers, &mut parameters)?;
-    let (body, _memory) = receive(site, headers, body).await?;
+    let body = receive(&site.memory.requests, headers, body).await?;
     let request = RawRequest { key, collection: None, parameters, body, changes: true };
     Ok(json_response(&site.client.send_raw(request).await?.payload.unwrap_or_default()))
 }
 
 /// Addresses a request for one object to its partition, whichever partition the path names.
-async fn request(
-    site: &Site,
-    mut objects: Objects,
-    parameters: Parameters,
-    body: Body,
-) -> Result<RawRequest> {
+async fn request(site: &Site, mut objects: Objects, parameters: Parameters) -> Result<RawRequest> {
     if !objects.pattern.is_empty() {
         let key: ObjectKey = objects.pattern.parse().map_err(Refusal::from)?;
         objects.partition = Some(site.client.partition(&objects.collection, &key.object).await?);
     }
     let (key, changes) = (objects.key(&site.client.options().keys)?, objects.plane == Plane::Command);
-    Ok(RawRequest { key, collection: Some(objects.collection), parameters, body, changes })
+    Ok(RawRequest { key, collection: Some(objects.collection), parameters, body: Body::default(), changes })
 }
 
-/// Receives a body, and returns it with its share of the memory for bodies.
-async fn receive(site: &Site, headers: &HeaderMap, body: HttpBody) -> Result<(Body, OwnedSemaphorePermit)> {
-    let too_large =
-        || Refusal::new(Code::TooLarge, format!("the body exceeds the limit of {BODY_BYTES} bytes"));
-    let announced = body.size_hint().exact().unwrap_or_else(|| BODY_BYTES.into());
-    let bytes = u32::try_from(announced).ok().filter(|bytes| *bytes <= BODY_BYTES);
-    let bytes = bytes.ok_or_else(|| too_large().with("limit", BODY_BYTES))?;
-    let receiving = async {
-        let memory = site.bodies.clone().acquire_many_owned(bytes).await.ok()?;
-        Some((axum::body::to_bytes(body, bytes as usize).await, memory))
-    };
-    let Ok(Some((payload, memory))) = tokio::time::timeout(BODY_TIMEOUT, receiving).await else {
-        let error = HttpError::new(Code::Busy, format!("the body did not arrive within {BODY_TIMEOUT:?}"));
-        return Err(error.with_status(StatusCode::REQUEST_TIMEOUT));
-    };
-    // The other cause is a lost connection, which gets no response.
-    let payload = Some(payload.map_err(|_| too_large())?).filter(|payload| !payload.is_empty());
-    let encoding = match text(headers, &header::CONTENT_TYPE)? {
-        // curl sends this type unless it is given another.
-        None | Some("application/x-www-form-urlencoded") => "",
-        Some(media_type) => media_type,
-    };
-    let attachment = headers.get(ATTACHMENT).map(|encoded| STANDARD.decode(encoded)).transpose();
-    let attachment = attachment.map_err(|_| invalid("Odgm-Attachment must be base64"))?.map(Bytes::from);
-    Ok((Body { payload, encoding: encoding.to_owned(), attachment }, memory))
-}
-
-/// Returns whether the headers have a condition.
-fn add_conditions(headers: &HeaderMap, parameters: &mut Parameters) -> Result<bool> {
-    let (matching, not_matching) =
-        (text(headers, &header::IF_MATCH)?, text(headers, &header::IF_NONE_MATCH)?);
-    match matching {
-        None => {}
-        Some("*") => add(parameters, "if_present", "1")?,
-        Some(tag) => {
-            let tag = tag.trim_matches('"');
-            let (incarnation, revision) = tag.split_once('-').unwrap_or(("", tag));
-            revision.parse::<u64>().map_err(|_| invalid("If-Match must be *, or one ETag or revision"))?;
-            add(parameters, "if_revision", revision)?;
-            if !incarnation.is_empty() {
-                add(parameters, "incarnation", incarnation)?;
-            }
-        }
+/// Reads the version of a key, if it has a value.
+async fn current_tag(site: &Site, objects: Objects) -> Result<Option<Tag>> {
+    let without_value = Parameters::from([("keys".to_owned(), "1".to_owned())]);
+    let read = request(site, Objects { plane: Plane::Data, ..objects }, without_value).await?;
+    match site.client.send_raw(read).await {
+        Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
+        found => Ok(Some(tag(&numbers(&found?)?))),
     }
-    match not_matching {
-        None => {}
-        Some("*") => add(parameters, "if_absent", "1")?,
-        Some(_) => return Err(invalid("If-None-Match of a write must be *")),
-    }
-    Ok(matching.or(not_matching).is_some())
-}
-
-fn add_request_id(headers: &HeaderMap, parameters: &mut Parameters) -> Result<()> {
-    text(headers, &IDEMPOTENCY_KEY)?.map_or(Ok(()), |rid| add(parameters, "rid", rid.trim_matches('"')))
-}
-
-fn add(parameters: &mut Parameters, name: &str, value: &str) -> Result<()> {
-    match parameters.insert(name.to_owned(), value.to_owned()) {
-        None => Ok(()),
-        Some(_) => Err(invalid(&format!("{name} is given both as a parameter and in a header"))),
-    }
-}
-
-fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>> {
-    let value = headers.get(name).map(HeaderValue::to_str).transpose();
-    value.map_err(|_| invalid(&format!("the header {name} must be ASCII")))
 }
 
 fn numbers(sample: &Sample) -> Result<Attachment> {
@@ -210,9 +131,8 @@ fn incarnation(numbers: &Attachment) -> String {
     format!("{:032x}", u128::from_be_bytes(numbers.incarnation))
 }
 
-/// Revisions start again in a new incarnation, so the tag has both.
-fn entity_tag(numbers: &Attachment) -> String {
-    format!("\"{}-{}\"", incarnation(numbers), numbers.revision)
+fn tag(numbers: &Attachment) -> Tag {
+    Tag { revision: numbers.revision, incarnation: Some(u128::from_be_bytes(numbers.incarnation)) }
 }
 
 fn describe(numbers: &Attachment) -> HeaderMap {
@@ -225,7 +145,7 @@ fn describe(numbers: &Attachment) -> HeaderMap {
     let known = fields.into_iter().filter(|(_, number)| *number != 0);
     let mut headers: HeaderMap =
         known.map(|(name, number)| (HeaderName::from_static(name), number.into())).collect();
-    headers.extend(HeaderValue::try_from(entity_tag(numbers)).map(|tag| (header::ETAG, tag)));
+    headers.extend(HeaderValue::try_from(tag(numbers).to_string()).map(|tag| (header::ETAG, tag)));
     headers
 }
 
@@ -241,8 +161,4 @@ fn media_type(encoding: &str) -> HeaderValue {
 
 fn json_response(json: &[u8]) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], [json, b"\n"].concat()).into_response()
-}
-
-fn invalid(message: &str) -> HttpError {
-    HttpError::new(Code::InvalidParameter, message)
 }

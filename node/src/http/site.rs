@@ -1,42 +1,29 @@
 //! The state behind the console and the data routes, and who may use them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::http::{HeaderMap, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use odgm_shard::client::{ClientError, ClientOptions, GridClient};
+use odgm_shard::client::{ClientError, ClientOptions, GridClient, SharedBuffer, Turns};
 use odgm_shard::protocol::Code;
 use odgm_transport::keyexpr;
-use serde::Serialize;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 
+use super::caller::Caller;
 use super::error::{HttpError, Result};
+use super::logins;
 use super::tls::Tls;
-use super::token::{Caller, TokenFile};
+use super::token::TokenFile;
 use crate::access::{Access, User};
+use crate::config::DataAccess;
 use crate::context::NodeContext;
 use crate::local_session::LocalSession;
 
-/// Maximum number of open lists, event streams and waiting requests: half of the connections.
-const STREAMS: usize = 64;
-/// Maximum total size of the request bodies in memory.
-const BODIES_BYTES: usize = 64 << 20;
-/// The values that one list or event stream holds in memory.
-const STREAM_BUFFER_BYTES: usize = 4 << 20;
-/// Delay of the reply to a wrong password, which limits the rate of guesses on each connection.
-const FAILED_LOGIN_DELAY: Duration = Duration::from_millis(250);
-
-/// What the HTTP port offers of the data.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum DataAccess {
-    Off,
-    /// Only if the port listens on localhost.
-    ReadOnly,
-    ReadWrite,
-}
+/// The values in one page of a list.
+const LIST_BUFFER_BYTES: usize = 4 << 20;
+/// The events that one stream holds in each of its queues. A stream that falls further behind replays the history.
+const EVENT_BUFFER_BYTES: usize = 64 << 10;
 
 /// The settings of the HTTP port that depend on files or on how the node was started.
 #[derive(Debug)]
@@ -54,8 +41,20 @@ pub(super) struct Site {
     token: Option<TokenFile>,
     /// May do everything, so each request is first checked with [`Visitor`].
     pub(super) client: GridClient,
-    pub(super) bodies: Arc<Semaphore>,
-    streams: Arc<Semaphore>,
+    /// The same, with the buffers for event streams.
+    pub(super) watcher: GridClient,
+    pub(super) memory: Memory,
+    /// The turns of lists to request a page.
+    pub(super) pages: Turns,
+}
+
+/// The memory for large bodies. Each kind has its own, so that none can starve another.
+#[derive(Debug)]
+pub(super) struct Memory {
+    pub(super) requests: SharedBuffer,
+    pub(super) values: SharedBuffer,
+    pub(super) lists: SharedBuffer,
+    pub(super) events: SharedBuffer,
 }
 
 /// The sender of a request: a user, or anyone if the node has no access control.
@@ -70,14 +69,19 @@ impl Site {
     ) -> Result<Self, ClientError> {
         let session = Arc::new(LocalSession(context.clients.clone()));
         let client = GridClient::new(session, ClientOptions::under(&context.config.cluster.root)?);
+        let limits = context.config.http.limits;
+        let responses = |part: u64| SharedBuffer::new(limits.response_bytes.bytes() / part);
+        let requests = SharedBuffer::new(limits.body_bytes.bytes());
         Ok(Site {
             context,
             access,
             data: settings.data,
             token: settings.token,
-            client: client.with_buffer(STREAM_BUFFER_BYTES),
-            bodies: Arc::new(Semaphore::new(BODIES_BYTES)),
-            streams: Arc::new(Semaphore::new(STREAMS)),
+            // Half of the memory for events holds replayed changes, and half their frames.
+            watcher: client.clone().with_buffer(EVENT_BUFFER_BYTES).with_shared_buffer(responses(2)),
+            client: client.with_buffer(LIST_BUFFER_BYTES),
+            memory: Memory { requests, values: responses(1), lists: responses(1), events: responses(2) },
+            pages: Turns::default(),
         })
     }
 
@@ -86,9 +90,9 @@ impl Site {
     }
 
     /// Identifies the sender. With access control it needs a login, and otherwise the token, if there is one.
-    pub(super) async fn admit(&self, caller: Caller, headers: &HeaderMap) -> Result<Visitor> {
+    pub(super) async fn admit(&self, caller: &Caller, headers: &HeaderMap) -> Result<Visitor> {
         if self.has_users() {
-            return self.log_in(headers).await.map(|user| Visitor(Some(user)));
+            return self.log_in(caller, headers).await.map(|user| Visitor(Some(user)));
         }
         match &self.token {
             Some(token) if !token.admits(caller, headers).await => Err(unauthorized(
@@ -99,7 +103,7 @@ impl Site {
         }
     }
 
-    async fn log_in(&self, headers: &HeaderMap) -> Result<User> {
+    async fn log_in(&self, caller: &Caller, headers: &HeaderMap) -> Result<User> {
         const CHALLENGE: &str = r#"Basic realm="odgm", charset="UTF-8""#;
         let Some(login) = basic_login(headers) else {
             return Err(unauthorized("a user name and a password are required", CHALLENGE));
@@ -110,15 +114,9 @@ impl Site {
         if let Some(user) = user {
             return Ok(user);
         }
-        metrics::counter!("odgm_http_failed_logins_total").increment(1);
-        tokio::time::sleep(FAILED_LOGIN_DELAY).await;
+        // Without a colon, the text may be a password.
+        logins::failed(caller, Some(if login.contains(':') { name } else { "" })).await;
         Err(unauthorized("wrong user name or password", CHALLENGE))
-    }
-
-    /// Reserves one of the streams until the permit is dropped.
-    pub(super) fn open_stream(&self) -> Result<OwnedSemaphorePermit> {
-        let message = || format!("too many lists, event streams and waits are open, the limit is {STREAMS}");
-        self.streams.clone().try_acquire_owned().map_err(|_| HttpError::new(Code::Busy, message()))
     }
 }
 
@@ -139,7 +137,7 @@ impl Visitor {
     }
 }
 
-fn basic_login(headers: &HeaderMap) -> Option<String> {
+pub(super) fn basic_login(headers: &HeaderMap) -> Option<String> {
     let (scheme, encoded) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
     String::from_utf8(decoded).ok()

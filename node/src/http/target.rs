@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::http::Uri;
 use odgm_shard::object::{CollectionName, ObjectId, Partition};
+use odgm_shard::protocol::parameters::percent_decode;
 use odgm_shard::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, parameters};
 use odgm_transport::KeyExpr;
 
@@ -32,32 +33,65 @@ pub(super) struct Objects {
 }
 
 impl Target {
-    /// Returns `None` if the path is not below the root.
-    pub(super) fn parse(keys: &Keys, uri: &Uri) -> Result<Option<Target>> {
-        let path = parameters::percent_decode(uri.path());
-        let path = path.ok_or_else(|| invalid("the path is not percent-encoded UTF-8"))?;
-        let Some(below) = path.strip_prefix(&format!("/{}/", keys.root())) else { return Ok(None) };
-        let (first, rest) = below.split_once('/').unwrap_or((below, ""));
-        let (plane, path) = match first {
-            "@admin" => return Ok(Some(Target::Admin(keys.admin(&[rest])?))),
-            "@meta" => return Ok(Some(Target::Meta(keys.meta(&collection(rest)?)))),
-            "@cmd" => (Plane::Command, rest),
-            "@ev" => (Plane::Event, rest),
-            "@near" => (Plane::Near, rest),
-            _ => (Plane::Data, below),
+    /// Returns `None` if the path is not below the root. The path is split before it is decoded, so an escaped
+    /// character is never syntax (RFC 3986, 2.2). Takes the parameter `key`, which replaces the end of the path for
+    /// the ids `.` and `..`, because a URL cannot have them as segments.
+    pub(super) fn parse(keys: &Keys, uri: &Uri, parameters: &mut Parameters) -> Result<Option<Target>> {
+        let mut segments = uri.path().split('/').skip(1);
+        if !keys
+            .root()
+            .split('/')
+            .all(|chunk| segments.next().and_then(percent_decode).is_some_and(|it| it == chunk))
+        {
+            return Ok(None);
+        }
+        let Some(first) = segments.next().map(decode).transpose()? else { return Ok(None) };
+        let plane = match first.as_str() {
+            "@admin" => return Ok(Some(Target::Admin(keys.admin(&[&chunks(segments)?])?))),
+            "@meta" => return Ok(Some(Target::Meta(keys.meta(&collection(&chunks(segments)?)?)))),
+            "@cmd" => Plane::Command,
+            "@ev" => Plane::Event,
+            "@near" => Plane::Near,
+            _ => Plane::Data,
         };
-        let mut chunks = path.splitn(3, '/');
-        let collection = collection(chunks.next().unwrap_or_default())?;
-        let (partition, pattern) = match (chunks.next().unwrap_or_default(), chunks.next()) {
-            ("**", None) => (None, "**"),
-            ("*", pattern) => (None, pattern.unwrap_or_default()),
-            (number, pattern) => {
-                let partition = number.parse().map_err(|_| invalid(SHAPE))?;
-                (Some(Partition(partition)), pattern.unwrap_or_default())
+        let mut next = || decode(segments.next().unwrap_or_default());
+        let collection = collection(&if plane == Plane::Data { first } else { next()? })?;
+        // No number contains `*`, so here it is a wildcard even if it is escaped.
+        let (partition, mut pattern) = (next()?, chunks(segments)?);
+        if let Some(key) = parameters.remove("key") {
+            if !pattern.is_empty() || partition == "**" {
+                return Err(invalid("with the parameter key, the path must end after the partition"));
             }
+            pattern = key;
+        }
+        let partition = match partition.as_str() {
+            "**" if pattern.is_empty() => {
+                pattern = partition;
+                None
+            }
+            "*" => None,
+            number => Some(Partition(number.parse().map_err(|_| invalid(SHAPE))?)),
         };
-        Ok(Some(Target::Objects(Objects { plane, collection, partition, pattern: pattern.to_owned() })))
+        Ok(Some(Target::Objects(Objects { plane, collection, partition, pattern })))
     }
+}
+
+fn decode(segment: &str) -> Result<String> {
+    percent_decode(segment).ok_or_else(|| invalid("the path is not percent-encoded UTF-8"))
+}
+
+/// Decodes segments that are names or wildcards, and joins them as the chunks of a key.
+fn chunks<'a>(segments: impl Iterator<Item = &'a str>) -> Result<String> {
+    let chunk = |segment: &str| {
+        let (name, count) = (decode(segment)?, |text: &str| text.matches(['/', '*', '$']).count());
+        match count(&name) == count(segment) {
+            true => Ok(name),
+            false => Err(invalid(
+                "a name must not contain / * $; as separators and wildcards, they must not be escaped",
+            )),
+        }
+    };
+    Ok(segments.map(chunk).collect::<Result<Vec<_>>>()?.join("/"))
 }
 
 const SHAPE: &str =

@@ -1,7 +1,6 @@
 //! The token that remote callers must present for anything beyond the liveness and readiness probes.
 
 use std::io;
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,17 +10,19 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use sha2::{Digest, Sha256};
 
+use super::caller::Caller;
+use super::logins;
+
 /// Minimum token length in bytes.
 const SHORTEST: usize = 16;
 
 /// A file containing a token. It is read for each request that needs it, so changing the token requires no
 /// restart.
 #[derive(Debug, Clone)]
-pub struct TokenFile(Arc<Path>);
-
-/// The remote address of a connection.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Caller(pub(super) IpAddr);
+pub struct TokenFile {
+    path: Arc<Path>,
+    trusts_localhost: bool,
+}
 
 impl TokenFile {
     /// Checks that the file contains a token.
@@ -29,13 +30,19 @@ impl TokenFile {
     /// # Errors
     /// Fails if the file cannot be read or the token is shorter than 16 bytes.
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
-        let file = TokenFile(path.as_ref().into());
+        let file = TokenFile { path: path.as_ref().into(), trusts_localhost: true };
         file.read().map(|_| file)
+    }
+
+    /// Sets whether a request that began on this machine needs no token. Default `true`.
+    #[must_use]
+    pub fn trusting_localhost(self, trusts_localhost: bool) -> Self {
+        TokenFile { trusts_localhost, ..self }
     }
 
     /// Reads the token without trailing whitespace.
     fn read(&self) -> io::Result<String> {
-        let text = std::fs::read_to_string(&self.0)?;
+        let text = std::fs::read_to_string(&self.path)?;
         let token = text.trim_end();
         if token.len() < SHORTEST {
             let problem = format!("token has {} bytes, but at least {SHORTEST} are required", token.len());
@@ -45,8 +52,12 @@ impl TokenFile {
     }
 
     /// Returns whether a request comes from this machine or carries the token.
-    pub(super) async fn admits(&self, Caller(ip): Caller, headers: &HeaderMap) -> bool {
-        ip.to_canonical().is_loopback() || self.is_shown(headers).await
+    pub(super) async fn admits(&self, caller: &Caller, headers: &HeaderMap) -> bool {
+        let is_admitted = self.trusts_localhost && caller.is_local || self.is_shown(headers).await;
+        if !is_admitted && headers.contains_key(header::AUTHORIZATION) {
+            logins::failed(caller, None).await;
+        }
+        is_admitted
     }
 
     async fn is_shown(&self, headers: &HeaderMap) -> bool {
@@ -60,7 +71,7 @@ impl TokenFile {
                     && Sha256::digest(shown.trim()) == Sha256::digest(&token)
             }
             Ok(Err(error)) => {
-                tracing::warn!(file = %self.0.display(), %error, "http.token_file");
+                tracing::warn!(file = %self.path.display(), %error, "failed to read http.token_file");
                 false
             }
             Err(_) => false,
@@ -76,7 +87,7 @@ pub(super) async fn admit(
     next: Next,
 ) -> Response {
     let is_probe = matches!(request.uri().path(), "/livez" | "/readyz") && request.uri().query().is_none();
-    if is_probe || token.admits(caller, request.headers()).await {
+    if is_probe || token.admits(&caller, request.headers()).await {
         return next.run(request).await;
     }
     let wanted = [(header::WWW_AUTHENTICATE, "Bearer")];

@@ -3,6 +3,10 @@
 /// The names and help texts.
 pub const CATALOG: &[(&str, &str)] = &[
     ("odgm_requests_total", "Requests that this node completed, by plane and result code"),
+    (
+        "odgm_request_panics_total",
+        "Requests that were refused because the node panicked while processing them",
+    ),
     ("odgm_batches_total", "Batches that were accepted. Their requests are also counted one by one"),
     ("odgm_samples_total", "Plain puts and deletes that were stored"),
     ("odgm_samples_refused_total", "Plain puts and deletes that were refused or lost, by code"),
@@ -69,5 +73,11 @@ pub const CATALOG: &[(&str, &str)] = &[
         "odgm_certificate_expiry_timestamp_seconds",
         "Unix time at which the certificate of the client port expires",
     ),
+    (
+        "odgm_http_certificate_expiry_timestamp_seconds",
+        "Unix time at which the certificate of the HTTP port expires",
+    ),
+    ("odgm_http_open", "Connections to the HTTP port, by the limit that they count against"),
+    ("odgm_http_refused_total", "HTTP requests that were refused because a limit was reached"),
     ("process_resident_memory_bytes", "Resident memory of the process"),
 ];

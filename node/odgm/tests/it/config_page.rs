@@ -9,8 +9,9 @@ use odgm_node::config::NodeConfig;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
-const SOURCES: [&str; 12] = [
+const SOURCES: [&str; 13] = [
     "node/src/config.rs",
+    "node/src/config/http.rs",
     "node/src/config/storage.rs",
     "node/src/config/access.rs",
     "shard/src/cluster/capture/spec.rs",

@@ -1,6 +1,9 @@
 //! Access to the data over HTTP, with curl as the client.
 
 pub(crate) mod curl;
+mod limits;
+mod protection;
+mod standards;
 
 use std::collections::BTreeSet;
 
@@ -63,7 +66,7 @@ fn methods_and_headers_mean_commands_and_conditions() {
 
 #[test]
 fn bad_requests_are_refused_and_change_nothing() {
-    let node = Node::start_with(None, &[WRITABLE]);
+    let node = Node::start_with(None, &[WRITABLE, "http.limits.event_streams=64"]);
     let file = |mib: usize| {
         let path = node.dir().join(mib.to_string());
         std::fs::write(&path, vec![b'x'; (mib << 20) + 1]).unwrap();
@@ -109,7 +112,8 @@ fn bad_requests_are_refused_and_change_nothing() {
 
     let open = || Stream::open(&node, "odgm/@ev/default/**", &[]);
     let mut streams: Vec<_> = (0..64).map(|_| open().unwrap()).collect();
-    assert_eq!(curl(&node, "odgm/default/**", &[]).refusal(), "503 BUSY");
+    assert!(open().is_none());
+    assert_eq!(curl(&node, "odgm/default/**", &[]).status, 200);
     assert!(node.is_ready() && put(&node, "a", "1", &[]).status == 200);
     assert!(streams.iter_mut().all(|stream| stream.event().is_some()));
     streams.clear();
@@ -222,6 +226,8 @@ fn other_websites_are_refused() {
             assert_eq!(curl(&node, path, &["-H", header]).status, status, "{header}");
         }
     }
+    let proxied = ["-H", "Origin: https://proxy.example", "-H", "Sec-Fetch-Site: same-origin"];
+    assert_eq!(put(&node, "a", "1", &proxied).status, 200);
     assert_eq!(curl(&node, "metrics", &["-H", "Host: other.example"]).status, 200);
     assert_eq!(curl(&node, "status", &["-H", "Host: other.example", "-A", "Mozilla/5.0"]).status, 403);
     let link = ["-H", "Sec-Fetch-Site: cross-site", "-H", "Sec-Fetch-Mode: navigate"];

@@ -68,7 +68,7 @@ impl Stream {
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut stream = Stream { child, lines, last_id: String::new() };
-        stream.frame().map(|_| stream)
+        stream.frame().filter(|(kind, _)| kind != "busy").map(|_| stream)
     }
 
     fn frame(&mut self) -> Option<(String, Value)> {

@@ -1,0 +1,107 @@
+//! Recognizes environment variables that were meant to protect a port, and would be ignored as they are written.
+//!
+//! An unknown key in the file is an error. An unknown variable cannot be one, because Kubernetes and users set
+//! their own variables with the same prefix.
+
+use std::net::IpAddr;
+
+use odgm_transport::spelling::{slips, squashed};
+
+/// The keys that decide who can use a port, each with the shorter names that are likely to be written for it.
+const PROTECTING: &[(&str, &[&str])] = &[
+    ("access", &[]),
+    ("cluster.listen", &[]),
+    ("cluster.secret_file", &["secret_file", "cluster.secret", "cluster.secret_path"]),
+    ("http.certificate_file", &["http.certificate", "http.cert_file", "http.cert"]),
+    ("http.data", &[]),
+    ("http.key_file", &["http.key"]),
+    ("http.listen", &[]),
+    ("http.token_file", &["token_file", "http.token", "http.token_path"]),
+    ("http.trust_localhost", &["trust_localhost"]),
+    ("zenoh.config", &[]),
+    ("zenoh.config.transport.auth.usrpwd.dictionary_file", &[]),
+    ("zenoh.config.transport.link.tls.enable_mtls", &["enable_mtls", "zenoh.enable_mtls"]),
+    ("zenoh.listen", &[]),
+];
+/// The sections whose keys all protect the client port.
+const SECTIONS: [&str; 4] =
+    ["access.users", "access.certificates", "access.roles", "zenoh.config.access_control"];
+
+/// Returns the protecting key or section that an ignored variable was probably meant to set.
+pub(super) fn intended_key(name: &str, value: &str) -> Option<&'static str> {
+    let name = squashed(name);
+    let (prefix, rest) = name.split_at_checked(4)?;
+    // Other programs have similar prefixes, so a slip in the prefix must be the only one.
+    let most = match slips(prefix, "odgm")? {
+        0 => usize::MAX,
+        _ => 0,
+    };
+    let distance = |key: &str, aliases: &[&str]| {
+        let is_alias = aliases.iter().any(|alias| squashed(alias) == rest);
+        // `ODGM_HTTP=token_file:/x` is text, where a map was meant.
+        let is_in_value = key.split_once('.').is_some_and(|(section, inner)| {
+            section == rest && inner.contains('_') && squashed(value).contains(&squashed(inner))
+        });
+        slips(rest, key).or_else(|| (is_alias || is_in_value).then_some(0)).filter(|slips| *slips <= most)
+    };
+    let closest = PROTECTING.iter().filter_map(|(key, aliases)| Some((distance(key, aliases)?, *key))).min();
+    closest.map(|(_, key)| key).or_else(|| SECTIONS.into_iter().find(|key| rest.starts_with(&squashed(key))))
+}
+
+/// Returns the protecting key that an unknown key was probably meant to be, whatever its place in the file.
+pub(super) fn misplaced_key(key: &str) -> Option<&'static str> {
+    let key = key.split([':', '=', ' ']).next().unwrap_or(key);
+    let names = |known: &&str| {
+        let last = known.rsplit('.').next().filter(|last| last.contains('_') || *last == "access");
+        slips(key, known).is_some() || last.is_some_and(|last| slips(key, last).is_some())
+    };
+    PROTECTING.iter().map(|(known, _)| *known).chain(SECTIONS).find(names)
+}
+
+/// Returns whether Kubernetes sets this variable for a service, whatever the service is called.
+pub(super) fn is_service_link(name: &str, value: &str) -> bool {
+    let is_address = ["tcp://", "udp://", "sctp://"].iter().any(|scheme| value.starts_with(scheme));
+    match name {
+        _ if value.parse::<IpAddr>().is_ok() => name.ends_with("_SERVICE_HOST") || name.ends_with("P_ADDR"),
+        _ if value.parse::<u16>().is_ok() => {
+            name.contains("_SERVICE_PORT") || name.contains("_PORT_") && name.ends_with("P_PORT")
+        }
+        _ => is_address && name.contains("_PORT") || name.ends_with("P_PROTO"),
+    }
+}
+
+/// Returns the variable that sets a key.
+pub(super) fn variable_of(key: &str) -> String {
+    format!("ODGM_{}", key.replace('.', "__").to_ascii_uppercase())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slips_are_told_from_unrelated_variables() {
+        for (name, value, expected) in [
+            ("ODGM_HTTP_TOKEN_FILE", "", Some("http.token_file")),
+            ("ODGM_HTTP_TOKN_FILE", "", Some("http.token_file")),
+            ("odgm_http__token_file", "", Some("http.token_file")),
+            ("OGDM_HTTP__TOKEN_FILE", "", Some("http.token_file")),
+            ("ODGM_TOKEN_FILE", "", Some("http.token_file")),
+            ("ODGM_HTTP", "token_file:/x", Some("http.token_file")),
+            ("ODGM_CLUSTER_SECRET", "", Some("cluster.secret_file")),
+            ("ODGM_ACESS", "", Some("access")),
+            ("ODGM_ACCESS_USERS_A_PASSWORD", "", Some("access.users")),
+            ("ODGM_ZENOH_CONFIG_TRANSPORT_LINK_TLS_ENABLE_MTLS", "", Some(PROTECTING[11].0)),
+            ("ODGM_HTTP", "http://grid:8090", None),
+            ("ODGM_HTTP_PORT", "8090", None),
+            ("ODGM_LOCK_TOKEN", "7", None),
+            ("ODGM_NODE_NAME", "a", None),
+            ("ODGM_ACCESS_LOG", "a", None),
+            ("ODOO_HTTP_LISTEN", "", None),
+            ("HTTP_TOKEN_FILE", "", None),
+            ("Ö", "", None),
+        ] {
+            assert_eq!(intended_key(name, value), expected, "{name}");
+        }
+    }
+}
