@@ -5,6 +5,8 @@ use std::time::{Duration, SystemTime};
 use zenoh::query::{TimeBound, TimeRange};
 use zenoh::time::NTP64;
 
+use crate::zenoh::parse_time_range;
+
 /// A time range; either end may be open.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct TimeWindow(TimeRange<SystemTime>);
@@ -12,7 +14,7 @@ pub struct TimeWindow(TimeRange<SystemTime>);
 impl TimeWindow {
     /// Parses a range in zenoh's syntax; `now` is in NTP64. Returns `None` if the text is invalid.
     pub fn parse(text: &str, now: u64) -> Option<Self> {
-        let range: TimeRange = text.parse().ok()?;
+        let range = parse_time_range(text)?;
         let now = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(now >> 32))?
             + Duration::from_nanos(((now & 0xffff_ffff) * 1_000_000_000) >> 32);
         Some(TimeWindow(range.resolve_at(now)))

@@ -37,6 +37,7 @@ use self::workarounds::follower::Follower;
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
 pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};
+pub(crate) use self::workarounds::time_range::parse as parse_time_range;
 use self::workarounds::{dialing, presence};
 use crate::cores::Cores;
 use crate::options::{Mode, SessionOptions};

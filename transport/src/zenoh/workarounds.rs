@@ -10,12 +10,13 @@ pub(super) mod links;
 pub(super) mod presence;
 pub(super) mod runtime;
 mod succession;
+pub(super) mod time_range;
 pub(super) mod turns;
 
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 8] = [
+    const VERIFIED: [(&str, &str); 9] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
         ("large", "1.10.2"),
@@ -23,6 +24,7 @@ mod tests {
         ("presence", "1.10.2"),
         ("runtime", "1.10.2"),
         ("succession", "1.10.2"),
+        ("time_range", "1.10.2"),
         ("turns", "1.10.2"),
     ];
 
