@@ -43,3 +43,5 @@ pub mod zenoh;
 pub use ::zenoh::key_expr::{KeyExpr, OwnedKeyExpr, keyexpr};
 pub use error::{Error, Result};
 pub use session::Session;
+
+pub use self::zenoh::{canonize, intersects};

@@ -34,6 +34,7 @@ use self::publisher::ZenohPublisher;
 use self::replies::ReplyQueue;
 pub use self::replies::ReplyStats;
 use self::workarounds::follower::Follower;
+pub use self::workarounds::key_expr::{canonize, intersects};
 use self::workarounds::large::LargeSamples;
 use self::workarounds::links::TransportGuard;
 pub use self::workarounds::runtime::{RUNTIME_VALUE, RUNTIME_VARIABLE, prepare_runtime};

@@ -56,7 +56,7 @@ async fn answer(mut queries: mpsc::Receiver<Query>, replies: Arc<[Sample]>) {
         // Sending on a stream may block on the client.
         let sending = tokio::task::spawn_blocking(move || {
             let (asked, stream) = (query.key.clone(), query.stream());
-            let mut matching = replies.iter().filter(|reply| asked.intersects(&reply.key));
+            let mut matching = replies.iter().filter(|reply| odgm_transport::intersects(&asked, &reply.key));
             matching.try_for_each(|reply| stream.send(Ok(reply.clone())))
         });
         sending.map(drop)

@@ -42,8 +42,7 @@ pub(crate) fn judge(
         (_, None) => "/**".to_owned(),
         (_, Some(objects)) => format!("/*/{objects}"),
     };
-    let key = KeyExpr::autocanonize(format!("{root}/{plane}{collection}{rest}"));
-    let key = key.map_err(|error| error.to_string())?;
+    let key = odgm_transport::canonize(format!("{root}/{plane}{collection}{rest}"))?;
     let user = options.users.get(name).map(|user| &user.roles);
     let certificate = options.certificates.get(name);
     if user.or(certificate).is_none() {

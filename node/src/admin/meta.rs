@@ -63,7 +63,7 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
             .collections
             .iter()
             .filter_map(|(name, collection)| sample(context, &map, prefix, name, &collection.record))
-            .filter(|sample| sample.key.intersects(&root))
+            .filter(|sample| odgm_transport::intersects(&sample.key, &root))
             .collect();
         let stream = query.stream();
         for sample in matching {

@@ -34,11 +34,17 @@ impl LocalSubscribers {
     pub(super) fn deliver(&self, sample: &Sample) {
         let subscriptions = self.0.read().unpoisoned();
         let all = subscriptions.iter().filter_map(Weak::upgrade);
-        all.filter(|it| it.key.intersects(&sample.key)).for_each(|it| (it.handler)(sample.clone()));
+        all.filter(|it| odgm_transport::intersects(&it.key, &sample.key))
+            .for_each(|it| (it.handler)(sample.clone()));
     }
 
     fn any(&self, key: &KeyExpr<'_>) -> bool {
-        self.0.read().unpoisoned().iter().filter_map(Weak::upgrade).any(|it| it.key.intersects(key))
+        self.0
+            .read()
+            .unpoisoned()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .any(|it| odgm_transport::intersects(&it.key, key))
     }
 }
 

@@ -135,5 +135,6 @@ fn allows(roles: &Roles, action: Action, key: &keyexpr) -> bool {
         Action::Query => &role.query,
         Action::Subscribe => &role.subscribe,
     });
-    granted.any(|granted| KeyExpr::autocanonize(granted.clone()).is_ok_and(|granted| granted.includes(key)))
+    granted
+        .any(|granted| odgm_transport::canonize(granted.clone()).is_ok_and(|granted| granted.includes(key)))
 }

@@ -3,7 +3,7 @@
 mod mapping;
 mod spec;
 
-use odgm_transport::keyexpr;
+use odgm_transport::{intersects, keyexpr};
 
 pub use self::mapping::Capture;
 pub use self::spec::CaptureSpec;
@@ -89,5 +89,5 @@ pub fn check_root(specs: &[CaptureSpec], root: &str) -> Result<(), SpecError> {
 }
 
 fn intersect(one: &str, other: &str) -> bool {
-    matches!((keyexpr::new(one), keyexpr::new(other)), (Ok(one), Ok(other)) if one.intersects(other))
+    matches!((keyexpr::new(one), keyexpr::new(other)), (Ok(one), Ok(other)) if intersects(one, other))
 }

@@ -13,7 +13,7 @@
 
 use std::fmt::Write as _;
 
-use odgm_transport::{KeyExpr, wire};
+use odgm_transport::{KeyExpr, canonize, wire};
 
 use super::parameters::shown;
 use super::refusal::{Code, Refusal};
@@ -179,7 +179,7 @@ impl Keys {
         path: &str,
     ) -> Result<KeyExpr<'static>, Refusal> {
         let text = format!("{}/{path}", self.head(plane, collection, partition.into()));
-        let key = KeyExpr::autocanonize(text);
+        let key = canonize(text);
         check_length(key.map_err(|_| Refusal::key(format!("{} is not a valid key expression", shown(path))))?)
     }
 

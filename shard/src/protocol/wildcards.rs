@@ -1,7 +1,7 @@
 //! Matches a key expression against a key, chunk by chunk. A place is the index of the expression's next
 //! chunk.
 
-use odgm_transport::KeyExpr;
+use odgm_transport::{KeyExpr, intersects};
 
 /// Returns the places reachable from `places` by matching one concrete chunk.
 pub(super) fn advance(chunks: &[&str], places: &[usize], name: &str) -> Vec<usize> {
@@ -32,7 +32,7 @@ fn chunk_matches(pattern: &str, name: &str) -> bool {
         return false;
     }
     let (Ok(pattern), Ok(name)) = (KeyExpr::try_from(pattern), KeyExpr::try_from(name)) else { return false };
-    pattern.intersects(&name)
+    intersects(&pattern, &name)
 }
 
 pub(super) fn is_wild(chunk: &str) -> bool {

@@ -105,7 +105,7 @@ impl Collection {
         let (keys, partition_chunk) = (self.keys.clone(), self.key.split('/').count() - 2);
         Arc::new(move |query| {
             let mut head = query.key.split('/').take_while(|chunk| !chunk.contains('*'));
-            let matches = |own: &KeyExpr<'_>| own.intersects(&query.key);
+            let matches = |own: &KeyExpr<'_>| odgm_transport::intersects(own, &query.key);
             let replica = match head.nth(partition_chunk).map(str::parse::<usize>) {
                 Some(named) => named.ok().and_then(|at| replicas.get(at)).filter(|(own, ..)| matches(own)),
                 None => replicas.iter().find(|(own, shard, _)| {

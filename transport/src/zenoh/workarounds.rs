@@ -5,6 +5,7 @@
 
 pub(super) mod dialing;
 pub(super) mod follower;
+pub(super) mod key_expr;
 pub(super) mod large;
 pub(super) mod links;
 pub(super) mod presence;
@@ -16,9 +17,10 @@ pub(super) mod turns;
 #[cfg(test)]
 mod tests {
     /// The version of zenoh in which the cause of each workaround was last confirmed.
-    const VERIFIED: [(&str, &str); 9] = [
+    const VERIFIED: [(&str, &str); 10] = [
         ("dialing", "1.10.2"),
         ("follower", "1.10.2"),
+        ("key_expr", "1.10.2"),
         ("large", "1.10.2"),
         ("links", "1.10.2"),
         ("presence", "1.10.2"),

@@ -12,7 +12,7 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use odgm_transport::{KeyExpr, keyexpr};
+use odgm_transport::{KeyExpr, canonize, intersects, keyexpr};
 
 use super::spec::CaptureSpec;
 use crate::object::{EntryName, ObjectId, ObjectKey};
@@ -76,7 +76,7 @@ impl Capture {
         let entry = unescape(stored.entry.as_ref().map_or("", EntryName::as_str))?;
         let key = KeyExpr::try_from(join(&[&self.prefix, &object, &entry])).ok()?;
         // Commands can write names that no key maps to, such as another spelling of an escape.
-        let is_captured = self.keys.includes(&key) && self.stored_key(&key).as_ref() == Some(stored);
+        let is_captured = self.stored_key(&key).as_ref() == Some(stored) && intersects(&self.keys, &key);
         is_captured.then_some(key)
     }
 
@@ -99,7 +99,7 @@ impl Capture {
         if escape(&self.id_prefix, &path) != head || self.split(&path).1.is_some() {
             return None;
         }
-        let keys = KeyExpr::autocanonize(join(&[&self.prefix, &format!("{path}$*/**")])).ok()?;
+        let keys = canonize(join(&[&self.prefix, &format!("{path}$*/**")])).ok()?;
         self.keys.includes(&keys).then(|| keys.to_string())
     }
 

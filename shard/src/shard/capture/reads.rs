@@ -9,7 +9,7 @@ use odgm_storage::data::Direction;
 use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
 use odgm_transport::time_window::TimeWindow;
 use odgm_transport::timer::BoxFuture;
-use odgm_transport::{KeyExpr, keyexpr};
+use odgm_transport::{KeyExpr, intersects, keyexpr};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -172,7 +172,7 @@ impl<R: Runtime> RequestHandler<R> {
                 && value.as_ref().is_none_or(|value| value.encoding != Value::NONE_ENCODING)
                 && selection.contains(&stored);
             let key = is_wanted.then(|| capture.original_key(&stored)).flatten();
-            let Some(key) = key.filter(|key| keys.intersects(key)) else { continue };
+            let Some(key) = key.filter(|key| intersects(keys, key)) else { continue };
             if replies.send(Ok(self.captured_sample(key, value, time))).is_err() {
                 break; // the caller is gone
             }

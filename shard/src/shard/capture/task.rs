@@ -217,7 +217,7 @@ impl<R: Runtime> CaptureTask<R> {
             let (view, selection) = (state.view(), capture.selection(&keys));
             let matches = |key: &ObjectKey| {
                 (is_delete || !deleted.contains(key))
-                    && capture.original_key(key).is_some_and(|key| keys.intersects(&key))
+                    && capture.original_key(key).is_some_and(|key| odgm_transport::intersects(&keys, &key))
             };
             let mut matching: BTreeSet<ObjectKey> = held.into_iter().filter(matches).collect();
             let mut excess = 0_usize;
