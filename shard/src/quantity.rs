@@ -76,8 +76,22 @@ impl FromStr for Period {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        // humantime panics if the fractions of several terms carry the sum past `u64::MAX` seconds.
+        let add = |sum: Duration, term| sum.checked_add(humantime::parse_duration(term).ok()?);
+        terms(text.trim()).try_fold(Duration::ZERO, add).ok_or(PERIOD_FORMS)?;
         humantime::parse_duration(text.trim()).map(Period).map_err(|_| PERIOD_FORMS)
     }
+}
+
+/// Splits a duration such as `1h 30m` into its numbers, each with its unit.
+fn terms(mut text: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let unit = text.find(char::is_alphabetic).unwrap_or(text.len());
+        let end = text[unit..].find(|next: char| next.is_ascii_digit()).map_or(text.len(), |at| unit + at);
+        let term;
+        (term, text) = text.split_at(end);
+        (!term.is_empty()).then_some(term)
+    })
 }
 
 impl fmt::Display for Period {
@@ -303,5 +317,15 @@ mod tests {
             let period = Period(Duration::from_nanos(nanos));
             assert_eq!(period.to_string().parse(), Ok(period));
         }
+    }
+
+    #[test]
+    fn a_duration_that_overflows_by_its_fractions_is_invalid() {
+        let most = u64::MAX;
+        for text in [format!("{most}s 1000ms"), format!("{most}.5s500000µs"), format!("0.5s {most}.5s")] {
+            assert_eq!(text.parse::<Period>(), Err(PERIOD_FORMS), "{text}");
+        }
+        assert_eq!("1.5s 500 ms1m".parse(), Ok(Period::from_secs(62)));
+        assert_eq!("0".parse(), Ok(Period::from_secs(0)));
     }
 }
