@@ -21,6 +21,7 @@ pub mod disk;
 #[cfg(feature = "engines")]
 pub mod doctor;
 pub mod error;
+pub mod json;
 pub mod log;
 mod repair;
 #[cfg(feature = "engines")]

@@ -156,7 +156,7 @@ pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result
     let file = txn.file.display();
     let bytes = read(&txn.file)?;
     let text = text::decode(&bytes).map_err(|error| Failure::Usage(format!("{file} {error}")))?;
-    let body: Value = serde_json::from_str(&text)
+    let body = odgm_storage::json::parse(text.as_bytes())
         .map_err(|error| Failure::Usage(format!("{file} is not valid JSON: {error}")))?;
     check_transaction(text.as_bytes()).map_err(|problem| {
         let message = format!("{file}: the transaction {problem}");

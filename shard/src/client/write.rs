@@ -340,7 +340,7 @@ impl GridClient {
 
 /// Returns the first object that the body of a transaction names.
 fn first_object(body: &[u8]) -> Option<ObjectId> {
-    let body: Value = serde_json::from_slice(body).ok()?;
+    let body = odgm_storage::json::parse(body).ok()?;
     ["if", "then", "else"].into_iter().find_map(|list| {
         // A check names its object directly. A step names it below the name of its operation.
         let first = &body[list][0];

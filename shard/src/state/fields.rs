@@ -5,11 +5,8 @@
 
 use std::fmt;
 
-use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
-
-/// `serde_json::Value`, which indexes use, does not parse an object that starts with this name as an object.
-const RESERVED_NAME: &str = "$serde_json::private::RawValue";
 
 /// A JSON pointer (RFC 6901).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -151,10 +148,8 @@ impl<'de> Visitor<'de> for Node<'_> {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
         self.found::<A::Error>(|| Value::Array(Vec::new()))?;
-        let mut is_first = true;
-        while let Some(on_path) = object.next_key_seed(Name { object: &self, is_first })? {
+        while let Some(on_path) = object.next_key_seed(Name { object: &self })? {
             object.next_value_seed(self.child(on_path))?;
-            is_first = false;
         }
         Ok(())
     }
@@ -163,7 +158,6 @@ impl<'de> Visitor<'de> for Node<'_> {
 /// The visitor of a member name. Returns the pointers that lead through the member.
 struct Name<'a> {
     object: &'a Node<'a>,
-    is_first: bool,
 }
 
 impl<'de> DeserializeSeed<'de> for Name<'_> {
@@ -181,10 +175,7 @@ impl Visitor<'_> for Name<'_> {
         f.write_str("a member name")
     }
 
-    fn visit_str<E: de::Error>(self, name: &str) -> Result<u32, E> {
-        if self.is_first && name == RESERVED_NAME {
-            return Err(E::custom("reserved member name"));
-        }
+    fn visit_str<E>(self, name: &str) -> Result<u32, E> {
         Ok(self.object.following(|step| step.0 == name))
     }
 }

@@ -66,7 +66,7 @@ impl Comparison {
     /// Returns a message that states what is allowed.
     pub fn new(pointer: &str, operator: Operator, json: &str) -> Result<Self, String> {
         let pointer = Pointer::parse(pointer).ok_or_else(|| format!("expected {}", Pointer::SYNTAX))?;
-        let parsed = serde_json::from_str::<Value>(json).ok();
+        let parsed = odgm_storage::json::parse(json.as_bytes()).ok();
         let value = parsed.as_ref().and_then(IndexValue::of);
         let value = value.ok_or("the value must be a number, a string, true, false or null")?;
         let has_order = parsed.is_some_and(|parsed| parsed.is_number() || parsed.is_string());

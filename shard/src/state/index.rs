@@ -190,7 +190,8 @@ impl IndexSource {
 
 /// Converts text to an index value: a JSON scalar if it parses as one, otherwise the text itself.
 pub fn scalar(text: &str) -> IndexValue {
-    let json = serde_json::from_str::<serde_json::Value>(text).ok();
+    let is_nested = text.trim_ascii_start().starts_with(['[', '{']);
+    let json = if is_nested { None } else { odgm_storage::json::parse(text.as_bytes()).ok() };
     json.and_then(|json| IndexValue::of(&json)).unwrap_or_else(|| text.into())
 }
 

@@ -84,7 +84,7 @@ impl TryFrom<u8> for KeyspaceId {
 /// Returns the indexed value of a row: the scalar at a JSON pointer into its value. Pure.
 #[must_use]
 pub fn extract(pointer: &str, value: &[u8]) -> Option<IndexValue> {
-    IndexValue::of(serde_json::from_slice::<serde_json::Value>(value).ok()?.pointer(pointer)?)
+    IndexValue::of(crate::json::parse(value).ok()?.pointer(pointer)?)
 }
 
 /// Adds the operations to `batch` that change a row's indexed value from `before` to `after`. `None` means

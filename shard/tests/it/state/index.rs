@@ -198,3 +198,19 @@ fn an_overlong_value_is_stored_but_not_indexed() {
     assert_eq!(found(&view, &range("e", Bound::Unbounded, Bound::Unbounded), "*/e"), ["b/e"]);
     assert_eq!(it.text("a/e").unwrap().len(), 100_000);
 }
+
+#[test]
+fn a_value_that_nests_json_in_strings_cannot_overflow_the_stack() {
+    // `serde_json::Value` parses the string of this member as JSON, with a new recursion limit.
+    let wrap = |inner: String, _| {
+        let escaped = inner.replace('\\', r"\u005c").replace('"', r"\u0022");
+        format!(r#"{}{{"$serde_json::private::RawValue":"{escaped}"}}{}"#, "[".repeat(120), "]".repeat(120))
+    };
+    let value = format!(r#"{{"age":7,"deep":{}}}"#, (0..150).fold("1".to_owned(), wrap));
+    let mut it = Fixture::new();
+    it.run(configure(vec![by_path("age", "/age"), by_entry("city", "city")]));
+    settle(&mut it);
+    it.run(put("a", &value));
+    it.run(put("a/city", &value));
+    assert_eq!(found(&it.table.view(), &eq("age", "7"), "*"), ["a"]);
+}
