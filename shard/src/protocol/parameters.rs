@@ -7,19 +7,25 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::refusal::Refusal;
+use super::refusal::{Refusal, too_large};
 
 /// Added by zenoh for getters that accept replies on any key. Ignored, because our replies always match the
 /// query.
 const ANY_KEY: &str = "_anyke";
 /// Maximum value of the `timeout` parameter.
 pub const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Maximum size of all parameters of a request. Decoded parameters take many times the size of their text.
+const MAX_BYTES: usize = 1 << 20;
 
 /// Decodes all parameters.
 ///
 /// # Errors
 /// `INVALID_PARAMETER` for a duplicate or missing name, and for a value that is not percent-encoded UTF-8.
+/// `TOO_LARGE` for more than 1 MiB.
 pub fn pairs(parameters: &str) -> Result<BTreeMap<String, String>, Refusal> {
+    if parameters.len() > MAX_BYTES {
+        return Err(too_large("the text of the parameters", parameters.len() as u64, MAX_BYTES as u64));
+    }
     let mut pairs = BTreeMap::new();
     for pair in parameters.split(';').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));

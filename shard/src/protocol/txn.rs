@@ -36,6 +36,7 @@ pub(crate) const TXN_BYTES: u64 = 32 << 20;
 
 /// Approximate overhead of a check or step: its kind, lengths and numbers.
 const PART_BYTES: usize = 32;
+const _: () = assert!((json::MAX_PARTS * PART_BYTES) as u64 >= TXN_BYTES);
 
 /// Parses a transaction over objects of one partition.
 ///

@@ -3,11 +3,14 @@
 use std::marker::PhantomData;
 
 use serde::de::value::MapAccessDeserializer;
-use serde::de::{MapAccess, Visitor};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 
 use crate::quantity::{unquoted, unquoted_option};
+
+/// Maximum length of a list. No valid transaction reaches it, because its parts would exceed the limit on bytes.
+pub(super) const MAX_PARTS: usize = 1 << 20;
 
 /// Requires a JSON object; serde's derived structs would also accept an array of their fields.
 #[derive(Serialize)]
@@ -33,11 +36,11 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TxnJson {
-    #[serde(rename = "if", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "if", default, deserialize_with = "parts", skip_serializing_if = "Vec::is_empty")]
     pub(super) checks: Vec<Object<CheckJson>>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "parts")]
     pub(super) then: Vec<StepJson>,
-    #[serde(rename = "else", default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(rename = "else", default, deserialize_with = "parts", skip_serializing_if = "Vec::is_empty")]
     pub(super) otherwise: Vec<StepJson>,
 }
 
@@ -127,11 +130,53 @@ fn one() -> i64 {
     1
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(untagged, expecting = "a value must be a string or {\"base64\": \"…\"}")]
+/// Reads a list of checks or steps, which take ten times the size of their text.
+fn parts<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    struct Parts<T>(PhantomData<T>);
+    impl<'de, T: Deserialize<'de>> Visitor<'de> for Parts<T> {
+        type Value = Vec<T>;
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a sequence")
+        }
+        fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+            let mut parts = Vec::new();
+            while let Some(part) = list.next_element()? {
+                if parts.len() == MAX_PARTS {
+                    return Err(A::Error::custom(format!("a list has more than {MAX_PARTS} elements")));
+                }
+                parts.push(part);
+            }
+            Ok(parts)
+        }
+    }
+    deserializer.deserialize_seq(Parts(PhantomData))
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
 pub(super) enum ValueJson {
     Text(String),
     Bytes(Object<Base64Json>),
+}
+
+/// The derived implementation would first copy any JSON into a tree of 16 times its size.
+impl<'de> Deserialize<'de> for ValueJson {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct Forms;
+        impl<'de> Visitor<'de> for Forms {
+            type Value = ValueJson;
+            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str("a value, which must be a string or {\"base64\": \"…\"}")
+            }
+            fn visit_str<E>(self, text: &str) -> Result<ValueJson, E> {
+                Ok(ValueJson::Text(text.to_owned()))
+            }
+            fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<ValueJson, A::Error> {
+                Base64Json::deserialize(MapAccessDeserializer::new(fields)).map(Object).map(ValueJson::Bytes)
+            }
+        }
+        deserializer.deserialize_any(Forms)
+    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -87,3 +87,10 @@ proptest! {
         prop_assert_eq!(parameters::percent_decode(&encoded), Some(text));
     }
 }
+
+#[test]
+fn parameters_are_limited_to_one_mebibyte() {
+    let pairs = |bytes: usize| parameters::pairs(&format!("a={}", "x".repeat(bytes - 2)));
+    assert!(pairs(1 << 20).is_ok());
+    assert_eq!(pairs((1 << 20) + 1).unwrap_err().code, odgm_shard::protocol::Code::TooLarge);
+}

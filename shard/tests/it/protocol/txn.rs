@@ -169,3 +169,15 @@ fn transaction_must_fit_in_one_replication_message() {
     let options = LinkOptions::new("odgm", PeerId(1), "odgm-0", 1);
     assert!(32 << 20 <= options.max_message_bytes - (8 << 20), "what is beside it in an entry fits too");
 }
+
+#[test]
+fn a_transaction_is_refused_before_its_text_is_expanded_in_memory() {
+    let checks = format!(r#"{{"if":[{}"#, r#"{"object":""},"#.repeat((1 << 20) + 1));
+    // Neither text is complete, so the parser has not read to the end.
+    for (json, cause) in
+        [(&checks[..], "more than 1048576"), (r#"{"if":[{"value":[0,0,"#, "must be a string")]
+    {
+        let problem = odgm_shard::protocol::check_transaction(json.as_bytes()).unwrap_err();
+        assert!(problem.contains(cause), "{problem}");
+    }
+}
