@@ -47,3 +47,4 @@ mod open_files;
 mod report;
 mod stores;
 mod tasks;
+mod yaml_limits;

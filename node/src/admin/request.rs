@@ -14,6 +14,7 @@ use uuid::Uuid;
 
 use crate::client_endpoint::refuse;
 use crate::config::Document;
+use crate::yaml_limits;
 
 /// A parsed request.
 #[derive(Debug)]
@@ -53,6 +54,11 @@ impl AdminRequest {
                 return Err(Refusal::new(Code::InvalidParameter, message));
             }
         }
+        let (bytes, limit) = (query.payload.as_ref().map_or(0, Bytes::len), yaml_limits::MAX_BYTES);
+        if bytes > limit {
+            let message = format!("the payload has {bytes} bytes, the limit is {limit}");
+            return Err(Refusal::new(Code::TooLarge, message).with("limit", limit));
+        }
         let path = behind.split('/').map(str::to_owned).collect();
         Ok(AdminRequest { path, op, parameters, payload: query.payload.clone() })
     }
@@ -74,12 +80,13 @@ impl AdminRequest {
 
     /// Parses the payload as JSON or YAML. A missing name defaults to the name in the key.
     pub(crate) fn body_named<T: DeserializeOwned>(&self, name: &str) -> Result<T, Refusal> {
-        Document::read_named(name, None, self.payload.as_deref().unwrap_or_default())
-            .map(|(body, _)| body)
-            .map_err(|error| {
-                let what = if error.key.is_empty() { "the payload " } else { "" };
-                Refusal::new(Code::InvalidParameter, format!("{what}{error}"))
-            })
+        let payload = self.payload.as_deref().unwrap_or_default();
+        yaml_limits::check(payload)
+            .map_err(|problem| Refusal::new(Code::InvalidParameter, format!("the payload {problem}")))?;
+        Document::read_named(name, None, payload).map(|(body, _)| body).map_err(|error| {
+            let what = if error.key.is_empty() { "the payload " } else { "" };
+            Refusal::new(Code::InvalidParameter, format!("{what}{error}"))
+        })
     }
 }
 
