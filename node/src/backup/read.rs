@@ -1,7 +1,7 @@
 //! Reads a backup in two passes: the first verifies all of it and finds the complete sections, the second
 //! returns their keys. All calls block.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
 
@@ -27,18 +27,15 @@ pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Resul
     let header = serde_json::from_slice::<Header>(&content).map_err(|error| error.to_string());
     let header =
         header.map_err(|error| frames.damaged(&format!("invalid header in a {kind:?} frame: {error}")))?;
-    let partitions = header.collections.iter().map(|collection| &collection.spec).flat_map(|spec| {
-        // The limit on partitions is checked below.
-        (0..spec.partitions.min(odgm_shard::cluster::collection::MAX_PARTITIONS))
-            .map(|number| (spec.name.clone(), number))
-    });
-    let mut missing: BTreeSet<(String, u32)> = partitions.collect();
-    for collection in &header.collections {
-        collection
-            .spec
-            .validate()
-            .map_err(|error| frames.damaged(&format!("invalid description: {error}")))?;
+    let mut partitions = BTreeMap::new();
+    for spec in header.collections.iter().map(|collection| &collection.spec) {
+        spec.validate().map_err(|error| frames.damaged(&format!("invalid description: {error}")))?;
+        if partitions.insert(spec.name.as_str(), spec.partitions).is_some() {
+            return Err(frames.damaged(&format!("collection {} is described twice", spec.name)));
+        }
     }
+    // A small header can describe billions of partitions, so only those that were read are kept in memory.
+    let mut found = BTreeSet::new();
     let (mut tallies, mut sections) = (HashMap::<u32, Tally>::new(), Vec::<Section>::new());
     let mut complete = BTreeSet::new();
     loop {
@@ -60,9 +57,12 @@ pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Resul
             Kind::Section => {
                 let tally = tallies.remove(&number).unwrap_or_default();
                 let section = serde_json::from_slice::<Section>(&content).ok().filter(|section| {
+                    let described = partitions.get_key_value(section.collection.as_str());
                     section.number == number
                         && section.tally == tally
-                        && missing.remove(&(section.collection.clone(), section.partition))
+                        && described.is_some_and(|(name, count)| {
+                            section.partition < *count && found.insert((*name, section.partition))
+                        })
                 });
                 sections.push(
                     section.ok_or_else(|| frames.damaged("a partition differs from its counts or digest"))?,
@@ -74,7 +74,8 @@ pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Resul
         progress(frames.offset);
     }
     frames.finish()?;
-    if let Some((collection, partition)) = missing.first() {
+    let mut wanted = partitions.iter().flat_map(|(name, count)| (0..*count).map(|number| (*name, number)));
+    if let Some((collection, partition)) = wanted.find(|partition| !found.contains(partition)) {
         return Err(frames.damaged(&format!("partition {collection}/{partition} is missing")));
     }
     drop(frames);
@@ -100,6 +101,32 @@ impl Backup {
             if is_last {
                 return Ok(());
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::frame::{Encoded, FrameWriter};
+    use super::*;
+
+    #[test]
+    fn a_small_header_that_describes_many_partitions_needs_little_memory() {
+        let many = Vec::from_iter((0..20_000).map(|number| format!("{number:060}")));
+        for (names, cause) in [
+            (vec!["x".repeat(16 << 20)], "must match"),
+            (many, "/0 is missing"),
+            (vec!["a".to_owned(); 2], "described twice"),
+        ] {
+            let described = names.iter().map(|name| format!(r#"{{"name":"{name}","partitions":1024}}"#));
+            let collections = Vec::from_iter(described).join(",");
+            let header =
+                format!(r#"{{"id":"","created_unix_ms":0,"version":"","collections":[{collections}]}}"#);
+            let mut frames = FrameWriter::new(tempfile::tempfile().unwrap()).unwrap();
+            frames.write(&Encoded::new(Kind::Header, 0, header.as_bytes()).unwrap()).unwrap();
+            frames.write(&Encoded::new(Kind::End, 0, b"").unwrap()).unwrap();
+            let problem = verify(frames.output, drop).err().unwrap().to_string();
+            assert!(problem.contains(cause), "{problem}");
         }
     }
 }
