@@ -27,15 +27,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use self::objects::Grouper;
-use self::record::Problem;
+use self::record::{MAX_VALUE_BYTES, Problem};
 use self::source::{Contents, Source};
 use super::arguments::{Common, Import, ImportHistory};
 use super::progress::{self, Stream, Unit, counted};
 use super::session::Connected;
 use crate::output::{self, Failure, Format};
 
-/// Maximum size of a value or attachment in any collection.
-const MAX_VALUE_BYTES: u64 = 8 << 20;
 /// Size at which the writes that were read are passed to the loader, and the number of such chunks in between.
 const CHUNK_BYTES: usize = 256 << 10;
 const READ_AHEAD: usize = 4;
@@ -113,7 +111,7 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
 /// Returns the size limit of the collection's values.
 fn value_limit(described: &Value) -> u64 {
     let limit = LimitsSpec::deserialize(&described["limits"]).ok().and_then(|limits| limits.value_bytes);
-    limit.map_or(MAX_VALUE_BYTES, |size| size.bytes().min(MAX_VALUE_BYTES))
+    limit.map_or(u64::MAX, |size| size.bytes()).min(MAX_VALUE_BYTES as u64)
 }
 
 /// Returns whether the changes of an import would displace the collection's whole history.

@@ -11,7 +11,7 @@ use super::cell::{self, Decimal, Kind};
 use super::column::{Column, NO_ENCODING};
 use super::header::Header;
 use super::members::{Members, ObjectText};
-use super::record::{self, JSON, Problem, Visit, shown};
+use super::record::{self, JSON, MAX_VALUE_BYTES, Problem, Visit, shown};
 use super::rows::Row;
 
 /// The reader of an exported table.
@@ -69,7 +69,7 @@ impl Exported {
                 Some(payload) if object.is_empty() => (payload, ""),
                 Some(_) => return Err("the row has both fields and a value in _value or _base64".to_owned()),
                 None => {
-                    let built = object.finish();
+                    let built = object.finish()?;
                     let original =
                         text(Column::Original).filter(|original| has_same_members(original, built));
                     (original.map_or_else(|| built.to_vec(), String::into_bytes).into(), JSON)
@@ -117,7 +117,8 @@ fn has_same_members(original: &str, built: &[u8]) -> bool {
         members.0.sort_unstable();
         members.compact()
     };
-    sorted(original.as_bytes()).is_some_and(|original| Some(original) == sorted(built))
+    original.len() <= MAX_VALUE_BYTES
+        && sorted(original.as_bytes()).is_some_and(|original| Some(original) == sorted(built))
 }
 
 fn deadline(time: &str) -> Result<u64, String> {

@@ -17,7 +17,29 @@ pub(super) struct Header {
     pub(super) id_column: usize,
     delimiter: u8,
     /// The rows above the header.
-    titles: Vec<Row>,
+    titles: Vec<Title>,
+}
+
+/// What is kept of a row that is not the header, because rows can be large.
+#[derive(Debug, Clone)]
+struct Title {
+    line: u64,
+    is_comment: bool,
+    /// The number of cells that are not blank.
+    filled: usize,
+    /// The beginnings of the first such cells; more than a message shows.
+    cells: Vec<String>,
+}
+
+impl Title {
+    fn of(row: &Row) -> Self {
+        Title {
+            line: row.line,
+            is_comment: row.cell(0).starts_with('#'),
+            filled: row.filled().count(),
+            cells: row.filled().take(16).map(|(_, cell)| cell.chars().take(64).collect()).collect(),
+        }
+    }
 }
 
 /// Returns whether two names differ only in letter case and surrounding spaces.
@@ -29,41 +51,46 @@ pub(super) fn is_same_name(one: &str, other: &str) -> bool {
 impl Header {
     /// Finds the first row that has a cell named `id`. `advice` ends the message if there is none.
     pub(super) fn find(text: &Text, id: &str, advice: &str) -> Result<Self, Problem> {
-        let (mut found, mut widest, mut malformed) = (Vec::new(), Row::default(), None);
+        let (mut best, mut widest, mut malformed) = (None::<Header>, None::<Title>, None);
         for delimiter in DELIMITERS {
             let (mut rows, mut titles) = (Rows::new(text.reader()?, delimiter), Vec::new());
             while titles.len() < SEARCHED_ROWS {
                 let row = match rows.next_row() {
-                    Ok(Some(row)) => row.clone(),
+                    Ok(Some(row)) => row,
                     Ok(None) => break,
                     Err(problem) => {
                         malformed.get_or_insert(problem);
                         break;
                     }
                 };
+                // A row with a single cell may be a title that happens to equal the name, so it ranks last.
+                let rank = |row: &Row| (row.filled().nth(1).is_none(), row.line);
+                if best.as_ref().is_some_and(|best| rank(&best.row) <= (false, row.line)) {
+                    break;
+                }
                 let exact = row.filled().find(|(_, name)| *name == id);
                 let similar = || row.filled().find(|(_, name)| is_same_name(name, id));
-                if let Some(id_column) = exact.or_else(similar).map(|(column, _)| column) {
-                    found.push(Header { row: row.clone(), id_column, delimiter, titles: titles.clone() });
-                    // A row with a single cell may be a title that happens to equal the name.
+                if let Some(id_column) = exact.or_else(similar).map(|(column, _)| column)
+                    && best.as_ref().is_none_or(|best| rank(row) < rank(&best.row))
+                {
+                    best = Some(Header { row: row.clone(), id_column, delimiter, titles: titles.clone() });
                     if row.filled().count() > 1 {
                         break;
                     }
                 }
-                if row.filled().count() > widest.filled().count() {
-                    widest = row.clone();
+                let title = Title::of(row);
+                if widest.as_ref().is_none_or(|widest| title.filled > widest.filled) {
+                    widest = Some(title.clone());
                 }
-                titles.push(row);
+                titles.push(title);
             }
         }
-        let best = found.into_iter().min_by_key(|header| (header.named() == 1, header.row.line));
-        match (best, malformed) {
-            (Some(header), _) => header.check_titles(),
-            (None, Some(problem)) if widest.filled().count() <= 1 => Err(problem),
-            (None, _) if widest.width() == 0 => Err(Problem::File("the file has no header".to_owned())),
-            (None, _) => {
-                let names = listed(widest.filled().map(|(_, name)| name));
-                Err(Problem::Line(widest.line, format!("the columns are {names}; {advice}")))
+        match (best, malformed, widest) {
+            (Some(header), ..) => header.check_titles(),
+            (None, Some(problem), None | Some(Title { filled: ..=1, .. })) => Err(problem),
+            (None, _, None) => Err(Problem::File("the file has no header".to_owned())),
+            (None, _, Some(Title { line, cells, .. })) => {
+                Err(Problem::Line(line, format!("the columns are {}; {advice}", listed(cells))))
             }
         }
     }
@@ -74,8 +101,7 @@ impl Header {
 
     /// Refuses rows above the header that may be data.
     fn check_titles(self) -> Result<Self, Problem> {
-        let is_title =
-            |row: &&Row| row.cell(0).starts_with('#') || row.filled().count() <= (self.named() / 2).max(1);
+        let is_title = |row: &&Title| row.is_comment || row.filled <= (self.named() / 2).max(1);
         let Some(line) = self.titles.iter().find(|row| !is_title(row)).map(|row| row.line) else {
             return Ok(self);
         };
@@ -89,7 +115,7 @@ impl Header {
 
     /// Describes the rows above the header, if there are any.
     pub(super) fn note(&self) -> Option<String> {
-        let titles = self.titles.iter().filter_map(|row| Some(row.filled().next()?.1));
+        let titles = self.titles.iter().filter_map(|title| title.cells.first());
         let line = self.row.line;
         (!self.titles.is_empty())
             .then(|| format!("skipped above the header in line {line}: {}", listed(titles)))

@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
 use super::members::{self, Members};
-use super::record::{self, MAX_RECORD_BYTES, Problem, Visit, listed, shown};
+use super::record::{self, MAX_RECORD_BYTES, MAX_VALUE_BYTES, Problem, Visit, listed, shown};
 use super::text::Lines;
 
 /// Number of bytes that are read at a time.
@@ -16,7 +16,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Visits the objects. With `id`, each is a value; without, it describes a key. Returns the notes for the user.
 pub(super) fn read(input: impl Read, id: Option<&str>, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
-    let mut window = Window { input, bytes: Vec::new(), start: 0, lines: Lines::default() };
+    let limit = if id.is_some() { MAX_VALUE_BYTES } else { MAX_RECORD_BYTES };
+    let mut window = Window { input, limit, bytes: Vec::new(), start: 0, lines: Lines::default() };
     let (mut place, mut without_value) = (Place::Outside, 0_u64);
     while let Some(next) = window.peek()? {
         let line = window.lines.current();
@@ -68,6 +69,8 @@ impl Place {
 /// The part of the input that is in memory.
 struct Window<R> {
     input: R,
+    /// The maximum size of an object.
+    limit: usize,
     bytes: Vec<u8>,
     /// The number of bytes that are consumed.
     start: usize,
@@ -87,10 +90,10 @@ impl<R: Read> Window<R> {
         self.start += length;
     }
 
-    /// Reads at least as much again as is left. Returns `false` at the end of the input.
+    /// Reads as much again as is left, but at most one byte beyond the limit. Returns `false` at the end of the input.
     fn grow(&mut self) -> Result<bool, Problem> {
         self.bytes.drain(..std::mem::take(&mut self.start));
-        let wanted = self.bytes.len().max(CHUNK_BYTES) as u64;
+        let wanted = self.bytes.len().max(CHUNK_BYTES).min(self.limit + 1 - self.bytes.len()) as u64;
         Ok(self.input.by_ref().take(wanted).read_to_end(&mut self.bytes)? > 0)
     }
 
@@ -123,8 +126,8 @@ impl<R: Read> Window<R> {
             };
             // A number that the window cuts short can cause any kind of error.
             let is_cut = error.is_eof() || is_at_end(&error, rest);
-            if is_cut && rest.len() > MAX_RECORD_BYTES {
-                return Ok(Err(format!("the object exceeds {} MiB", MAX_RECORD_BYTES >> 20)));
+            if is_cut && rest.len() > self.limit {
+                return Ok(Err(format!("the object exceeds {} MiB", self.limit >> 20)));
             }
             if !is_cut || !self.grow()? {
                 return Ok(Err(describe(&error, self.lines.current())));
@@ -227,5 +230,23 @@ impl Described {
         let attachment = record::bytes("attachment", self.attachment, self.attachment_base64)?;
         let value = Value { payload, encoding: self.encoding.unwrap_or_default(), attachment };
         Ok(Some(Write { key, value: Some(value), expiry_ms: self.expires_unix_ms }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_with_an_id_may_be_as_large_as_a_value() {
+        let (start, mut sizes) = (r#"{"id":1,"a":""#, Vec::new());
+        let line = format!("{start}{}\"}}\n", "x".repeat(MAX_VALUE_BYTES - start.len() - 2));
+        let input = line.as_bytes().chain(start.as_bytes()).chain(std::io::repeat(b'x'));
+        let problem = read(input, Some("id"), &mut |_, write| {
+            sizes.extend(write.value.map(|value| value.payload.len()));
+            Ok(())
+        });
+        assert_eq!(problem.unwrap_err().to_string(), "line 2: the object exceeds 8 MiB");
+        assert_eq!(sizes, [MAX_VALUE_BYTES]);
     }
 }

@@ -7,6 +7,8 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+use super::record::MAX_VALUE_BYTES;
+
 /// The names of the members, and their values in JSON syntax.
 #[derive(Debug)]
 pub(crate) struct Members<'a>(pub(crate) Vec<(Cow<'a, str>, &'a str)>);
@@ -49,7 +51,7 @@ impl Members<'_> {
                 object.add_json(name, value);
             }
         }
-        object.finish();
+        object.finish().ok()?;
         Some(object.text)
     }
 }
@@ -60,41 +62,53 @@ pub(crate) fn string(value: &str) -> Option<Cow<'_, str>> {
     if inner.contains('\\') { serde_json::from_str(value).ok().map(Cow::Owned) } else { Some(inner.into()) }
 }
 
-/// Builds a JSON object without spaces.
+/// Builds a JSON object without spaces. It stops growing once it cannot be a value.
 #[derive(Debug, Default)]
 pub(super) struct ObjectText {
     text: Vec<u8>,
+    is_too_large: bool,
 }
 
 impl ObjectText {
     pub(super) fn clear(&mut self) {
         self.text.clear();
+        self.is_too_large = false;
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.text.is_empty()
+        self.text.is_empty() && !self.is_too_large
     }
 
     pub(super) fn add_json(&mut self, name: &str, value: &str) {
-        self.push_name(name);
-        self.text.extend_from_slice(value.as_bytes());
+        if self.begin_member(name, value) {
+            self.text.extend_from_slice(value.as_bytes());
+        }
     }
 
     pub(super) fn add_string(&mut self, name: &str, value: &str) {
-        self.push_name(name);
-        push_string(&mut self.text, value);
+        if self.begin_member(name, value) {
+            push_string(&mut self.text, value);
+        }
     }
 
     /// Closes the object and returns it.
-    pub(super) fn finish(&mut self) -> &[u8] {
+    pub(super) fn finish(&mut self) -> Result<&[u8], String> {
+        if self.is_too_large {
+            return Err(format!("the fields of the row exceed {} MiB", MAX_VALUE_BYTES >> 20));
+        }
         self.text.extend_from_slice(if self.text.is_empty() { b"{}".as_slice() } else { b"}" });
-        &self.text
+        Ok(&self.text)
     }
 
-    fn push_name(&mut self, name: &str) {
-        self.text.push(if self.text.is_empty() { b'{' } else { b',' });
-        push_string(&mut self.text, name);
-        self.text.push(b':');
+    /// Writes the name of a member. Returns `false` if the member cannot fit.
+    fn begin_member(&mut self, name: &str, value: &str) -> bool {
+        self.is_too_large |= self.text.len() + name.len() + value.len() > MAX_VALUE_BYTES;
+        if !self.is_too_large {
+            self.text.push(if self.text.is_empty() { b'{' } else { b',' });
+            push_string(&mut self.text, name);
+            self.text.push(b':');
+        }
+        !self.is_too_large
     }
 }
 

@@ -83,7 +83,8 @@ impl Plain {
             object.clear();
             fields.iter_mut().for_each(|field| field.add(row, *decimal, &mut object));
             (rows, totals) = (rows + 1, (rows >= 2 && is_totals(row)).then_some(row.line));
-            visit(row.line, record::json_write(key, object.finish()))
+            let object = object.finish().map_err(|cause| Problem::Line(row.line, cause))?;
+            visit(row.line, record::json_write(key, object))
         })?;
         if let Some(line) = totals.filter(|_| fields.iter().any(|field| field.has_numbers)) {
             let cause = "the last row looks like totals; remove it, or move it up if it is an object";

@@ -8,6 +8,8 @@ use odgm_shard::object::{EntryName, ObjectId, ObjectKey, Value};
 
 /// The encoding of the objects that are made from rows and from plain JSON.
 pub(super) const JSON: &str = odgm_shard::protocol::refusal::JSON;
+/// Maximum size of a value or attachment in any collection.
+pub(super) const MAX_VALUE_BYTES: usize = 8 << 20;
 /// Maximum size of a record in a file. Escapes can make a value and its attachment six times as large.
 pub(super) const MAX_RECORD_BYTES: usize = 100 << 20;
 
