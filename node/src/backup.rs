@@ -3,6 +3,7 @@
 
 mod contents;
 mod frame;
+pub(crate) mod fuzz;
 mod location;
 mod read;
 #[cfg(feature = "s3")]

@@ -11,6 +11,7 @@ mod configuration;
 mod description;
 mod doctor;
 mod export;
+pub(crate) mod fuzz;
 mod health;
 mod import;
 mod kubernetes;

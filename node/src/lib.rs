@@ -5,6 +5,8 @@
 // The program and its user interface.
 pub mod cli;
 pub mod crash;
+#[doc(hidden)]
+pub mod fuzz;
 pub mod http;
 pub mod output;
 pub mod telemetry;

@@ -1,9 +1,9 @@
 //! `odgm export`: writes all keys of a collection to stdout, in a form that `odgm import` reads back equal.
 
 mod fields;
-mod jsonl;
+pub(super) mod jsonl;
 mod merge;
-mod table;
+pub(super) mod table;
 
 use std::time::Instant;
 
@@ -53,7 +53,7 @@ async fn export(client: &GridClient, format: Format, arguments: &Export) -> Resu
     }
     if let Sink::Table(table) = sink {
         let bar = bar_of("writing", merge.keys);
-        joined(spawn_blocking(move || table.print(&bar))).await?;
+        joined(spawn_blocking(move || table.print(&bar, output::raw))).await?;
     }
 
     let interrupted = Vec::from_iter(merge.interrupted.iter().map(|partition| partition.0));

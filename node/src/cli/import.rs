@@ -11,7 +11,7 @@ pub(super) mod objects;
 mod plain;
 mod record;
 mod rows;
-mod source;
+pub(super) mod source;
 mod text;
 
 use std::io::IsTerminal;

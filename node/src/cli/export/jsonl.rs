@@ -6,7 +6,7 @@ use odgm_shard::client::copy::Write;
 use crate::cli::import::members::push_string;
 
 /// Returns one line per key.
-pub(super) fn lines(writes: &[Write]) -> Vec<u8> {
+pub(crate) fn lines(writes: &[Write]) -> Vec<u8> {
     let mut json = Vec::with_capacity(writes.iter().map(|write| write.size() * 5 / 4 + 32).sum());
     for Write { key, value, expiry_ms } in writes {
         let Some(value) = value else { continue };

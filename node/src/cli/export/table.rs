@@ -16,7 +16,7 @@ use super::fields::{Fields, Object};
 use crate::cli::import::cell;
 use crate::cli::import::column::{Column, NO_ENCODING, name_cell};
 use crate::cli::import::members;
-use crate::output::{self, Failure};
+use crate::output::Failure;
 
 /// The first millisecond of the year 10000, which RFC 3339 cannot express.
 const END_OF_CALENDAR_MS: u64 = 253_402_300_800_000;
@@ -25,7 +25,7 @@ const END_OF_CALENDAR_MS: u64 = 253_402_300_800_000;
 type Reserved<'a> = [Cow<'a, str>; Column::ALL.len()];
 
 /// The keys of an export, and the columns that they need.
-pub(super) struct Table {
+pub(crate) struct Table {
     spool: File,
     chunks: u64,
     fields: Fields,
@@ -34,14 +34,14 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn new() -> Result<Self, Failure> {
+    pub(crate) fn new() -> Result<Self, Failure> {
         let (spool, mut is_used) = (tempfile::tempfile().map_err(spool_failure)?, [false; Column::ALL.len()]);
         is_used[Column::Object as usize] = true;
         Ok(Table { spool, chunks: 0, fields: Fields::default(), is_used, is_ascii: true })
     }
 
     /// Adds up to [`bulk::MAX_WRITES`] keys.
-    pub(super) fn add(&mut self, chunk: &[Write]) -> Result<(), Failure> {
+    pub(crate) fn add(&mut self, chunk: &[Write]) -> Result<(), Failure> {
         for write in chunk {
             let object = object_of(write).filter(|object| self.fields.add(object));
             for (is_used, cell) in self.is_used.iter_mut().zip(reserved(write, object.as_ref())) {
@@ -59,8 +59,12 @@ impl Table {
         self.spool.write_all(&length).and_then(|()| self.spool.write_all(&packed)).map_err(spool_failure)
     }
 
-    /// Prints the table.
-    pub(super) fn print(self, bar: &ProgressBar) -> Result<(), Failure> {
+    /// Passes the text of the table to `print`, in parts.
+    pub(crate) fn print(
+        self,
+        bar: &ProgressBar,
+        mut print: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), Failure> {
         let Table { mut spool, chunks, fields, mut is_used, is_ascii } = self;
         let (names, is_order_kept) = fields.ordered();
         is_used[Column::Original as usize] |= !is_order_kept;
@@ -68,14 +72,14 @@ impl Table {
         let layout = Layout { is_used, positions };
         // Without the mark, Excel assumes a legacy code page.
         if !is_ascii && !io::stdout().is_terminal() {
-            output::raw("\u{feff}".as_bytes())?;
+            print("\u{feff}".as_bytes())?;
         }
         let header = Column::ALL.map(|column| Cow::Borrowed(column.name()));
-        print_rows([layout.arrange(header, names.iter().map(|name| name_cell(name)).collect())])?;
+        print(&text_of([layout.arrange(header, names.iter().map(|name| name_cell(name)).collect())])?)?;
         spool.rewind().map_err(spool_failure)?;
         for _ in 0..chunks {
             let chunk = read_chunk(&mut spool).map_err(spool_failure)?;
-            print_rows(chunk.iter().map(|write| layout.row(write)))?;
+            print(&text_of(chunk.iter().map(|write| layout.row(write)))?)?;
             bar.inc(chunk.len() as u64);
         }
         Ok(())
@@ -177,12 +181,12 @@ fn text_or_base64(bytes: &[u8], text_column: Column, base64_column: Column) -> (
     }
 }
 
-fn print_rows<'a>(rows: impl IntoIterator<Item = Vec<Cow<'a, str>>>) -> io::Result<()> {
+fn text_of<'a>(rows: impl IntoIterator<Item = Vec<Cow<'a, str>>>) -> io::Result<Vec<u8>> {
     let mut writer = csv::Writer::from_writer(Vec::new());
     for row in rows {
         writer.write_record(row.iter().map(|cell| cell.as_bytes()))?;
     }
-    output::raw(&writer.into_inner().map_err(csv::IntoInnerError::into_error)?)
+    writer.into_inner().map_err(csv::IntoInnerError::into_error)
 }
 
 fn read_chunk(spool: &mut File) -> io::Result<Vec<Write>> {

@@ -14,11 +14,11 @@ pub(super) const MAX_VALUE_BYTES: usize = 8 << 20;
 pub(super) const MAX_RECORD_BYTES: usize = 100 << 20;
 
 /// Receives each key of a file with its line number.
-pub(super) type Visit<'a> = &'a mut dyn FnMut(u64, Write) -> Result<(), Problem>;
+pub(crate) type Visit<'a> = &'a mut dyn FnMut(u64, Write) -> Result<(), Problem>;
 
 /// Why a file is refused.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     #[error("line {0}: {1}")]
     Line(u64, String),
     #[error("{0}")]

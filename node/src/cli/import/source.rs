@@ -22,7 +22,7 @@ use crate::cli::arguments::{Import, RecordFormat};
 use crate::cli::progress::{self, Unit};
 
 /// An opened input.
-pub(super) struct Source {
+pub(crate) struct Source {
     text: Text,
     reader: Reader,
 }
@@ -35,18 +35,18 @@ enum Reader {
 
 /// What a valid input contains.
 #[derive(Debug)]
-pub(super) struct Contents {
-    pub(super) objects: u64,
-    pub(super) keys: u64,
+pub(crate) struct Contents {
+    pub(crate) objects: u64,
+    pub(crate) keys: u64,
     /// The total size of the keys and values.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// The decisions about the input that the user should know of.
-    pub(super) notes: Vec<String>,
+    pub(crate) notes: Vec<String>,
 }
 
 impl Source {
     /// Opens the input. A stream is copied to a temporary file.
-    pub(super) fn open(arguments: &Import) -> Result<Self, Problem> {
+    pub(crate) fn open(arguments: &Import) -> Result<Self, Problem> {
         let path = &arguments.file;
         let location =
             if path.as_os_str() == "-" { Location::Standard } else { Location::Path(path.clone()) };
@@ -64,7 +64,7 @@ impl Source {
     }
 
     /// Checks all that can be checked without writing. `limit` is the maximum size of a value.
-    pub(super) fn check(&mut self, limit: u64) -> Result<Contents, Problem> {
+    pub(crate) fn check(&mut self, limit: u64) -> Result<Contents, Problem> {
         let (bar, mut all) =
             (progress::bar("checking", Some(self.text.bytes()), Unit::Bytes), Keys::default());
         let mut bytes = 0;
@@ -86,7 +86,7 @@ impl Source {
     }
 
     /// Visits all keys, and advances the bar by the bytes read. The values are final only after [`Source::check`].
-    pub(super) fn read(&mut self, bar: &ProgressBar, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
+    pub(crate) fn read(&mut self, bar: &ProgressBar, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
         let input = bar.wrap_read(self.text.reader()?);
         match &mut self.reader {
             Reader::Json { id } => json::read(input, id.as_deref(), visit),
