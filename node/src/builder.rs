@@ -43,8 +43,8 @@ impl NodeBuilder {
 
     /// Starts a tokio runtime and the node, waits until the node is ready, runs `program`, and stops the node.
     ///
-    /// Call this first in `main`. Unless `ZENOH_RUNTIME` is set, it executes the process again with that
-    /// variable, which is the only way to give zenoh the threads that a node needs.
+    /// Call this first in `main`. Unless `ZENOH_RUNTIME` and `RUST_MIN_STACK` are set, it executes the process
+    /// again with them, which is the only way to give zenoh the threads that a node needs.
     ///
     /// # Errors
     /// Fails if the configuration is invalid, if the node does not start, if the node fails, which cancels

@@ -85,6 +85,41 @@ async fn invalid_requests_are_rejected_with_their_error_code_and_write_nothing()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn requests_that_are_hard_on_libraries_are_refused_and_the_node_keeps_serving() {
+    let node = Node::start();
+    let session = answered(node.endpoint()).await;
+    let create = "odgm/@admin/collections/fleet?op=create";
+    let aliases = format!("a: &a [{0}]\nb: [{1}]", "0,".repeat(15_000), "*a,".repeat(10_000));
+    for (description, code) in [
+        ("events: {retain: {age: 18446744073709551615s 1000ms}}", "INVALID_PARAMETER"),
+        (&aliases, "INVALID_PARAMETER"),
+        (&"[".repeat(1 << 20), "TOO_LARGE"),
+    ] {
+        ask(&session, create, Some(description.as_bytes())).await.refused(code);
+    }
+    ask(&session, create, Some(b"{partitions: 1, capture: [{keys: fleet/**}]}")).await.one();
+    let repetitive = format!("fleet/{}", "a".repeat(200));
+    session.put(&repetitive, "1").await.unwrap();
+    until(&session, &repetitive, |answers| !answers.samples.is_empty()).await;
+
+    for range in ["[now(-s)..]", "[..now(s)]", "[now(NaN)..]"] {
+        ask(&session, &format!("fleet/**?_time={range}"), None).await.refused("INVALID_PARAMETER");
+    }
+    let advanced = |range| format!("odgm/@ev/fleet/0/**/@adv/**?_anyke;_time={range}");
+    for range in ["[now(-s)..]", "[2030-01-31T12:00:00Z%3B-1s]", "[2030-01-31T12:00:00Z%3B1e300]"] {
+        assert!(ask(&session, &advanced(range), None).await.samples.is_empty(), "{range}");
+    }
+    let wildcards = format!("fleet/{}b", "$*a".repeat(30));
+    session.delete(&wildcards).await.unwrap();
+    assert!(ask(&session, &wildcards, None).await.samples.is_empty());
+    let deep = format!("odgm/@ev/fleet/0/{}b", "a/".repeat(32_000));
+    ask(&session, &deep, None).await.refused("INVALID_KEY");
+
+    ask(&session, &advanced("[now(-1h)..]"), None).await.one();
+    ask(&session, "fleet/**", None).await.one();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn garbage_and_half_open_connections_on_any_port_do_not_block_other_clients() {
     let node = Node::start();
     let mut noise = Noise(0x5eed);

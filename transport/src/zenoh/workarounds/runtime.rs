@@ -1,7 +1,8 @@
-//! Configures zenoh's thread counts.
+//! Configures the number of zenoh's threads, and the size of their stacks.
 //!
 //! Upstream cause: zenoh-runtime reads them once from the environment, and has no API to set them. Its defaults are two
-//! receiving threads and one sending thread, which a few blocked links occupy.
+//! receiving threads and one sending thread, which a few blocked links occupy. The threads have Rust's default stack of 2 MiB,
+//! but zenoh matches a query against a queryable such as `**/@adv/…` with one recursive call per chunk of its key.
 
 use std::io;
 
@@ -18,15 +19,21 @@ pub const RUNTIME_VARIABLE: &str = "ZENOH_RUNTIME";
 pub const RUNTIME_VALUE: &str =
     "(rx: (worker_threads: 16, max_blocking_threads: 512), tx: (worker_threads: 16), net: (handover: rx))";
 
-/// Ensures that zenoh starts enough threads. If the variable is not set, re-executes the program in the same
-/// process with the same arguments and the variable set, because zenoh offers no other way to configure this
-/// and setting a variable in a running process is unsafe. Call this at the start of `main`. Returns if the
-/// variable is already set; a value chosen by the user is kept.
+/// The default stack size of all threads that Rust starts, and its value. A key can have 32,768 chunks, which take
+/// about 12 MiB in an unoptimized build. Pages of a stack that are never used take no memory.
+const STACK: (&str, &str) = ("RUST_MIN_STACK", "33554432");
+
+/// Ensures that zenoh starts enough threads, with enough stack. Unless both `ZENOH_RUNTIME` and `RUST_MIN_STACK` are
+/// set, re-executes the program in the same process with the same arguments and the missing variables set, because
+/// zenoh offers no other way to configure this and setting a variable in a running process is unsafe. Call this at the
+/// start of `main`. A value chosen by the user is kept.
 ///
 /// # Errors
 /// Fails if the program cannot be re-executed. zenoh then still works, with its default threads.
 pub fn prepare_runtime() -> io::Result<()> {
-    if std::env::var_os(RUNTIME_VARIABLE).is_some() {
+    let mut missing = vec![(RUNTIME_VARIABLE, RUNTIME_VALUE), STACK];
+    missing.retain(|(name, _)| std::env::var_os(name).is_none());
+    if missing.is_empty() {
         return Ok(());
     }
     #[cfg(unix)]
@@ -38,10 +45,13 @@ pub fn prepare_runtime() -> io::Result<()> {
         if let Some(name) = arguments.next() {
             again.arg0(name);
         }
-        Err(again.args(arguments).env(RUNTIME_VARIABLE, RUNTIME_VALUE).exec())
+        Err(again.args(arguments).envs(missing).exec())
     }
     #[cfg(not(unix))]
-    Err(io::Error::new(io::ErrorKind::Unsupported, "set ZENOH_RUNTIME before starting the program"))
+    Err(io::Error::new(
+        io::ErrorKind::Unsupported,
+        "set ZENOH_RUNTIME and RUST_MIN_STACK before starting the program",
+    ))
 }
 
 #[cfg(test)]
