@@ -16,6 +16,7 @@ import pathlib
 import resource
 import tempfile
 import time
+from collections.abc import Callable
 
 from systems import Odgm
 
@@ -66,7 +67,8 @@ def put(key: str, size: int) -> bytes:
 
 
 async def measure(node: Odgm, arguments: argparse.Namespace) -> None:
-    port, counts, memory = node.ports[0][2], Counts(), [node.processes[0].resident()]
+    resident: Callable[[], int] = node.processes[0].resident
+    port, counts, memory = node.ports[0][2], Counts(), [resident()]
     poll = b"GET /odgm/default/*/probe-0 HTTP/1.1\r\nHost: localhost\r\n\r\n"
     with concurrent.futures.ProcessPoolExecutor(1) as prober:
         probing = prober.submit(probe, port, arguments.seconds)
@@ -76,7 +78,7 @@ async def measure(node: Odgm, arguments: argparse.Namespace) -> None:
         tasks = [asyncio.create_task(coroutine) for coroutine in work]
         while not probing.done():
             await asyncio.sleep(0.2)
-            memory.append(node.processes[0].resident())
+            memory.append(resident())
     counts["failed clients"] = sum(not task.cancel() for task in tasks)
     for path, latencies in probing.result().items():
         median = sorted(latencies)[len(latencies) // 2]

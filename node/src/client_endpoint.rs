@@ -112,7 +112,7 @@ impl ClientEndpoint {
         key: &KeyExpr<'static>,
         handler: SampleHandler,
     ) -> Result<Box<dyn Declaration>> {
-        Ok(self.local.add(key.clone(), handler.clone(), self.subscribe(key, handler)?))
+        self.local.add(key, handler, |shared| self.subscribe(key, shared))
     }
 
     /// Returns the reason why the node left the client network, if it did.

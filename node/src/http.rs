@@ -10,6 +10,7 @@ mod console;
 mod data;
 mod error;
 mod events;
+mod frame;
 #[doc(hidden)]
 pub mod fuzz;
 mod headers;

@@ -210,8 +210,9 @@ impl Connection {
     }
 
     async fn respond(self: Arc<Self>, mut request: Request) -> Response {
-        self.seat.begin_request();
-        while !MONITORED.contains(&request.uri().path()) && !self.has_moved.load(Ordering::Acquire) {
+        let is_probe = MONITORED.contains(&request.uri().path());
+        self.seat.begin_request(is_probe);
+        while !is_probe && !self.has_moved.load(Ordering::Acquire) {
             self.wants_to_move.notify_one();
             tokio::task::yield_now().await;
         }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::http::{HeaderMap, HeaderName, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures_util::stream;
-use odgm_shard::client::{ClientError, Event, Place, Resumed, SharedBuffer};
+use futures_util::{StreamExt, stream};
+use odgm_shard::client::{ClientError, Place, Resumed};
 use odgm_shard::object::{CollectionName, Partition};
 use odgm_shard::protocol::{Code, Refusal};
 use tokio::sync::watch;
@@ -17,12 +17,12 @@ use tokio::time::timeout;
 
 use super::body::streamed;
 use super::error::{HttpError, Result};
+use super::frame;
 use super::headers::{invalid, single};
 use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters};
 use crate::access::Access;
-use crate::output;
 
 /// An idle stream repeats its id at this interval, which keeps proxies from closing it and detects a lost caller.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
@@ -33,13 +33,13 @@ const HEADERS: [(HeaderName, &str); 2] =
     [(header::CONTENT_TYPE, "text/event-stream"), (HeaderName::from_static("x-accel-buffering"), "no")];
 
 type Places = BTreeMap<Partition, Place>;
+type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 struct Events {
     collection: CollectionName,
     watch: Resumed<'static>,
     /// The stream ends when the users or roles change, so that its caller logs in again.
     access: watch::Receiver<Option<Access>>,
-    memory: SharedBuffer,
     _seat: Occupied,
 }
 
@@ -76,13 +76,13 @@ pub(super) async fn stream(
         let gap = Refusal::new(Code::Compacted, "Last-Event-ID has no position in some of the partitions");
         first.push_str(&refusal_frame("compacted", &gap));
     }
-    let events = Events { collection, watch, access, memory: site.memory.events.clone(), _seat: seat };
+    let events = Events { collection, watch, access, _seat: seat };
     let rest = stream::unfold(Some(events), async |events| {
         let mut events = events?;
         let (frame, continues) = events.next_frame().await?;
-        Some((frame, continues.then_some(events)))
+        Some((stream::iter(frame), continues.then_some(events)))
     });
-    Ok((HEADERS, streamed(first.into(), rest)).into_response())
+    Ok((HEADERS, streamed(first.into(), rest.flatten())).into_response())
 }
 
 /// Returns a stream that ends at once, because an `EventSource` never connects again after a status other than 200.
@@ -94,8 +94,8 @@ fn retry_later(refusal: &Refusal, resumed: Option<&Places>) -> Response {
 }
 
 impl Events {
-    /// Returns the next frame, and whether the stream continues after it.
-    async fn next_frame(&mut self) -> Option<(Bytes, bool)> {
+    /// Returns the pieces of the next frame, and whether the stream continues after it.
+    async fn next_frame(&mut self) -> Option<(Pieces, bool)> {
         let next = tokio::select! {
             biased;
             _ = self.access.changed() => return None,
@@ -103,9 +103,7 @@ impl Events {
         };
         let id = encode_id(self.watch.places());
         let (frame, continues) = match next {
-            Ok(Ok(next)) => {
-                return Some((event_frame(&self.memory, &self.collection, &id, next?.1).await, true));
-            }
+            Ok(Ok(next)) => return Some((Box::new(frame::pieces(&self.collection, &id, next?.1)), true)),
             Ok(Err(ClientError::Refused(gap))) if gap.code == Code::Compacted => {
                 (refusal_frame("compacted", &gap), true)
             }
@@ -115,16 +113,8 @@ impl Events {
             },
             Err(_) => (format!("id: {id}\n\n"), true),
         };
-        Some((frame.into(), continues))
+        Some((Box::new(std::iter::once(frame.into())), continues))
     }
-}
-
-/// Encodes an event once there is memory for it. Until then, its value is shared with the other streams.
-async fn event_frame(memory: &SharedBuffer, collection: &CollectionName, id: &str, event: Event) -> Bytes {
-    // Base64 and escapes make a value larger, but seldom twice as large.
-    let reserved = memory.reserve(2 * (event.found.value.len() + event.found.attachment.len())).await;
-    let (kind, data) = (output::event_kind(&event), output::timed_event_json(collection, &event));
-    reserved.attach(format!("id: {id}\nevent: {kind}\ndata: {data}\n\n").into())
 }
 
 /// Returns the positions in `Last-Event-ID`.

@@ -21,10 +21,10 @@ use crate::config::HttpLimits;
 
 /// Number of spare seats.
 const SPARE: u32 = 512;
-/// How long a spare seat is safe for a connection that has no request in progress.
-const IDLE_GRACE: Duration = Duration::from_millis(250);
-/// How long it is safe once a request has arrived.
-const REQUEST_GRACE: Duration = Duration::from_secs(5);
+/// How long a spare seat is safe. If all are taken, this is how long a probe waits for one.
+const GRACE: Duration = Duration::from_millis(250);
+/// How long it is safe for a probe, which may have to wait for the disk.
+const PROBE_GRACE: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -45,11 +45,6 @@ impl Kind {
 pub(super) fn busy(limit: &'static str) -> HttpError {
     counter!("odgm_http_refused_total", "limit" => limit).increment(1);
     HttpError::new(Code::Busy, format!("this node is at its limit http.limits.{limit}; retry later"))
-}
-
-/// Returns the number of file descriptors that these limits can use.
-fn files_needed(limits: HttpLimits) -> u64 {
-    limits.all_connections() + u64::from(SPARE)
 }
 
 #[derive(Debug)]
@@ -92,22 +87,23 @@ pub(super) struct Occupied(Arc<Seat>);
 impl Seats {
     /// Creates the seats, fewer of each kind if `files` are not enough for all.
     pub(super) fn new(mut limits: HttpLimits, files: u64) -> Arc<Self> {
-        let needed = files_needed(limits);
+        let spare = u64::from(SPARE).min(files / 4).max(1);
+        let (needed, left) = (limits.all_connections(), files.saturating_sub(spare));
         let fitted =
-            |count: u32| u32::try_from(u64::from(count) * files.min(needed) / needed).unwrap_or(count).max(1);
+            |count: u32| u32::try_from(u64::from(count) * left.min(needed) / needed).unwrap_or(count).max(1);
         let limits = limits.counts().map(|(_, count)| fitted(*count));
-        if files < needed {
+        if left < needed {
             let [connections, event_streams, lists, waits] = limits;
-            tracing::warn!(
+            tracing::info!(
                 connections,
                 event_streams,
                 lists,
                 waits,
-                "the open file limit is low; reducing the HTTP limits"
+                "reduced the HTTP limits to fit the open file limit"
             );
         }
         let (taken, spare_freed) = Default::default();
-        Arc::new(Seats { limits, spare_limit: fitted(SPARE) as usize, taken, spare_freed })
+        Arc::new(Seats { limits, spare_limit: spare as usize, taken, spare_freed })
     }
 
     /// Waits until a spare seat is free, and evicts connections whose grace period is over if none is.
@@ -134,7 +130,7 @@ impl Seats {
             place: Mutex::new(Place::Nowhere),
             evicted: CancellationToken::new(),
         };
-        seat.settle(IDLE_GRACE);
+        seat.settle(GRACE);
         Arc::new(seat)
     }
 
@@ -155,8 +151,8 @@ impl Seats {
 
 impl Seat {
     /// Notes that a request has arrived.
-    pub(super) fn begin_request(&self) {
-        self.settle(REQUEST_GRACE);
+    pub(super) fn begin_request(&self, is_probe: bool) {
+        self.settle(if is_probe { PROBE_GRACE } else { GRACE });
     }
 
     /// Returns whether the connection is on a spare seat, and so must close after its response.
@@ -166,7 +162,7 @@ impl Seat {
 
     /// Notes that the connection is closing.
     pub(super) fn end(&self) {
-        self.take_spare(IDLE_GRACE);
+        self.take_spare(GRACE);
     }
 
     /// Admits an ordinary request.
@@ -217,7 +213,7 @@ impl Drop for Seat {
 
 impl Drop for Occupied {
     fn drop(&mut self) {
-        self.0.settle(REQUEST_GRACE);
+        self.0.settle(GRACE);
     }
 }
 
@@ -248,14 +244,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_silent_connection_gives_way_before_one_with_a_request() {
+    async fn a_silent_connection_gives_way_before_a_probe() {
         let seats = one_of_each();
         let all: Vec<_> = (0..=SPARE).map(|_| seats.seat()).collect();
-        all[1].begin_request();
+        all[1].begin_request(true);
         let began = Instant::now();
         seats.vacancy().await;
         let evicted: Vec<_> = (0..all.len()).filter(|at| all[*at].evicted.is_cancelled()).collect();
-        assert_eq!((evicted, began.elapsed()), (vec![2], IDLE_GRACE));
+        assert_eq!((evicted, began.elapsed()), (vec![2], GRACE));
     }
 
     #[test]

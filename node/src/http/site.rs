@@ -54,7 +54,6 @@ pub(super) struct Memory {
     pub(super) requests: SharedBuffer,
     pub(super) values: SharedBuffer,
     pub(super) lists: SharedBuffer,
-    pub(super) events: SharedBuffer,
 }
 
 /// The sender of a request: a user, or anyone if the node has no access control.
@@ -70,17 +69,16 @@ impl Site {
         let session = Arc::new(LocalSession(context.clients.clone()));
         let client = GridClient::new(session, ClientOptions::under(&context.config.cluster.root)?);
         let limits = context.config.http.limits;
-        let responses = |part: u64| SharedBuffer::new(limits.response_bytes.bytes() / part);
+        let responses = || SharedBuffer::new(limits.response_bytes.bytes());
         let requests = SharedBuffer::new(limits.body_bytes.bytes());
         Ok(Site {
             context,
             access,
             data: settings.data,
             token: settings.token,
-            // Half of the memory for events holds replayed changes, and half their frames.
-            watcher: client.clone().with_buffer(EVENT_BUFFER_BYTES).with_shared_buffer(responses(2)),
+            watcher: client.clone().with_buffer(EVENT_BUFFER_BYTES).with_shared_buffer(responses()),
             client: client.with_buffer(LIST_BUFFER_BYTES),
-            memory: Memory { requests, values: responses(1), lists: responses(1), events: responses(2) },
+            memory: Memory { requests, values: responses(), lists: responses() },
             pages: Turns::default(),
         })
     }

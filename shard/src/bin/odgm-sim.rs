@@ -62,8 +62,7 @@ thread_local! {
     static SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Prints the seed on a panic, because a panic aborts a release build before it can be reported as a
-/// violation.
+/// Prints the seed on a panic, because the messages of concurrent runs mix.
 fn name_seed_at_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

@@ -144,7 +144,7 @@ impl GridClient {
 
     /// Returns how long a request may be retried with the same id. A quarter of the nodes' window is reserved
     /// for the last retry, which may be in flight for a while.
-    fn remembered(&self) -> Duration {
+    pub(super) fn remembered(&self) -> Duration {
         Duration::from_millis(self.rid_window_ms.load(Ordering::Relaxed)).mul_f64(0.75)
     }
 

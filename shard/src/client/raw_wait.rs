@@ -56,7 +56,8 @@ impl GridClient {
         let mut place = Place((is_lock && is_anonymous).then(|| (self.clone(), request.clone())));
         let (mut is_waiting, pending) = (false, if is_lock { Code::Locked } else { Code::NotFound });
         loop {
-            let slice = until.saturating_duration_since(Instant::now()).min(SLICE).as_millis();
+            let longest = SLICE.min(self.remembered() / 2);
+            let slice = until.saturating_duration_since(Instant::now()).min(longest).as_millis();
             let error = match self.send_raw_once(request.clone().with("wait", format!("{slice}ms"))).await {
                 Ok(granted) => {
                     place.0 = None;

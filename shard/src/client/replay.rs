@@ -64,7 +64,7 @@ impl GridClient {
         let mut call = self.call(key, &[parameters, &[("pack", "1"), ("end", "1")]].concat());
         let start = Instant::now();
         let mut last: Option<Refusal> = None;
-        loop {
+        'page: loop {
             let left = self.options.deadline.saturating_sub(start.elapsed());
             if left.is_zero() {
                 return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
@@ -78,8 +78,7 @@ impl GridClient {
                         if bytes + sample.size() > self.buffer_bytes && !events.is_empty() =>
                     {
                         self.shorten(&mut call, events.len())?;
-                        is_answered = true;
-                        break;
+                        continue 'page;
                     }
                     Answer::Sample(sample) => {
                         bytes += sample.size();
