@@ -5,6 +5,7 @@ import http.server
 import os
 import re
 import shutil
+import socket
 import subprocess
 import threading
 import time
@@ -13,7 +14,7 @@ from pathlib import Path
 
 import odgm
 import pytest
-from nodes import DEADLINE, REPOSITORY, Node, prepare_cluster, running
+from nodes import DEADLINE, REPOSITORY, Node, free_port, prepare_cluster, running, until
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 ROBOTS = {
@@ -257,6 +258,54 @@ def test_a_user_gets_only_what_the_roles_allow(page: Page, tmp_path: Path) -> No
         expect(page.locator(".actions")).to_have_text("You may not change this key.")
         page.get_by_role("link", name="Overview").click()
         expect(page.locator("main")).to_contain_text("Only administrators")
+
+
+def test_the_console_and_events_work_behind_nginx(page: Page, nodes: list[Node], tmp_path: Path) -> None:
+    [location] = re.findall(r"```nginx\n(.*?)```", (REPOSITORY / "docs/http.md").read_text(), re.DOTALL)
+    port, location = free_port(), location.replace("http://127.0.0.1:8090", nodes[0].url)
+    buffers = "".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+    (tmp_path / "nginx.conf").write_text(
+        "daemon off; master_process off; pid pid; events {} "
+        f"http {{ access_log off; {buffers} server {{ listen 127.0.0.1:{port}; {location} }} }}"
+    )
+
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with subprocess.Popen(["nginx", "-p", tmp_path, "-e", "stderr", "-c", "nginx.conf"]) as nginx:
+        try:
+            until(listens)
+            page.goto(f"http://127.0.0.1:{port}/grid/#/tail?collection=default")
+            expect(page.get_by_text("live", exact=True)).to_be_visible()
+            editor = page.context.new_page()
+            editor.goto(f"http://127.0.0.1:{port}/grid/#/object?collection=default")
+            editor.get_by_label("Key", exact=True).fill("site%2Fü b/..")
+            editor.locator("textarea").fill("[7]")
+            editor.get_by_role("button", name="Save").click()
+            expect(page.locator("tbody tr")).to_contain_text(["site%2Fü b/.."])
+        finally:
+            nginx.kill()
+
+
+def test_an_event_source_survives_the_limit(page: Page, tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    node.config["http"] |= {"data": True, "limits": {"event_streams": 1}}
+    script = """async () => {
+        const next = (source, name) => new Promise((resolve) => source.addEventListener(name, resolve));
+        const open = () => new EventSource("odgm/@ev/default/**?from=1");
+        await fetch("odgm/default/*/a", { method: "PUT", body: "seen" });
+        const first = open();
+        await next(first, "put");
+        const second = open();
+        await next(second, "busy");
+        first.close();
+        window.received = JSON.parse((await next(second, "put")).data).value;
+    }"""
+    with running([node]):
+        page.goto(node.url)
+        page.evaluate(f"({script})().then(() => {{ document.title = window.received; }}); null")
+        expect(page).to_have_title("seen")
 
 
 def test_the_examples_of_the_manual_succeed(tmp_path: Path) -> None:

@@ -34,6 +34,7 @@ CASES = {
     "OdgmFrequentElections": ("odgm_elections_total", "0x170 20x9", "0+5x180"),
     "OdgmSlowSyncs": ('odgm_log_sync_seconds_bucket,le="0.1"', "0+100x180", "0+50x180"),
     "OdgmRequestsFailing": ('odgm_requests_total,code="BUSY"', "0+1x180", "0+50x180"),
+    "OdgmRequestPanicked": ("odgm_request_panics_total", "1x180", "0x170 1x9"),
     "OdgmReplicasDiffer": ("odgm_shards_inconsistent", "0x180", "1x180"),
     "OdgmCapturedSamplesDropped": ("odgm_capture_dropped_total", "7x180", "0+1x180"),
     "OdgmAccessProblems": ("odgm_access_problems", "0x180", "1x180"),
@@ -164,7 +165,7 @@ def test_prometheus_scrapes_three_nodes_and_alerts(tmp_path: Path) -> None:
         scraped = set(re.findall(r"^# TYPE (\w+)", "".join(texts), re.MULTILINE))
         used = metrics_in(" ".join([*QUERIES, *(rule["expr"] for rule in RULES)]))
         # These nodes have no certificate.
-        assert used - scraped == {"odgm_certificate_expiry_timestamp_seconds"}
+        assert used - scraped == {f"odgm_{port}certificate_expiry_timestamp_seconds" for port in ("", "http_")}
         assert used | scraped <= CATALOG and firing() == set()
 
         with contextlib.suppress(OSError), open(disk / "filler", "wb", buffering=0) as filler:

@@ -68,6 +68,12 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "More than 5% of the requests to {{ $labels.job }} fail." }
+      - alert: OdgmRequestPanicked
+        expr: >-
+          increase(odgm_request_panics_total{job=~".*odgm.*"}[1h]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "A request to {{ $labels.instance }} was refused because of a bug." }
       - alert: OdgmReplicasDiffer
         expr: >-
           odgm_shards_inconsistent{job=~".*odgm.*"} > 0
@@ -88,7 +94,8 @@ groups:
         annotations: { summary: "{{ $labels.instance }} could not apply all users, roles or certificates." }
       - alert: OdgmCertificateExpiring
         expr: >-
-          odgm_certificate_expiry_timestamp_seconds{job=~".*odgm.*"} - time() < 14 * 86400
+          odgm_certificate_expiry_timestamp_seconds{job=~".*odgm.*"} - time() < 14 * 86400 or
+          odgm_http_certificate_expiry_timestamp_seconds{job=~".*odgm.*"} - time() < 14 * 86400
         for: 1h
         labels: { severity: warning }
-        annotations: { summary: "The certificate of {{ $labels.instance }} expires within two weeks." }
+        annotations: { summary: "A certificate of {{ $labels.instance }} expires within two weeks." }
