@@ -22,9 +22,8 @@ async fn a_panic_in_a_request_is_refused_and_the_node_goes_on() {
     let (session, client) = (answered(node.endpoint()).await, node.client().await);
     let things = client.collection("default").unwrap();
     things.put("panic-in-reading", "x").await.unwrap();
-    let partition =
-        client.partition(things.name(), &odgm::object::ObjectId::parse("panic-in-decoding").unwrap());
-    let partition = partition.await.unwrap();
+    let object = odgm::object::ObjectId::parse("panic-in-decoding").unwrap();
+    let partition = client.partition(things.name(), &object).await.unwrap();
     let selectors = [
         format!("odgm/default/{partition}/panic-in-decoding"),
         format!("odgm/@near/default/{partition}/panic-in-decoding"),
