@@ -52,6 +52,14 @@ impl SessionOptions {
         }
         self
     }
+
+    /// Returns these options without their login, if that only stands in for a certificate.
+    pub(crate) fn without_certificate_user(&self) -> Option<Self> {
+        let (key, mut options) = ("transport/auth/usrpwd", self.clone());
+        options.set(key, json!({}));
+        let stand_in = json!({"user": CERTIFICATE_USER, "password": CERTIFICATE_USER});
+        (self.settings().get(key) == Some(&stand_in)).then_some(options)
+    }
 }
 
 #[cfg(test)]

@@ -93,7 +93,14 @@ impl ZenohSession {
     pub async fn open(options: &SessionOptions, name: &str) -> Result<Arc<ZenohSession>> {
         options.validate()?;
         let gateway = Gateway::bind(options).await?;
-        let session = ZenohSession::start(options, name, gateway).await?;
+        let session =
+            match (ZenohSession::start(options, name, gateway).await, options.without_certificate_user()) {
+                // A node that requires certificates, but has no access control, accepts no login.
+                (Err(refused @ Error::Rejected(_)), Some(anonymous)) if options.mode == Mode::Client => {
+                    ZenohSession::start(&anonymous, name, None).await.map_err(|_| refused)?
+                }
+                (started, _) => started?,
+            };
         if let Some(gateway) = &session.gateway {
             session.attach(gateway, Aliases::new());
         }

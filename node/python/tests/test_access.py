@@ -126,3 +126,19 @@ def test_logins_over_tls_get_their_roles_and_forbidden_requests_say_so(
             assert grid.collection("default").get("gate-1") is None
             with pytest.raises(odgm.Forbidden, match="gates"):
                 grid.collection("default").put("gate-1", "")
+
+
+def test_a_certificate_suffices_for_a_node_without_access_control(tmp_path: Path) -> None:
+    make_certificates(tmp_path)
+    node = Node(tmp_path)
+    endpoint = f"tls/127.0.0.1:{node.port}"
+    files = {"root_ca_certificate": "ca.pem", "listen_certificate": "node.pem", "listen_private_key": "node.key"}
+    tls = {"enable_mtls": True, **{setting: str(tmp_path / file) for setting, file in files.items()}}
+    node.config["zenoh"] = {"listen": [endpoint], "config": {"transport/link/tls": tls}}
+    ca, cert, key = (tmp_path / file for file in ("ca.pem", "gate.pem", "gate.key"))
+    with node:
+        until(node.is_ready)
+        with pytest.raises(odgm.ConnectError):
+            odgm.connect(endpoint, cacert=ca)
+        with odgm.connect(endpoint, cacert=ca, cert=cert, key=key) as grid:
+            assert grid.collection("default").put("door", "open").revision == 1

@@ -16,6 +16,10 @@ from ._errors import ConnectError, InvalidParameter
 
 File: TypeAlias = str | os.PathLike[str]
 
+_LOGIN = "transport/auth/usrpwd"
+# Nodes take the roles of this user from the certificate.
+_CERTIFICATE_LOGIN = {"user": "certificate", "password": "certificate"}
+
 
 def endpoints(given: str | Iterable[str]) -> list[str]:
     """Splits at commas, and adds the default protocol and port."""
@@ -56,12 +60,10 @@ def login(
     if bool(cert) != bool(key):
         raise InvalidParameter("cert and key must be given together")
     settings: dict[str, Any] = {}
-    if cert and not user:
-        user = password = (
-            "certificate"  # Nodes take the roles of this user from the certificate.
-        )
     if user:
-        settings["transport/auth/usrpwd"] = {"user": user, "password": password}
+        settings[_LOGIN] = {"user": user, "password": password}
+    elif cert:
+        settings[_LOGIN] = _CERTIFICATE_LOGIN
     if cacert:
         settings["transport/link/tls/root_ca_certificate"] = cacert
     if cert:
@@ -114,6 +116,9 @@ def open_session(
     try:
         return opened.result()
     except zenoh.ZError as error:
+        if settings.get(_LOGIN) == _CERTIFICATE_LOGIN:
+            # A node that requires certificates, but has no access control, accepts no login.
+            return open_session(endpoints, {name: value for name, value in settings.items() if name != _LOGIN}, timeout)
         causes = "; ".join(
             f"{endpoint}: {_diagnose(endpoint)}" for endpoint in endpoints
         )
