@@ -39,6 +39,7 @@ pub use access::{AccessOptions, Grant, Permission, UserOptions};
 pub(crate) use document::Document;
 pub use error::{ConfigError, ConfigErrors};
 pub(crate) use files::certificate_time;
+pub(crate) use http::SPARE_CONNECTIONS;
 pub use http::{HttpLimits, HttpOptions};
 pub use layers::{Loaded, SetError, Setting};
 pub use memory::MemoryLimit;

@@ -111,6 +111,10 @@ impl HttpServer {
             settings.data = DataAccess::Off;
         }
         context.config.http_port(settings.data).log();
+        let mut limits = context.config.http.limits;
+        if settings.data == DataAccess::Off {
+            (limits.event_streams, limits.lists, limits.waits) = (1, 1, 1);
+        }
         let (mut router, tls) = (router(views), settings.tls.take());
         if let Some(token) = settings.token.clone() {
             router = router.route_layer(middleware::from_fn_with_state(token, token::admit));
@@ -119,8 +123,7 @@ impl HttpServer {
         let router = router
             .merge(console::router().fallback(data::serve).with_state(site.clone()))
             .layer(middleware::from_fn_with_state(site, browser::guard));
-        let (seats, stop) =
-            (Seats::new(context.config.http.limits, node.http_files()), CancellationToken::new());
+        let (seats, stop) = (Seats::new(limits, node.http_files()), CancellationToken::new());
         let port = Port { router, seats, bounds: Bounds::default(), tls: tls.clone(), stop };
         Self::serve(listener, port, async move {
             if let Some(tls) = tls {

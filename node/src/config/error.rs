@@ -79,8 +79,8 @@ pub(super) fn explain(error: &figment::Error) -> (Vec<String>, String) {
                 path.push(field.clone());
             }
             let intended = intended(field, expected.iter().copied()).or_else(|| misplaced_key(field));
-            let hint = intended.map(|key| format!(" (did you mean {key}?)")).unwrap_or_default();
-            format!("unknown key{hint}, expected one of {}", expected.join(", "))
+            let hint = intended.map(|key| format!("; did you mean {key}?")).unwrap_or_default();
+            format!("unknown key, expected one of {}{hint}", expected.join(", "))
         }
         Kind::MissingField(field) => {
             path.push(field.to_string());

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use odgm_shard::quantity::Size;
 
+/// The connections that are accepted beyond the limits, to answer probes and to tell other callers to retry.
+pub(crate) const SPARE_CONNECTIONS: u32 = 512;
+
 /// The HTTP port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -89,6 +92,6 @@ impl HttpLimits {
 
     /// Returns the number of connections if every kind is at its limit.
     pub(crate) fn all_connections(mut self) -> u64 {
-        self.counts().iter().map(|(_, count)| u64::from(**count)).sum()
+        self.counts().iter().map(|(_, count)| u64::from(**count)).sum::<u64>() + u64::from(SPARE_CONNECTIONS)
     }
 }

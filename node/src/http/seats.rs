@@ -17,10 +17,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::error::{HttpError, Result};
-use crate::config::HttpLimits;
+use crate::config::{HttpLimits, SPARE_CONNECTIONS};
 
-/// Number of spare seats.
-const SPARE: u32 = 512;
 /// How long a spare seat is safe. If all are taken, this is how long a probe waits for one.
 const GRACE: Duration = Duration::from_millis(250);
 /// How long it is safe for a probe, which may have to wait for the disk.
@@ -87,12 +85,16 @@ pub(super) struct Occupied(Arc<Seat>);
 impl Seats {
     /// Creates the seats, fewer of each kind if `files` are not enough for all.
     pub(super) fn new(mut limits: HttpLimits, files: u64) -> Arc<Self> {
-        let spare = u64::from(SPARE).min(files / 4).max(1);
-        let (needed, left) = (limits.all_connections(), files.saturating_sub(spare));
-        let fitted =
-            |count: u32| u32::try_from(u64::from(count) * left.min(needed) / needed).unwrap_or(count).max(1);
-        let limits = limits.counts().map(|(_, count)| fitted(*count));
-        if left < needed {
+        let spare = u64::from(SPARE_CONNECTIONS).min(files / 4).max(1);
+        let (wanted, mut left) = (limits.counts().map(|(_, count)| *count), files.saturating_sub(spare));
+        // The smaller limits are met first, and the larger ones share the rest.
+        let (mut limits, mut order) = (wanted, [0, 1, 2, 3]);
+        order.sort_by_key(|kind| wanted[*kind]);
+        for (kind, sharing) in order.into_iter().zip([4, 3, 2, 1]) {
+            limits[kind] = u32::try_from(left / sharing).unwrap_or(u32::MAX).clamp(1, wanted[kind].max(1));
+            left = left.saturating_sub(limits[kind].into());
+        }
+        if limits != wanted {
             let [connections, event_streams, lists, waits] = limits;
             tracing::info!(
                 connections,
@@ -246,7 +248,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_silent_connection_gives_way_before_a_probe() {
         let seats = one_of_each();
-        let all: Vec<_> = (0..=SPARE).map(|_| seats.seat()).collect();
+        let all: Vec<_> = (0..=SPARE_CONNECTIONS).map(|_| seats.seat()).collect();
         all[1].begin_request(true);
         let began = Instant::now();
         seats.vacancy().await;
@@ -256,7 +258,8 @@ mod tests {
 
     #[test]
     fn all_seats_fit_into_the_files() {
-        let seats = Seats::new(HttpLimits::default(), 128);
-        assert!((120..=128).contains(&(seats.limits.iter().sum::<u32>() as usize + seats.spare_limit)));
+        let fitted = |files| Seats::new(HttpLimits { waits: 4, ..HttpLimits::default() }, files);
+        assert_eq!((fitted(128).limits, fitted(128).spare_limit), ([31, 31, 30, 4], 32));
+        assert_eq!((fitted(4_096).limits, fitted(4_096).spare_limit), ([1_278, 1_278, 1_024, 4], 512));
     }
 }

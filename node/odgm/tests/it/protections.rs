@@ -61,7 +61,10 @@ fn unrelated_variables_are_harmless() {
         ("ODGM_HTTP_TOKEN_FILE", "/x"),
     ];
     let (code, said) = check("http: {token_file: DIR/secret}", &variables);
-    assert_eq!((code, said.matches("is ignored").count()), (Some(0), variables.len()), "{said}");
+    assert!(
+        code == Some(0) && variables.iter().all(|(name, _)| said.contains(&format!("{name} matches no"))),
+        "{said}"
+    );
 }
 
 #[test]
