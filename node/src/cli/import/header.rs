@@ -44,8 +44,9 @@ impl Title {
 
 /// Returns whether two names differ only in letter case and surrounding spaces.
 pub(super) fn is_same_name(one: &str, other: &str) -> bool {
-    let folded = |name: &str| name.trim_start_matches(BYTE_ORDER_MARK).trim().to_lowercase();
-    folded(one) == folded(other)
+    let [one, other] = [one, other].map(|name| name.trim_start_matches(BYTE_ORDER_MARK).trim());
+    // A cell can be very long, and a change of case cannot make up for such a difference.
+    one.len().max(other.len()) <= 8 * one.len().min(other.len()) && one.to_lowercase() == other.to_lowercase()
 }
 
 impl Header {
