@@ -1,4 +1,5 @@
-//! Runs each fuzz target on its seeds, and on mutations of them that depend only on a fixed seed.
+//! Runs each fuzz target on its seeds, and on mutations of them that depend only on a fixed seed. The
+//! mutations of HTTP requests are tested beside their target.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

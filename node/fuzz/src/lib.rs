@@ -26,6 +26,12 @@ pub const STATE: Target = Target { name: "state", run: state::run, seeds: state:
 /// A request that creates or changes a collection.
 pub const ADMIN: Target =
     Target { name: "admin", run: odgm_node::fuzz::admin, seeds: odgm_node::fuzz::admin_seeds };
+/// The target and the headers of an HTTP request.
+pub const HTTP: Target = Target {
+    name: "http",
+    run: odgm_node::http::fuzz::request,
+    seeds: || odgm_node::http::fuzz::SEEDS.iter().map(|seed| Vec::from(*seed)).collect(),
+};
 /// A backup file.
 pub const BACKUP: Target =
     Target { name: "backup", run: odgm_node::fuzz::backup, seeds: odgm_node::fuzz::backup_seeds };
@@ -34,4 +40,4 @@ pub const IMPORT: Target =
     Target { name: "import", run: odgm_node::fuzz::import, seeds: odgm_node::fuzz::import_seeds };
 
 /// All targets.
-pub const TARGETS: [Target; 5] = [REQUEST, STATE, ADMIN, BACKUP, IMPORT];
+pub const TARGETS: [Target; 6] = [REQUEST, STATE, ADMIN, HTTP, BACKUP, IMPORT];
