@@ -63,6 +63,6 @@ pub use raw::RawRequest;
 pub use read::{Consistency, Found};
 pub use resume::Resumed;
 pub use track::Seen;
-pub use turns::Turns;
+pub use turns::{Turn, Turns};
 pub use watch::{Event, Watch};
 pub use write::{Acknowledged, Edit, Put, PutCondition};

@@ -7,6 +7,8 @@ use odgm_transport::spelling::{slips, squashed};
 
 /// The setting that makes a listener require client certificates.
 pub(super) const MUTUAL_TLS: &str = "transport/link/tls/enable_mtls";
+/// The setting that makes zenoh require logins.
+pub(super) const DICTIONARY: &str = "transport/auth/usrpwd/dictionary_file";
 const MUTUAL_OPTION: &str = "enable_mtls";
 
 /// Returns the host of an endpoint, or of `host:port`.
@@ -34,8 +36,11 @@ pub(super) fn is_mutual(endpoint: &str, settings: &ZenohSettings) -> bool {
 
 /// Returns why an endpoint that mentions mutual TLS would not require it. zenoh ignores options that it does not know.
 pub(super) fn mutual_tls_slip(endpoint: &str) -> Option<&'static str> {
-    let resembles = |name: &str| slips(name, MUTUAL_OPTION).is_some() || squashed(name) == "mtls";
-    let names = endpoint.split(['?', '#', ';', '&', ',']).skip(1);
+    let resembles = |name: &str| {
+        let last = name.rsplit(['/', '.']).next().unwrap_or(name);
+        slips(last, MUTUAL_OPTION).is_some() || squashed(last) == "mtls"
+    };
+    let names = endpoint.split(['?', '#', ';', '&', ',', ' ']).skip(1);
     let mentions = names.filter(|item| resembles(item.split(['=', ':']).next().unwrap_or_default())).count();
     let own: Vec<_> = options(endpoint).filter(|(name, _)| *name == MUTUAL_OPTION).collect();
     match own.as_slice() {

@@ -7,6 +7,7 @@ use odgm_transport::relay::ServerTls;
 use odgm_transport::secrets::Secrets;
 
 use super::NodeConfig;
+use super::endpoints::{DICTIONARY, is_mutual};
 use super::secret::read_password;
 
 /// Returns the time against which certificate validity is checked.
@@ -28,7 +29,22 @@ impl NodeConfig {
         if is_read(&self.cluster.secret_file) {
             errors.extend(self.read_secrets().err().map(|error| format!("{error:#}")));
         }
-        let session = self.client_session();
+        let (session, settings) = (self.client_session(), self.zenoh_settings());
+        let users = settings
+            .get(DICTIONARY)
+            .and_then(|file| file.as_str())
+            .filter(|file| file.is_empty() || is_read(file));
+        errors.extend(users.and_then(|file| {
+            std::fs::read(file).err().map(|error| format!("dictionary_file {file}: {error}"))
+        }));
+        let has_authorities = ["", "_base64"]
+            .iter()
+            .any(|form| settings.get(&format!("transport/link/tls/root_ca_certificate{form}")).is_some());
+        let needs_them =
+            |endpoint: &String| is_mutual(endpoint, &settings) && !endpoint.contains("root_ca_certificate");
+        if !has_authorities && self.zenoh.listen.iter().any(needs_them) {
+            errors.push("root_ca_certificate: must be set with enable_mtls".to_owned());
+        }
         if session.certificate_files().unwrap_or_default().iter().all(|file| is_read(file)) {
             let problem =
                 ServerTls::read(&session).map_or_else(Some, |tls| tls.validity_problem(certificate_time()));

@@ -20,6 +20,8 @@ pub(super) fn unreadable(source: String, problem: String) -> ConfigError {
 pub(super) struct Layer {
     source: String,
     tree: Dict,
+    /// Whether the layer was one string, rather than the file.
+    is_text: bool,
 }
 
 impl Layer {
@@ -30,11 +32,10 @@ impl Layer {
     ) -> Result<Self, ConfigErrors> {
         let (source, mut blank) = (file.source().unwrap_or_default().to_owned(), Vec::new());
         let tree = without_nulls(file.tree().clone(), Some(shape), "", &mut blank);
-        let files = blank.iter().filter(|key| key.ends_with("_file"));
-        warnings
-            .extend(files.map(|key| format!("{key} has no value in {source}; write '' if none is intended")));
+        let files = blank.iter().filter(|key| key.ends_with("_file") || *key == "trust_localhost");
+        warnings.extend(files.map(|key| format!("{key} has no value in {source}, so its default applies")));
         match tree {
-            Some(Value::Dict(_, tree)) => Ok(Layer { source, tree }),
+            Some(Value::Dict(_, tree)) => Ok(Layer { source, tree, is_text: false }),
             _ => Err(unreadable(source, "must be a map of keys".to_owned()).into()),
         }
     }
@@ -66,9 +67,12 @@ impl Layer {
             }
             *config = Value::serialize(settings.tree()).expect("JSON has only plain values");
         }
-        for key in ["http.token_file", "http.certificate_file", "cluster.secret_file"] {
-            let is_emptied = Value::from(self.tree.clone()).find_ref(key).and_then(Value::as_str) == Some("");
-            if is_emptied && earlier.find_value(key).is_ok_and(|file| file.as_str() != Some("")) {
+        let (tree, is_empty) = (Value::from(self.tree.clone()), |value: &Value| {
+            matches!(value, Value::Empty(..)) || value.as_str() == Some("")
+        });
+        for key in ["http.token_file", "http.certificate_file", "cluster.secret_file", "zenoh.config"] {
+            // In the file, `''` is deliberate. Elsewhere it is often a variable that a template left empty.
+            if self.is_text && tree.find_ref(key).is_some_and(is_empty) {
                 warnings.push(format!("{key} is turned off by the empty value of {}", self.source));
             }
         }
@@ -96,7 +100,7 @@ impl Layer {
             Value::Dict(_, tree) => tree,
             _ => Dict::new(),
         };
-        Layer { source, tree }
+        Layer { source, tree, is_text: true }
     }
 }
 

@@ -7,6 +7,7 @@ use figment::providers::Serialized;
 use figment::value::Value;
 
 use super::document::{self, Document};
+use super::error::json;
 use super::layer::{Layer, Named, PREFIX, shape_at, unreadable, value_like};
 use super::provenance::Provenance;
 use super::secret::shown_setting;
@@ -169,6 +170,16 @@ impl Merged {
     fn check_ignored(&mut self) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         for (name, value) in &self.ignored {
+            if self.file.is_none()
+                && ["ODGM_CONFIG", "ODGM_CONFIG_FILE"].contains(&name.as_str())
+                && Path::new(value).is_file()
+            {
+                let problem = format!(
+                    "environment variable {name} does not select the configuration file; use --config"
+                );
+                errors.push(ConfigError { key: String::new(), value: None, source: None, problem });
+                continue;
+            }
             let intended = slips::intended_key(name, value).filter(|_| !slips::is_service_link(name, value));
             match intended.filter(|key| !self.has_effect(key, value)) {
                 Some(key) => {
@@ -197,7 +208,9 @@ impl Merged {
         match self.figment.find_value(key) {
             Ok(Value::String(_, file)) if key.ends_with("_file") => !file.is_empty(),
             Ok(Value::Dict(_, section)) => !section.is_empty(),
-            Ok(value) => value == value_like(default, text),
+            Ok(value) => {
+                value == value_like(default, text) || key.ends_with("listen") && json(&value).contains(text)
+            }
             Err(_) => false,
         }
     }

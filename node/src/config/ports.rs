@@ -4,9 +4,10 @@ use std::fmt;
 
 use odgm_transport::settings::ZenohSettings;
 use serde::Serialize;
+use serde_json::Value;
 
 use super::NodeConfig;
-use super::endpoints::{is_encrypted, is_loopback, is_mutual};
+use super::endpoints::{DICTIONARY, is_encrypted, is_loopback, is_mutual};
 
 /// What the HTTP port offers of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -106,8 +107,8 @@ impl NodeConfig {
     fn client_port(&self, endpoint: Option<&str>, settings: &ZenohSettings) -> Port {
         let checks = [
             (self.access.is_some(), "logins and roles"),
-            (settings.get("transport/auth/usrpwd/dictionary_file").is_some(), "zenoh's logins"),
-            (settings.flag("access_control/enabled") == Some(true), "zenoh's access rules"),
+            (requires_login(settings), "zenoh's logins"),
+            (denies_anything(settings), "zenoh's access rules"),
             (endpoint.is_some_and(|endpoint| is_mutual(endpoint, settings)), "client certificates"),
         ];
         let checks: Vec<_> = checks.iter().filter(|(is_on, _)| *is_on).map(|(_, check)| *check).collect();
@@ -154,6 +155,19 @@ impl NodeConfig {
             open: protection.is_none() && !is_loopback(endpoint),
         }
     }
+}
+
+/// zenoh requires no login if its list of users is empty. If the list is unreadable, the node does not start.
+fn requires_login(settings: &ZenohSettings) -> bool {
+    let file = settings.get(DICTIONARY).and_then(Value::as_str);
+    file.is_some_and(|file| !std::fs::read_to_string(file).is_ok_and(|users| users.trim().is_empty()))
+}
+
+fn denies_anything(settings: &ZenohSettings) -> bool {
+    let rules = settings.get("access_control/rules").and_then(Value::as_array);
+    settings.flag("access_control/enabled") == Some(true)
+        && (settings.get("access_control/default_permission").is_none_or(|default| default == "deny")
+            || rules.into_iter().flatten().any(|rule| rule["permission"] == "deny"))
 }
 
 /// The options of an endpoint may hold a private key.

@@ -16,11 +16,14 @@ const PROTECTING: &[(&str, &[&str])] = &[
     ("http.data", &[]),
     ("http.key_file", &["http.key"]),
     ("http.listen", &[]),
-    ("http.token_file", &["token_file", "http.token", "http.token_path"]),
+    (
+        "http.token_file",
+        &["token_file", "http.token", "http.token_path", "http.auth_token", "http.bearer_token"],
+    ),
     ("http.trust_localhost", &["trust_localhost"]),
     ("zenoh.config", &[]),
     ("zenoh.config.transport.auth.usrpwd.dictionary_file", &[]),
-    ("zenoh.config.transport.link.tls.enable_mtls", &["enable_mtls", "zenoh.enable_mtls"]),
+    ("zenoh.config.transport.link.tls.enable_mtls", &[]),
     ("zenoh.listen", &[]),
 ];
 /// The sections whose keys all protect the client port.
@@ -30,22 +33,40 @@ const SECTIONS: [&str; 4] =
 /// Returns the protecting key or section that an ignored variable was probably meant to set.
 pub(super) fn intended_key(name: &str, value: &str) -> Option<&'static str> {
     let name = squashed(name);
-    let (prefix, rest) = name.split_at_checked(4)?;
+    // An empty variable would protect nothing under any name.
+    let fits = |key: &&str| !value.is_empty() && (!key.ends_with("listen") || value.contains(':'));
+    if let Some(rest) = name.strip_prefix("odgm") {
+        return resembled_key(rest, value).filter(fits);
+    }
     // Other programs have similar prefixes, so a slip in the prefix must be the only one.
-    let most = match slips(prefix, "odgm")? {
-        0 => usize::MAX,
-        _ => 0,
-    };
+    let splits = (3..=5).filter_map(|at| name.split_at_checked(at));
+    let mut rests = splits.filter(|(prefix, _)| slips(prefix, "odgm").is_some()).map(|(_, rest)| rest);
+    let keys = PROTECTING.iter().map(|(key, _)| *key).filter(|key| key.contains('.'));
+    rests
+        .find_map(|rest| {
+            keys.clone()
+                .find(|key| squashed(key) == rest)
+                .or_else(|| SECTIONS.into_iter().find(|key| rest.starts_with(&squashed(key))))
+        })
+        .filter(fits)
+}
+
+/// Returns the key that the name of a variable resembles. `name` is squashed, and has no prefix.
+fn resembled_key(name: &str, value: &str) -> Option<&'static str> {
     let distance = |key: &str, aliases: &[&str]| {
-        let is_alias = aliases.iter().any(|alias| squashed(alias) == rest);
+        let is_alias = aliases.iter().any(|alias| squashed(alias) == name)
+            || key.ends_with("mtls") && name.ends_with("mtls");
         // `ODGM_HTTP=token_file:/x` is text, where a map was meant.
         let is_in_value = key.split_once('.').is_some_and(|(section, inner)| {
-            section == rest && inner.contains('_') && squashed(value).contains(&squashed(inner))
+            section == name && inner.contains('_') && squashed(value).contains(&squashed(inner))
         });
-        slips(rest, key).or_else(|| (is_alias || is_in_value).then_some(0)).filter(|slips| *slips <= most)
+        slips(name, key).or_else(|| (is_alias || is_in_value).then_some(0))
+    };
+    let begins_like = |section: &&str| {
+        (1..=name.len()).any(|end| slips(&name[..end], section).is_some_and(|slips| slips <= 1))
     };
     let closest = PROTECTING.iter().filter_map(|(key, aliases)| Some((distance(key, aliases)?, *key))).min();
-    closest.map(|(_, key)| key).or_else(|| SECTIONS.into_iter().find(|key| rest.starts_with(&squashed(key))))
+    closest.map(|(_, key)| key).or_else(|| SECTIONS.into_iter().find(begins_like))
 }
 
 /// Returns the protecting key that an unknown key was probably meant to be, whatever its place in the file.
@@ -93,6 +114,10 @@ mod tests {
             ("ODGM_ACCESS_USERS_A_PASSWORD", "", Some("access.users")),
             ("ODGM_ZENOH_CONFIG_TRANSPORT_LINK_TLS_ENABLE_MTLS", "", Some(PROTECTING[11].0)),
             ("ODGM_HTTP", "http://grid:8090", None),
+            ("ODG_HTTP__TOKEN_FILE", "", Some("http.token_file")),
+            ("ODGM_ACESS_USERS_A_PASSWORD", "", Some("access.users")),
+            ("ODGM_TLS_ENABLE_MTLS", "", Some(PROTECTING[11].0)),
+            ("ODGM_CLUSTER_LIST", "a,b", None),
             ("ODGM_HTTP_PORT", "8090", None),
             ("ODGM_LOCK_TOKEN", "7", None),
             ("ODGM_NODE_NAME", "a", None),
@@ -101,7 +126,8 @@ mod tests {
             ("HTTP_TOKEN_FILE", "", None),
             ("Ö", "", None),
         ] {
-            assert_eq!(intended_key(name, value), expected, "{name}");
+            assert_eq!(intended_key(name, if value.is_empty() { "a:1" } else { value }), expected, "{name}");
+            assert_eq!(intended_key(name, ""), None);
         }
     }
 }

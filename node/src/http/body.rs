@@ -1,12 +1,17 @@
 //! Bodies in memory. A request body counts against its limit as it arrives, so a slow or unannounced one occupies
 //! only what it has sent.
 
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use axum::body::{Body as HttpBody, HttpBody as _};
 use axum::http::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
+use hyper::body::{Frame, SizeHint};
 use odgm_shard::client::SharedBuffer;
 use odgm_shard::containment::contain_future;
 use odgm_shard::protocol::request::Body;
@@ -51,6 +56,38 @@ async fn collect(memory: &SharedBuffer, body: HttpBody) -> Result<Bytes> {
         payload.extend_from_slice(&chunk);
     }
     Ok(reserved.attach(payload.into()))
+}
+
+/// A request body that tells whether it was read to its end. If not, its connection cannot be used again.
+pub(super) struct Tracked {
+    body: HttpBody,
+    is_read: Arc<AtomicBool>,
+}
+
+impl Tracked {
+    pub(super) fn wrap(body: &mut HttpBody) -> Arc<AtomicBool> {
+        let is_read = Arc::new(AtomicBool::new(body.is_end_stream()));
+        *body = HttpBody::new(Tracked { body: std::mem::take(body), is_read: is_read.clone() });
+        is_read
+    }
+}
+
+impl hyper::body::Body for Tracked {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        self.is_read.store(frame.is_none(), Ordering::Relaxed);
+        Poll::Ready(frame)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
 }
 
 /// Returns a response body of `first` and `rest`. A panic in `rest` aborts the connection, so the caller cannot

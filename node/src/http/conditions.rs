@@ -63,6 +63,17 @@ impl Conditions {
     pub(super) fn check_untagged(&self) -> Result<()> {
         if matches!(self.matching, Some(Tags::Listed(_))) { Err(no_match()) } else { Ok(()) }
     }
+
+    /// Like `check_untagged`, for an administrative operation. All but a creation need their resource to exist.
+    pub(super) fn check_operation(&self, op: &str) -> Result<()> {
+        let contradicting =
+            if matches!(op, "create" | "restore") { &self.matching } else { &self.not_matching };
+        if *contradicting == Some(Tags::Any) {
+            let error = HttpError::new(Code::Conflict, "the operation cannot succeed under this condition");
+            return Err(error.with_status(StatusCode::PRECONDITION_FAILED));
+        }
+        self.check_untagged()
+    }
 }
 
 impl Tags {

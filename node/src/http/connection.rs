@@ -28,6 +28,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::body::Tracked;
 use super::caller::{Addresses, Caller};
 use super::error::HttpError;
 use super::seats::{Seat, Seats};
@@ -216,6 +217,7 @@ impl Connection {
             self.wants_to_move.notify_one();
             tokio::task::yield_now().await;
         }
+        let is_body_read = Tracked::wrap(request.body_mut());
         let routing = async {
             if head_bytes(&request) > HEAD_BYTES {
                 return StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE.into_response();
@@ -228,7 +230,7 @@ impl Connection {
         };
         let mut response =
             contain_future(routing).await.unwrap_or_else(|refused| HttpError::from(refused).into_response());
-        if self.seat.is_spare() {
+        if self.seat.is_spare() || !is_body_read.load(Ordering::Relaxed) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         response

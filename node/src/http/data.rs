@@ -60,9 +60,10 @@ pub(super) async fn serve(
             let rid =
                 parameters.entry("rid".into()).or_insert_with(|| Uuid::new_v4().simple().to_string()).clone();
             let allowed = visitor.check_query(&key).and_then(|()| seat.check_ordinary());
-            let allowed = allowed.and_then(|()| conditions.check_untagged());
+            let op = parameters.get("op").map(String::as_str);
+            let allowed = allowed.and_then(|()| conditions.check_operation(op.unwrap_or_default()));
             // Logged first, because the caller may leave. The node that makes the change logs its result.
-            if let Some(op) = parameters.get("op").filter(|op| is_change(op)) {
+            if let Some(op) = op.filter(|op| is_change(op)) {
                 tracing::info!(
                     op = %loggable(op),
                     key = %loggable(&key),

@@ -60,7 +60,9 @@ pub(super) async fn stream(
         Some(places) => places.get(&partition).cloned(),
         None => from.map(|next| Place { next: next.max(1), incarnation: None }),
     };
-    let Objects { collection, pattern, partition, .. } = objects;
+    // One object is watched in its own partition, whichever the path names.
+    let partition = objects.partition.filter(|_| objects.object().is_none());
+    let Objects { collection, pattern, .. } = objects;
     let opening = async {
         let seat = seat.occupy(Kind::EventStreams)?;
         Result::Ok((seat, site.watcher.watch_from(&collection, &pattern, partition, place).await?))

@@ -7,11 +7,12 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream;
+use odgm_shard::client::Reserved;
 use odgm_shard::object::{Partition, partition_of};
 use odgm_shard::protocol::refusal::former_partition;
 use odgm_shard::protocol::{Code, End, Plane};
 use serde_json::{Value, json};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::body::streamed;
 use super::error::{HttpError, Result};
@@ -41,6 +42,7 @@ struct Lines {
     progress: Option<Progress>,
 }
 
+#[derive(Clone)]
 struct Progress {
     count: u64,
     next: String,
@@ -90,18 +92,29 @@ pub(super) async fn stream(
 }
 
 impl Lines {
-    /// Returns the next page. Until the memory for lists has taken it over, the page counts against its turn.
+    /// Returns the next page, counted against the memory for lists.
     async fn page(&mut self) -> Result<Bytes> {
-        let site = self.site.clone();
-        let (collection, partition) = (&self.objects.collection, Partition(self.partitions.start));
-        let limit = site.client.options().deadline;
-        let _turn =
-            timeout(limit, site.pages.take(collection, partition)).await.map_err(|_| busy("lists"))?;
-        let text = self.text().await?;
-        let reserved = timeout(limit, site.memory.lists.reserve(text.len()))
-            .await
-            .map_err(|_| busy("response_bytes"))?;
-        Ok(reserved.attach(text.into()))
+        let (site, mut reserved) = (self.site.clone(), Reserved::default());
+        let deadline = Instant::now() + site.client.options().deadline;
+        loop {
+            let turn = site.pages.take(&self.objects.collection, Partition(self.partitions.start));
+            let crowded = |_| HttpError::new(Code::Busy, "too many lists are waiting for this partition");
+            let (turn, position) = (
+                timeout_at(deadline, turn).await.map_err(crowded)?,
+                (self.partitions.clone(), self.progress.clone()),
+            );
+            let text = turn.run(self.text()).await?;
+            let bytes = text.len();
+            if site.memory.lists.try_grow(&mut reserved, bytes) {
+                return Ok(reserved.attach(text.into()));
+            }
+            // Nothing is held while waiting, so the page is requested again.
+            drop((text, reserved));
+            (self.partitions, self.progress) = position;
+            reserved = timeout_at(deadline, site.memory.lists.reserve(bytes))
+                .await
+                .map_err(|_| busy("response_bytes"))?;
+        }
     }
 
     async fn text(&mut self) -> Result<String> {

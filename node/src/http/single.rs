@@ -10,6 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use odgm_shard::client::RawRequest;
 use odgm_shard::object::ObjectKey;
+use odgm_shard::protocol::refusal::former_partition;
 use odgm_shard::protocol::request::Body;
 use odgm_shard::protocol::{Attachment, Code, Plane, Refusal};
 use odgm_transport::KeyExpr;
@@ -107,6 +108,11 @@ async fn request(site: &Site, mut objects: Objects, parameters: Parameters) -> R
     if !objects.pattern.is_empty() {
         let key: ObjectKey = objects.pattern.parse().map_err(Refusal::from)?;
         objects.partition = Some(site.client.partition(&objects.collection, &key.object).await?);
+    } else {
+        let partitions = site.client.meta(&objects.collection).await?.partitions;
+        if objects.partition.is_some_and(|partition| partition.0 >= partitions) {
+            return Err(former_partition(partitions).into());
+        }
     }
     let (key, changes) = (objects.key(&site.client.options().keys)?, objects.plane == Plane::Command);
     Ok(RawRequest { key, collection: Some(objects.collection), parameters, body: Body::default(), changes })

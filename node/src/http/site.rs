@@ -104,6 +104,9 @@ impl Site {
     async fn log_in(&self, caller: &Caller, headers: &HeaderMap) -> Result<User> {
         const CHALLENGE: &str = r#"Basic realm="odgm", charset="UTF-8""#;
         let Some(login) = basic_login(headers) else {
+            if headers.contains_key(header::AUTHORIZATION) {
+                logins::failed(caller, Some("")).await;
+            }
             return Err(unauthorized("a user name and a password are required", CHALLENGE));
         };
         let (name, password) = login.split_once(':').unwrap_or((&login, ""));

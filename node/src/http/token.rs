@@ -86,7 +86,8 @@ pub(super) async fn admit(
     request: Request,
     next: Next,
 ) -> Response {
-    let is_probe = matches!(request.uri().path(), "/livez" | "/readyz") && request.uri().query().is_none();
+    let is_probe = matches!(request.uri().path(), "/livez" | "/readyz")
+        && !request.uri().query().is_some_and(|query| query.contains("verbose"));
     if is_probe || token.admits(&caller, request.headers()).await {
         return next.run(request).await;
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::buffer::Reserved;
 use super::page::{Listed, Pages};
 use super::{ClientError, CollectionMeta, Event, Result};
 use crate::object::Partition;
@@ -17,7 +18,7 @@ pub struct Place {
 }
 
 /// A request to one partition.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum Request {
     /// The current revision.
     Position,
@@ -62,18 +63,25 @@ impl Request {
         let Some((buffer, turns)) = pages.client.shared.as_deref() else {
             return self.reply(pages, partition).await;
         };
-        let _turn = turns.take(&pages.selected.collection, partition).await;
-        let (mut reply, end) = self.reply(pages, partition).await?;
-        // The client's own buffer limits a page, except for its last change.
-        if let Reply::Replay(events) = &mut reply {
+        let mut reserved = Reserved::default();
+        loop {
+            let turn = turns.take(&pages.selected.collection, partition).await;
+            let (mut reply, end) = turn.run(self.clone().reply(pages, partition)).await?;
+            let Reply::Replay(events) = &mut reply else { return Ok((reply, end)) };
+            // The client's own buffer limits a page, except for its last change.
             let bytes: usize =
                 events.iter().map(|event| event.found.value.len() + event.found.attachment.len()).sum();
             let excess = bytes.saturating_sub(pages.client.buffer_bytes);
-            if let Some(last) = events.last_mut() {
-                last.found.value = buffer.reserve(excess).await.attach(std::mem::take(&mut last.found.value));
+            if buffer.try_grow(&mut reserved, excess) {
+                if let Some(last) = events.last_mut() {
+                    last.found.value = reserved.attach(std::mem::take(&mut last.found.value));
+                }
+                return Ok((reply, end));
             }
+            // Nothing is held while waiting, so the page is requested again.
+            drop((reply, reserved));
+            reserved = buffer.reserve(excess).await;
         }
-        Ok((reply, end))
     }
 
     async fn reply(self, pages: &Pages, partition: Partition) -> Result<(Reply, End)> {

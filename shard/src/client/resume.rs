@@ -44,6 +44,8 @@ pub struct Resumed<'a> {
     pub(super) check_interval: Duration,
     /// Whether the first list is incomplete. No change is returned before all of its values.
     is_starting: bool,
+    /// Whether the watch has moved on to another incarnation.
+    was_recreated: bool,
     ready: Ready,
     /// The partitions whose tracks are ahead of `places` until `ready` is empty.
     advanced: Vec<Partition>,
@@ -179,6 +181,7 @@ impl Resumed<'_> {
             wake: Instant::now(),
             check_interval: CHECK_INTERVAL,
             is_starting: start == Start::Values,
+            was_recreated: false,
             ready: Ready::new(),
             advanced: Vec::new(),
             places: BTreeMap::new(),
@@ -343,7 +346,7 @@ impl Resumed<'_> {
             (ClientError::Refused(refused), Start::Now) if refused.code == Code::Compacted => {
                 self.live.reset(partition);
                 // After a new incarnation, which was reported, a track has no position yet.
-                let had_position = track.place.incarnation.is_some();
+                let had_position = track.place.incarnation.is_some() || !self.was_recreated;
                 match track.skip(refused, &mut self.ready) && had_position {
                     true => Err(ClientError::Refused(refused.clone().with("partition", partition.0))),
                     false => Ok(()),
@@ -370,7 +373,7 @@ impl Resumed<'_> {
     /// Starts again in a new incarnation of the collection, whose partitions may differ.
     fn recreated(&mut self, meta: Arc<CollectionMeta>) -> Result<()> {
         let known: Vec<_> = self.tracks.values_mut().flat_map(Track::take_known).collect();
-        self.meta = meta;
+        (self.meta, self.was_recreated) = (meta, true);
         if self.start == Start::Now {
             self.track_partitions(Start::Revision(1));
             let message = "the collection was repartitioned, or deleted and created again";

@@ -85,6 +85,12 @@ fn bad_requests_are_refused_and_change_nothing() {
         ("odgm/*/*/a", &[], "400 INVALID_KEY"),
         ("odgm/default/*/*", &["-X", "DELETE"], "400 INVALID_KEY"),
         ("odgm/default/4294967295/*", &[], "409 WRONG_PARTITION"),
+        ("odgm/@cmd/default/9?op=claim&ttl=1s", &["-X", "POST"], "409 WRONG_PARTITION"),
+        (
+            "odgm/@admin/collections/default?op=delete",
+            &["-X", "POST", "-H", "If-None-Match: *"],
+            "412 CONFLICT",
+        ),
         ("odgm/default/*/a?nope=1", &[], "400 INVALID_PARAMETER"),
         ("odgm/default/*/a?op=delete", &[], "400 INVALID_PARAMETER"),
         ("odgm/default/*/*?limit=0", &[], "400 INVALID_PARAMETER"),

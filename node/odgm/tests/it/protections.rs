@@ -36,6 +36,11 @@ fn a_slip_in_a_protecting_setting_is_refused_with_the_intended_name() {
         ),
         ("zenoh: {listen: ['tls/127.0.0.1:1#enable_mlts=true']}", "#enable_mtls=true"),
         ("zenoh: {listen: ['tls/127.0.0.1:1?enable_mtls=true']}", "#enable_mtls=true"),
+        ("zenoh: {listen: ['tls/127.0.0.1:1#tls/enable_mtls=true']}", "#enable_mtls=true"),
+        (
+            "zenoh: {listen: [tls/127.0.0.1:1], config: {transport/link/tls/enable_mtls: true}}",
+            "root_ca_certificate",
+        ),
         ("zenoh: {listen: ['tcp/127.0.0.1:1#enable_mtls=true']}", "must be a tls/ or quic/ endpoint"),
     ] {
         let (code, said) = check(yaml, &[]);
@@ -50,6 +55,16 @@ fn a_slip_in_a_protecting_setting_is_refused_with_the_intended_name() {
 }
 
 #[test]
+fn a_configuration_file_in_a_variable_is_not_ignored() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().to_str().unwrap();
+    let passes = |flags: &[&str]| {
+        odgm_with(&[&["config", "check"], flags].concat(), "", &[("ODGM_CONFIG", path)]).status.success()
+    };
+    assert!(!passes(&[]) && passes(&["--config", path]));
+}
+
+#[test]
 fn unrelated_variables_are_harmless() {
     let variables = [
         ("ODGM_HTTP_SERVICE_HOST", "10.0.0.1"),
@@ -57,6 +72,8 @@ fn unrelated_variables_are_harmless() {
         ("ODGM_A__B_PORT", "tcp://10.0.0.1:80"),
         ("ODGM_A__B_PORT_80_TCP_PROTO", "tcp"),
         ("ODGM_NODE_NAME", "a"),
+        ("ODGM_CLUSTER_SECRET", ""),
+        ("ODGM_ZENOH_LISTEN", "127.0.0.1:7447"),
         // The script that set it has also passed it on.
         ("ODGM_HTTP_TOKEN_FILE", "/x"),
     ];
@@ -69,7 +86,7 @@ fn unrelated_variables_are_harmless() {
 
 #[test]
 fn each_port_has_a_line_that_says_who_can_reach_it_and_what_protects_it() {
-    let tls = "transport/link/tls: {enable_mtls: true, listen_certificate: DIR/node.pem, listen_private_key: DIR/node.key}";
+    let tls = "transport/link/tls: {enable_mtls: true, root_ca_certificate: DIR/ca.pem, listen_certificate: DIR/node.pem, listen_private_key: DIR/node.key}";
     let guarded = format!(
         "zenoh: {{listen: [tls/0.0.0.0:1, tcp/0.0.0.0:2], config: {{{tls}}}}}\n\
          cluster: {{listen: [tcp/0.0.0.0:3], secret_file: DIR/secret}}\n\
@@ -84,6 +101,17 @@ fn each_port_has_a_line_that_says_who_can_reach_it_and_what_protects_it() {
             &[],
             "and through the zenoh sessions that the node connects to",
         ),
+        (
+            "zenoh: {config: {transport/auth/usrpwd/dictionary_file: /dev/null}}",
+            &[],
+            "7447: reachable from this machine only; not",
+        ),
+        (
+            "zenoh: {config: {access_control: {enabled: true, default_permission: allow}}}",
+            &[],
+            "only; not protected: any client",
+        ),
+        (&guarded, &[("ODGM_ZENOH__CONFIG", "")], "zenoh.config is turned off"),
         ("http: {token_file: }", &[], "token_file has no value"),
         (
             "zenoh: {config: {access_control/default_permission: deny}}",

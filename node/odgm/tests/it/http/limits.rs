@@ -114,6 +114,24 @@ fn a_body_occupies_only_what_has_arrived_and_small_ones_always_fit() {
 }
 
 #[test]
+fn stalled_readers_of_large_values_do_not_delay_small_ones() {
+    let node = Node::start_with(
+        None,
+        &[WRITABLE, "http.limits.response_bytes=1MiB", "collections=[{name: default, partitions: 1}]"],
+    );
+    node.run_with(&["put", "default/a", "-"], &"x".repeat(2 << 20));
+    node.done(&["put", "default/b", "small"]);
+    let heads = [EVENTS.replace("/a ", "/a?from=1 "), "GET /odgm/default/** HTTP/1.1".to_owned()];
+    let _stalled: Vec<_> =
+        (0..20).flat_map(|_| &heads).map(|head| Connection::open(&node).send(head, b"")).collect();
+    await_open(&node, "event_streams", 20);
+    // The stalled connections stay for a minute.
+    let mut stream = Stream::open(&node, "odgm/@ev/default/*/b?from=1", &["--max-time", "50"]).unwrap();
+    assert_eq!(stream.event().unwrap().1["value"], "small");
+    until("a small list is served", || curl(&node, "odgm/default/*/*?keys=1", &[]).status == 200);
+}
+
+#[test]
 fn a_thousand_displays_are_served_in_bounded_memory() {
     let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();

@@ -14,7 +14,7 @@ fn a_forwarded_request_needs_the_token() {
     let mut node =
         Node::start_with(None, &[WRITABLE, &format!("http.token_file={}/token", dir.path().display())]);
     let statuses = |node: &Node, options: &[&str]| {
-        ["metrics", "odgm/default/**", "livez"].map(|path| curl(node, path, options).status)
+        ["metrics", "odgm/default/**", "livez?from=kubelet"].map(|path| curl(node, path, options).status)
     };
     let shown = format!("-HAuthorization: Bearer {TOKEN}");
     assert_eq!(statuses(&node, &[]), [200; 3]);

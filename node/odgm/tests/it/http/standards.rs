@@ -8,13 +8,14 @@ use super::{WRITABLE, put};
 #[test]
 fn a_body_that_is_not_the_value_is_refused() {
     let node = Node::start_with(None, &[WRITABLE]);
-    assert_eq!(put(&node, "map", "whole", &["-H", "Content-Encoding: Identity"]).status, 200);
+    assert_eq!(put(&node, "map", "whole", &["-H", "Content-Encoding: Identity"]).header("connection"), "");
     for (header, expected) in [
         ("Content-Range: bytes 4-4/5", "400 INVALID_PARAMETER"),
         ("Content-Encoding: identity, gzip", "415 UNSUPPORTED"),
         ("Transfer-Encoding: gzip, chunked", "501 UNSUPPORTED"),
     ] {
-        assert_eq!(put(&node, "map", "e", &["-H", header]).refusal(), expected);
+        let reply = put(&node, "map", "e", &["-H", header]);
+        assert_eq!((reply.refusal().as_str(), reply.header("connection")), (expected, "close"));
     }
     assert_eq!(curl(&node, "odgm/default/*/map", &[]).body, "whole");
 }
@@ -121,4 +122,18 @@ fn a_stream_delivers_every_change_although_it_holds_little_in_memory() {
         [&mut seen, &mut expected].iter_mut().for_each(|ids| ids.sort());
         assert_eq!(seen, expected);
     }
+}
+
+#[test]
+fn a_stream_finds_its_object_and_reports_history_that_is_gone() {
+    let node =
+        Node::start_with(None, &[WRITABLE, "collections=[{name: default, events: {retain: {count: 3}}}]"]);
+    let mut stream = Stream::open(&node, "odgm/@ev/default/0/alice", &[]).unwrap();
+    until("the first change is dropped", || {
+        put(&node, "alice", "x", &[]).status == 200
+            && curl(&node, "odgm/@ev/default/*/alice?from=1", &[]).status == 410
+    });
+    assert_eq!(stream.event().unwrap().1["partition"], 3);
+    let mut stream = Stream::open(&node, "odgm/@ev/default/*/alice?from=1", &[]).unwrap();
+    assert_eq!([stream.event(), stream.event()].map(|event| event.unwrap().0), ["compacted", "put"]);
 }
