@@ -124,6 +124,7 @@ impl GridClient {
             // A failed request is repeated, and `next` reports an error that persists.
             let _ = watch.finish(id, reply);
         }
+        watch.tracks.values_mut().for_each(|track| track.began_unplaced = track.phase == Phase::Unplaced);
         if watch.ready.is_empty() {
             watch.update_places();
         }

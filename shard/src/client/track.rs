@@ -72,6 +72,9 @@ pub(super) struct Track {
     pub(super) place: Place,
     /// The changes before this revision are no longer retained, and their loss was reported.
     lost_until: u64,
+    /// Whether the watch began without a position, and has returned nothing yet. The position that arrives later
+    /// may be past events that are still on their way.
+    pub(super) began_unplaced: bool,
     /// Events that follow a gap, with their arrival times.
     pending: VecDeque<(Instant, Event)>,
     pending_bytes: usize,
@@ -136,6 +139,7 @@ impl Track {
             phase,
             place: Place { next, incarnation: None },
             lost_until: 0,
+            began_unplaced: false,
             pending: VecDeque::new(),
             pending_bytes: 0,
             capacity,
@@ -172,6 +176,9 @@ impl Track {
 
     /// Takes a live event.
     pub(super) fn receive(&mut self, event: Event, now: Instant, ready: &mut Ready) {
+        if self.began_unplaced && event.found.revision < self.place.next {
+            self.phase = Phase::Unplaced;
+        }
         self.pending_bytes += weight(&event);
         self.pending.push_back((now, event));
         self.drain(ready);
@@ -219,7 +226,7 @@ impl Track {
         if event.found.revision < self.place.next {
             return;
         }
-        self.place.next = event.found.revision + 1;
+        (self.place.next, self.began_unplaced) = (event.found.revision + 1, false);
         if let Some(object) = &mut self.object {
             object.last = (event.found.created_revision, event.found.version);
         }
@@ -361,7 +368,37 @@ fn weight(event: &Event) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::next_page;
+    use super::*;
+    use crate::client::Found;
+    use crate::object::CollectionName;
+    use crate::protocol::ShardAddress;
+
+    #[test]
+    fn a_late_position_does_not_hide_the_events_before_it() {
+        let (now, mut ready) = (Instant::now(), Ready::new());
+        let capacity = Capacity { events: 9, bytes: usize::MAX };
+        let mut track = Track::new(Partition(0), Start::Now, false, capacity, now);
+        track.began_unplaced = true;
+        let collection = CollectionName::parse("a").unwrap();
+        let shard = ShardAddress { collection, partition: Partition(0), partitions: 1 };
+        track.replied(Reply::Position, End::new(&shard, [1; 16], 2, 0, None), &mut ready);
+        for revision in [1, 2, 1, 3] {
+            let found = Found {
+                value: Default::default(),
+                encoding: String::new(),
+                attachment: Default::default(),
+                revision,
+                created_revision: 1,
+                version: revision,
+                expires_unix_ms: 0,
+                incarnation: [1; 16],
+                timestamp: None,
+            };
+            let event = Event { partition: Partition(0), key: "o".parse().unwrap(), deleted: false, found };
+            track.receive(event, now, &mut ready);
+        }
+        assert!(ready.iter().map(|(_, event)| event.found.revision).eq([1, 2, 3]));
+    }
 
     #[test]
     fn page_holds_as_many_changes_as_fit_and_at_least_one() {

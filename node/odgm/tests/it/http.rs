@@ -1,5 +1,6 @@
 //! Access to the data over HTTP, with curl as the client.
 
+mod connection;
 pub(crate) mod curl;
 mod limits;
 mod protection;

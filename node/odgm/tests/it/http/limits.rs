@@ -1,37 +1,12 @@
 //! The limits of the HTTP port. No kind of request starves another, and none starves the probes.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use odgm_harness::{Node, until};
 
-use odgm_harness::{DEADLINE, Node, until};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
+use super::connection::Connection;
 use super::curl::{Stream, curl};
 use super::{WRITABLE, put};
 
 const EVENTS: &str = "GET /odgm/@ev/default/*/a HTTP/1.1\r\nAccept: text/event-stream";
-
-/// A connection that stays open, and reads only what it is asked to.
-struct Connection(BufReader<TcpStream>);
-
-impl Connection {
-    fn open(node: &Node) -> Self {
-        let stream = TcpStream::connect(node.http.address()).unwrap();
-        stream.set_read_timeout(Some(DEADLINE)).unwrap();
-        Connection(BufReader::new(stream))
-    }
-
-    fn send(mut self, head: &str, body: &[u8]) -> Self {
-        let request = [head.as_bytes(), b"\r\nHost: localhost\r\n\r\n", body].concat();
-        self.0.get_mut().write_all(&request).unwrap();
-        self
-    }
-
-    /// Returns the next line that contains the text.
-    fn line_with(&mut self, text: &str) -> String {
-        (&mut self.0).lines().map(Result::unwrap).find(|line| line.contains(text)).unwrap()
-    }
-}
 
 fn await_open(node: &Node, kind: &str, count: usize) {
     let line = format!("odgm_http_open{{kind=\"{kind}\"}} {count}\n");
@@ -129,28 +104,4 @@ fn stalled_readers_of_large_values_do_not_delay_small_ones() {
     let mut stream = Stream::open(&node, "odgm/@ev/default/*/b?from=1", &["--max-time", "50"]).unwrap();
     assert_eq!(stream.event().unwrap().1["value"], "small");
     until("a small list is served", || curl(&node, "odgm/default/*/*?keys=1", &[]).status == 200);
-}
-
-#[test]
-fn a_thousand_displays_are_served_in_bounded_memory() {
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
-    let node = Node::start_with(None, &[WRITABLE]);
-    let mut streams: Vec<_> = (0..1000).map(|_| Connection::open(&node).send(EVENTS, b"")).collect();
-    streams.iter_mut().for_each(|stream| assert_eq!(stream.line_with("retry: "), "retry: 1000"));
-    assert_eq!(put(&node, "a", "first", &[]).status, 200);
-    let mut polls: Vec<_> =
-        (0..1000).map(|_| Connection::open(&node).send("GET /odgm/default/*/a HTTP/1.1", b"")).collect();
-    assert_eq!(["livez", "readyz", "metrics"].map(|path| curl(&node, path, &[]).status), [200; 3]);
-    polls.iter_mut().for_each(|poll| assert_eq!(poll.line_with("HTTP/1.1"), "HTTP/1.1 200 OK"));
-    streams.iter_mut().for_each(|stream| drop(stream.line_with("first")));
-
-    // The streams stop reading. Copies of these values for each of them would take 8 GiB.
-    let before = node.resident_kib();
-    for _ in 0..8 {
-        assert!(node.run_with(&["put", "default/a", "-"], &"x".repeat(1 << 20)).status.success());
-    }
-    let mut other = Stream::open(&node, "odgm/@ev/default/*/b", &[]).unwrap();
-    assert!(put(&node, "b", "small", &[]).status == 200 && other.event().is_some());
-    assert!(node.resident_kib() < before + (400 << 10), "{before} KiB, then {} KiB", node.resident_kib());
 }
