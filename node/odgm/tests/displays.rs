@@ -6,14 +6,11 @@
 mod connection;
 
 use odgm_harness::Node;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::connection::Connection;
 
 #[test]
 fn a_thousand_displays_are_served_in_bounded_memory() {
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
     let node = Node::start_with(None, &["http.data=true"]);
     let get = |path: &str, accepted: &str| {
         Connection::open(&node).send(&format!("GET {path} HTTP/1.1\r\nAccept: {accepted}"), b"")

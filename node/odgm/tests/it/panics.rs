@@ -53,13 +53,11 @@ async fn a_panic_in_a_request_is_refused_and_the_node_goes_on() {
     for (key, put) in keys.iter().zip(puts) {
         assert_eq!(put.is_err(), key.contains("panic"), "{key}: {put:?}");
     }
-    assert!(
-        node.fetch("/metrics")
-            .lines()
-            .any(|line| line.starts_with("odgm_batches_total") && !line.ends_with(" 0"))
-    );
+    let has_batches = |line: &str| line.starts_with("odgm_batches_total") && !line.ends_with(" 0");
+    eventually("batches were used", async || node.fetch("/metrics").lines().any(has_batches)).await;
     assert_eq!(things.get("panic-in-reading").await.unwrap_err().code(), Some(Code::Internal));
-    assert!(things.get("o/99").await.unwrap().is_some() && node.is_ready());
+    assert!(things.get("o/99").await.unwrap().is_some());
+    node.await_ready();
     assert_eq!(node.terminate(), Some(0));
 }
 

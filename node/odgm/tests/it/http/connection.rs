@@ -5,12 +5,15 @@ use std::net::TcpStream;
 use std::time::Instant;
 
 use odgm_harness::{DEADLINE, Node};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// A connection that stays open, and reads only what it is asked to.
 pub(crate) struct Connection(BufReader<TcpStream>);
 
 impl Connection {
     pub(crate) fn open(node: &Node) -> Self {
+        let files = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
         let stream = TcpStream::connect(node.http.address()).unwrap();
         stream.set_read_timeout(Some(DEADLINE)).unwrap();
         Connection(BufReader::new(stream))
