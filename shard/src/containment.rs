@@ -2,7 +2,7 @@
 //! changed nothing, so it gets `INTERNAL` and the node goes on.
 //!
 //! The state machine and Raft run in other tasks, and calls into storage and zenoh are marked as
-//! [fatal](odgm_storage::unwind::fatal). Their panics are never contained.
+//! [`fatal`]. Their panics are never contained.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
