@@ -101,7 +101,7 @@ impl Default for NodeConfig {
 impl NodeConfig {
     /// Returns the effective configuration as YAML.
     pub fn to_yaml(&self) -> String {
-        serde_yaml::to_string(self).expect("the tree has only string keys and plain values")
+        yaml_serde::to_string(self).expect("the tree has only string keys and plain values")
     }
 
     /// Returns a configured collection with its captures.

@@ -1,6 +1,6 @@
 //! Bounds the time and memory that parsing the YAML of a request takes.
 //!
-//! serde_yaml limits the number of aliases, but not the size of what they repeat, and its scanner takes time quadratic
+//! yaml_serde limits the number of aliases, but not the size of what they repeat, and its scanner takes time quadratic
 //! in the number of open brackets.
 
 use std::cell::Cell;
@@ -28,7 +28,7 @@ pub(crate) fn check(document: &[u8]) -> Result<(), String> {
     }
     let size = Cell::new(0);
     // The parser stops at any other error too, before it has expanded more.
-    let _ = Measure(&size).deserialize(serde_yaml::Deserializer::from_str(&text));
+    let _ = Measure(&size).deserialize(yaml_serde::Deserializer::from_str(&text));
     if size.get() > MAX_EXPANDED {
         return Err(format!("exceeds {} KiB once its aliases are expanded", MAX_EXPANDED >> 10));
     }
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn a_number_that_stops_the_check_also_stops_the_parser() {
         for number in ["99999999999999999999", "-99999999999999999999"] {
-            assert!(serde_yaml::from_str::<serde_yaml::Value>(number).is_err());
+            assert!(yaml_serde::from_str::<yaml_serde::Value>(number).is_err());
         }
     }
 

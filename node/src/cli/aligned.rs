@@ -70,7 +70,7 @@ fn inline(value: &Value, order: &[&str]) -> String {
 /// Quotes a string unless YAML reads it back as the same string.
 fn scalar(text: &str) -> String {
     let is_word = text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_-./".contains(letter));
-    let is_plain = is_word && serde_yaml::from_str::<Value>(text).is_ok_and(|read| read == text);
+    let is_plain = is_word && yaml_serde::from_str::<Value>(text).is_ok_and(|read| read == text);
     if is_plain { text.to_owned() } else { Value::from(text).to_string() }
 }
 
@@ -115,7 +115,7 @@ shards:
             let reply =
                 json!({"name": name, "indexes": [{"name": name, "path": name}, {}], "list": [name, {}]});
             let shown = text(&reply, &[]);
-            assert_eq!(serde_yaml::from_str::<Value>(&shown).unwrap(), reply, "{shown}");
+            assert_eq!(yaml_serde::from_str::<Value>(&shown).unwrap(), reply, "{shown}");
         }
     }
 }

@@ -36,7 +36,7 @@ impl Document {
         };
         let text = text::decode(bytes).map_err(|error| refuse(error.to_string()))?.into_owned();
         // Parse into a YAML value first, because that rejects duplicate keys.
-        let yaml: serde_yaml::Value = serde_yaml::from_str(&text)
+        let yaml: yaml_serde::Value = yaml_serde::from_str(&text)
             .map_err(|error| refuse(shown_parser_error(&format!("invalid YAML: {error}"))))?;
         let tree = Value::serialize(&yaml).map_err(|error| refuse(shown_parser_error(&error.to_string())))?;
         let tree =
@@ -164,7 +164,7 @@ fn at_mut<'a>(tree: &'a mut Value, path: &[String]) -> Option<&'a mut Value> {
 /// Returns the line number of a key or list item.
 fn line_of(text: &str, path: &[String]) -> Option<usize> {
     // YAML values carry no positions, but errors do, so parse the text and fail at the key.
-    let refused = Finder(path).deserialize(serde_yaml::Deserializer::from_str(text)).err()?;
+    let refused = Finder(path).deserialize(yaml_serde::Deserializer::from_str(text)).err()?;
     refused.location().map(|location| location.line())
 }
 

@@ -145,7 +145,7 @@ pub(super) fn shape_at<'a>(shape: &'a Value, path: &[String]) -> Option<&'a Valu
 
 /// Parses a string as a value of the same type as the default.
 pub(super) fn value_like(default: Option<&Value>, text: &str) -> Value {
-    let yaml = || match serde_yaml::from_str::<serde_yaml::Value>(text) {
+    let yaml = || match yaml_serde::from_str::<yaml_serde::Value>(text) {
         Ok(yaml) => Value::serialize(&yaml).unwrap_or_else(|_| Value::from(text)),
         Err(_) => Value::from(text),
     };

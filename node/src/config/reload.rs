@@ -99,9 +99,9 @@ mod tests {
 
     /// Returns the users with their roles, and the number of grants of `arms`, after a reload with errors.
     fn after(section: &str) -> (String, usize) {
-        let tree = Value::serialize(serde_yaml::from_str::<serde_yaml::Value>(section).unwrap()).unwrap();
+        let tree = Value::serialize(yaml_serde::from_str::<yaml_serde::Value>(section).unwrap()).unwrap();
         let options =
-            ReloadedAccess::invalid(Some(tree), Vec::new()).over(&serde_yaml::from_str(BEFORE).unwrap());
+            ReloadedAccess::invalid(Some(tree), Vec::new()).over(&yaml_serde::from_str(BEFORE).unwrap());
         let users: Vec<_> =
             options.users.iter().map(|(name, user)| format!("{name}:{}", user.roles.join("+"))).collect();
         (users.join(" "), options.grants("arms").len())

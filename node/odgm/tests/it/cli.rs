@@ -87,7 +87,7 @@ fn the_effective_configuration_is_printed_as_a_valid_configuration_file() {
     let variables = [("ODGM_NODE__ZONE", "env"), ("ODGM_PORT", "tcp://10.0.0.1:1")];
     let output = odgm_with(&["config", "show", "--config", file, "--set", "node.name=flag"], "", &variables);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
-    let shown: serde_yaml::Value = serde_yaml::from_str(&stdout(&output)).unwrap();
+    let shown: yaml_serde::Value = yaml_serde::from_str(&stdout(&output)).unwrap();
     assert_eq!(shown["node"]["name"], "flag");
     assert_eq!(shown["node"]["zone"], "env");
     assert_eq!(shown["limits"]["value_bytes"], "1MiB");

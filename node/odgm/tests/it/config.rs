@@ -320,7 +320,7 @@ fn every_invalid_key_is_reported_with_its_name_value_source_and_allowed_values()
 
 #[test]
 fn the_table_of_wrong_values_covers_every_key() {
-    fn leaves(prefix: &str, value: &serde_yaml::Value, into: &mut Vec<String>) {
+    fn leaves(prefix: &str, value: &yaml_serde::Value, into: &mut Vec<String>) {
         match value.as_mapping() {
             Some(map) if !map.is_empty() => {
                 for (key, value) in map {
@@ -331,7 +331,7 @@ fn the_table_of_wrong_values_covers_every_key() {
         }
     }
     let mut keys = Vec::new();
-    leaves("", &serde_yaml::from_str(&NodeConfig::default().to_yaml()).unwrap(), &mut keys);
+    leaves("", &yaml_serde::from_str(&NodeConfig::default().to_yaml()).unwrap(), &mut keys);
     keys.retain(|key| key != "collections");
     for key in keys {
         assert!(WRONG.iter().any(|(tried, ..)| *tried == key), "{key} is not tried");
