@@ -83,14 +83,15 @@ def program(page: str, endpoint: str) -> str:
 
 
 def check_refusals(page: str) -> None:
-    source = (ROOT / "shard/src/protocol/refusal.rs").read_text()
+    source = (ROOT / "shard/protocol/src/protocol/refusal.rs").read_text()
     codes = re.findall(r'^    \w+ "([A-Z_]+)" (No|Unknown) (true|false)$', source, re.MULTILINE)
     assert len(codes) >= 18, "the codes of refusal.rs are not found: has their form changed?"
     told = re.findall(r"^\| `([A-Z_]+)` \| .+? \| (\w+) \| (\w+) \| .+ \|$", page, re.MULTILINE)
     wanted = [(code, applied.lower(), retry) for code, applied, retry in codes]
     assert sorted(told) == sorted(wanted), f"the table of refusals differs: {sorted(set(told) ^ set(wanted))}"
     rows = " ".join(re.findall(r"^\| `[A-Z_]+` \| .+$", page, re.MULTILINE))
-    sources = [path.read_text() for folder in ("protocol", "shard") for path in (ROOT / "shard/src" / folder).glob("*.rs")]
+    folders = ("protocol/src/protocol", "server/src/shard")
+    sources = [path.read_text() for folder in folders for path in (ROOT / "shard" / folder).glob("*.rs")]
     facts = {fact for source in sources for fact in re.findall(r'\.with\("(\w+)", ', source)}
     missing = [fact for fact in facts if f"`{fact}`" not in rows]
     assert facts and not missing, f"facts of refusals are missing in their table: {missing}"

@@ -20,7 +20,8 @@ RULES = yaml.safe_load(RULES_FILE.read_text())["groups"][0]["rules"]
 DASHBOARD = json.loads((REPOSITORY / "helm/monitoring/dashboard.json").read_text())
 QUERIES = [target["expr"] for panel in DASHBOARD["panels"] for target in panel["targets"]]
 MANUAL = (REPOSITORY / "docs/monitoring.md").read_text()
-CATALOG = set(re.findall(r'"((?:odgm|process)_\w+)"', (REPOSITORY / "node/src/telemetry/catalog.rs").read_text()))
+CATALOG_SOURCE = (REPOSITORY / "node/daemon/src/telemetry/catalog.rs").read_text()
+CATALOG = set(re.findall(r'"((?:odgm|process)_\w+)"', CATALOG_SOURCE))
 
 # For each alert: a series of a healthy cluster, and the values with which the alert fires instead.
 CASES = {
@@ -82,7 +83,7 @@ def test_each_alert_fires_alone_for_its_fault(tmp_path: Path) -> None:
 def test_the_manual_has_every_alert_and_metric() -> None:
     assert re.findall(r"^### (Odgm\w+)\n\n\S", MANUAL, re.MULTILINE) == [rule["alert"] for rule in RULES]
     assert set(re.findall(r"^\| `((?:odgm|process)_\w+)` ", MANUAL, re.MULTILINE)) == CATALOG
-    sources = [path for crate in ("node", "shard") for path in (REPOSITORY / crate / "src").rglob("*.rs")]
+    sources = [path for crate in ("node/daemon", "shard/server") for path in (REPOSITORY / crate / "src").rglob("*.rs")]
     code = "".join(path.read_text() for path in sources if path.name != "catalog.rs")
     assert {name for name in CATALOG if f'"{name}"' not in code} == set()
 

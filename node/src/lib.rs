@@ -1,52 +1,15 @@
 //! The odgm node: configuration, lifecycle, administration and command line.
 //!
-//! The module groups are listed in dependency order, from the top down.
+//! This crate gathers the daemon and the command line under one name.
 
-// The program and its user interface.
-pub mod cli;
-pub mod crash;
+pub use odgm_node_cli::{commands as cli, output};
+pub use odgm_node_daemon::{builder, config, crash, http, node, telemetry};
+
+/// The targets of `node/fuzz` that need private items. Not part of the stable interface.
+///
+/// Each target returns whether its input was accepted, and panics if that input broke an invariant.
 #[doc(hidden)]
-pub mod fuzz;
-pub mod http;
-pub mod output;
-pub mod telemetry;
-mod terminal;
-
-// Backup files, and the data of a stopped node.
-mod backup;
-mod stopped;
-
-// Node lifecycle.
-pub mod builder;
-pub mod node;
-
-// Activities of a running node.
-mod admin;
-mod consistency;
-mod message_handler;
-mod monitor;
-mod repartition;
-mod shards;
-
-// Status reporting.
-mod availability;
-mod checks;
-mod gauges;
-mod node_snapshot;
-mod overview;
-mod status;
-
-// Shared state and its components.
-mod access;
-mod client_endpoint;
-mod client_port;
-pub mod config;
-mod context;
-mod local_session;
-mod membership;
-mod messages;
-mod open_files;
-mod report;
-mod stores;
-mod tasks;
-mod yaml_limits;
+pub mod fuzz {
+    pub use odgm_node_cli::fuzz::*;
+    pub use odgm_node_daemon::fuzz::*;
+}

@@ -13,7 +13,6 @@
 mod batch;
 pub mod checkpoint;
 pub mod expiry;
-#[cfg(feature = "engines")]
 pub mod fjall;
 pub mod index;
 pub mod memory;
@@ -38,7 +37,6 @@ use crate::Result;
 
 pub use batch::{Durability, MAX_KEY_BYTES, MAX_VALUE_BYTES, WriteBatch};
 pub use checkpoint::{CheckpointManifest, CheckpointRequest};
-#[cfg(feature = "engines")]
 pub use fjall::{FjallData, FjallEngine};
 pub use memory::MemoryData;
 pub use options::DataStoreOptions;

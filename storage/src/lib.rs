@@ -11,22 +11,17 @@
 //! The crate is synchronous and works on raw bytes: it has no knowledge of consensus, networking or async
 //! runtimes. The caller decides which thread may block on the disk.
 
-#![cfg_attr(not(feature = "engines"), allow(dead_code, unused_imports, reason = "used by the engines"))]
-
 pub mod codec;
-#[cfg(feature = "engines")]
 pub mod composite;
 pub mod data;
 pub mod disk;
-#[cfg(feature = "engines")]
 pub mod doctor;
 pub mod error;
-pub mod json;
 pub mod log;
 mod repair;
-#[cfg(feature = "engines")]
 pub mod snapshot;
-pub mod unpoisoned;
 pub mod unwind;
+
+pub use odgm_storage_base::{json, unpoisoned};
 
 pub use error::{Error, Result};

@@ -9,7 +9,6 @@ pub mod boot;
 mod cache;
 mod commit;
 mod eviction;
-#[cfg(feature = "engines")]
 pub mod fjall_log;
 mod group;
 pub mod memory_log;
@@ -25,7 +24,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use append_log::AppendLog;
-#[cfg(feature = "engines")]
 pub use fjall_log::FjallLog;
 pub use memory_log::MemoryLog;
 pub use options::{AppendLogOptions, FjallLogOptions, SyncPolicy};

@@ -37,6 +37,7 @@ pub mod tcp_proxy;
 pub mod time_window;
 pub mod timer;
 mod unpoisoned;
+pub mod uptime;
 pub mod wire;
 pub mod zenoh;
 

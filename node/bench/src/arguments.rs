@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use odgm_shard::quantity::Period;
+use odgm_shard_protocol::quantity::Period;
 use odgm_transport::endpoint;
 
 /// `odgm bench`.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use odgm_shard::object::{ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
 use serde_json::json;
 
 use super::report::Row;

@@ -1,6 +1,6 @@
 //! Why a benchmark failed.
 
-use odgm_shard::client::ClientError;
+use odgm_shard_client::ClientError;
 
 /// Why a benchmark failed.
 #[derive(Debug, thiserror::Error)]

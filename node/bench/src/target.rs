@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard::client::{ClientOptions, Consistency, GridClient, Put};
-use odgm_shard::object::{CollectionName, ObjectId, ObjectKey, partition_of};
+use odgm_shard_client::{ClientOptions, Consistency, GridClient, Put};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, partition_of};
 use odgm_transport::Session;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
@@ -86,7 +86,7 @@ impl Target {
         echo_servers: &[String],
         collection: &str,
     ) -> Result<Self, Error> {
-        let usage = |error: odgm_shard::object::id::NameError| Error::Usage(error.to_string());
+        let usage = |error: odgm_shard_protocol::object::id::NameError| Error::Usage(error.to_string());
         let collection = CollectionName::parse(collection).map_err(usage)?;
         let keys: Result<Vec<_>, _> = (0..shape.objects)
             .map(|n| ObjectId::parse(&format!("object-{n}")).map(|object| ObjectKey { object, entry: None }))

@@ -3,7 +3,7 @@
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
-use odgm_shard::client::GridClient;
+use odgm_shard_client::GridClient;
 use tempfile::TempDir;
 
 use crate::node::{connect, keep_after_panic};

@@ -24,7 +24,7 @@ pub use vanishing::vanishing_clients;
 pub use wait::{DEADLINE, eventually, until, within};
 pub use wires::{Plane, Wires};
 
-use odgm_shard::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 
 /// Parses a key such as `alice` or `alice/city`.
 pub fn key(text: &str) -> ObjectKey {

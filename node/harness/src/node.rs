@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use odgm_shard::client::{ClientOptions, GridClient};
+use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_transport::held_port::HeldPort;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;

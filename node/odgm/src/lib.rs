@@ -36,27 +36,27 @@
 //! # fn main() {}
 //! ```
 
-pub use odgm_shard::client::{
+pub use odgm_shard_client::{
     Acknowledged, Cache, Change, Claim, ClientError, ClientOptions, Collection, Event, Found, GridClient,
     Listed, Lister, Lock, Number, Operator, Page, Result, Resumed, Seen, Totals, Watch,
 };
-pub use odgm_shard::object;
-pub use odgm_shard::protocol::Code;
+pub use odgm_shard_protocol::object;
+pub use odgm_shard_protocol::protocol::Code;
 pub use odgm_transport::Session;
 pub use odgm_transport::login::Login;
 
 /// The full client API, including what the simple API omits: partitions, transactions, indexes, and watches
 /// that resume automatically.
-pub use odgm_shard::client;
+pub use odgm_shard_client as client;
 
 /// A node embedded in a program.
 #[cfg(feature = "node")]
 pub mod node {
-    pub use odgm_node::builder::NodeBuilder;
-    pub use odgm_node::config::NodeConfig;
-    pub use odgm_node::crash::end_on_panic;
-    pub use odgm_node::node::Node;
-    pub use odgm_shard::cluster::{CollectionSpec, Replication};
+    pub use odgm_node_daemon::builder::NodeBuilder;
+    pub use odgm_node_daemon::config::NodeConfig;
+    pub use odgm_node_daemon::crash::end_on_panic;
+    pub use odgm_node_daemon::node::Node;
+    pub use odgm_shard_server::cluster::{CollectionSpec, Replication};
     pub use odgm_transport::cores::Cores;
     pub use odgm_transport::zenoh::prepare_runtime;
 }

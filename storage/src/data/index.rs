@@ -11,14 +11,13 @@
 //! indexes of a store; a layer with its own row format needs only [`change`] and [`scan`].
 
 pub mod build;
-mod value;
 
 use std::ops::Bound;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-pub use value::IndexValue;
+pub use odgm_storage_base::IndexValue;
 
 use super::page::prefix_end;
 use super::{Cursor, DataView, Direction, Keyspace, MAX_KEY_BYTES, Select, WriteBatch};

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Doctor;
-use super::replica;
 use super::stopped_replica::{LogSource, Scratch, StoppedReplica};
+use super::{Doctor, replica};
 use crate::composite::{CompositeOptions, CompositeStorage, DataBackend, Layers, LogBackend, LogLayer, lost};
 use crate::data::fjall::workarounds::mirror;
 use crate::data::{DataStoreOptions, FjallEngine};

@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use super::backends::Backends;
 use super::{Finding, Part, Remedy, Report, Severity};
-use crate::composite::lost;
 use crate::composite::shard::replica_of;
-use crate::composite::{DataBackend, Layers, SnapshotBackend};
+use crate::composite::{DataBackend, Layers, SnapshotBackend, lost};
 use crate::data::fjall::{Examined, FjallEngine, examine};
 use crate::data::{CheckpointManifest, DataStoreOptions};
 use crate::disk::{Disk, RealDisk};

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::install;
-use super::{RetainPolicy, SnapshotInfo, SnapshotMeta, SnapshotReceiver, SnapshotWriter};
+use super::{RetainPolicy, SnapshotInfo, SnapshotMeta, SnapshotReceiver, SnapshotWriter, install};
 use crate::Result;
 
 /// A guard that keeps [`RaftSnapshotStorage::retain`] from removing a snapshot.

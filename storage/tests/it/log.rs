@@ -1,7 +1,6 @@
 //! Runs the log conformance suite on every backend.
 
-use std::sync::Arc;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use odgm_storage::Error;
 use odgm_storage::disk::{RealDisk, SimDisk};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use odgm_shard::client::{self, ClientOptions, Collection, GridClient};
+use odgm_shard_client::{self as client, ClientOptions, Collection, GridClient};
 use tokio::task::JoinSet;
 
 use crate::cluster::Cluster;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use odgm_shard::client::GridClient;
-use odgm_shard::object::Partition;
-use odgm_shard::protocol::Attachment;
+use odgm_shard_client::GridClient;
+use odgm_shard_protocol::object::Partition;
+use odgm_shard_protocol::protocol::Attachment;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;

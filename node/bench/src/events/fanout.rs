@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use odgm_shard::client::{ClientError, ClientOptions, GridClient, Put};
-use odgm_shard::object::{ObjectId, ObjectKey, Partition};
-use odgm_shard::protocol::{Attachment, Plane};
-use odgm_shard::runtime::{CoreRuntime, Runtime};
+use odgm_shard_client::{ClientError, ClientOptions, GridClient, Put};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey, Partition};
+use odgm_shard_protocol::protocol::{Attachment, Plane};
+use odgm_shard_server::runtime::{CoreRuntime, Runtime};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::zenoh::ZenohSession;
 use tokio::task::JoinSet;

@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard::object::{CollectionName, Partition};
-use odgm_shard::protocol::reply::{Answer, decode};
-use odgm_shard::protocol::{Attachment, Code, End, Keys, Plane};
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::reply::{Answer, decode};
+use odgm_shard_protocol::protocol::{Attachment, Code, End, Keys, Plane};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use odgm_transport::session::Call;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use odgm_shard::client::{ClientOptions, GridClient};
+use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;

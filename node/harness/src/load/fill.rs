@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use odgm_shard::client::{GridClient, Put};
+use odgm_shard_client::{GridClient, Put};
 
 use crate::{collection, key};
 

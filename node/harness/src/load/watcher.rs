@@ -4,8 +4,8 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use odgm_shard::client::{ClientError, Event, GridClient, Seen};
-use odgm_shard::object::Partition;
+use odgm_shard_client::{ClientError, Event, GridClient, Seen};
+use odgm_shard_protocol::object::Partition;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -131,7 +131,7 @@ async fn stay(
 
 #[cfg(test)]
 mod tests {
-    use odgm_shard::client::Found;
+    use odgm_shard_client::Found;
 
     use super::*;
     use crate::key;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use odgm_shard::client::{Acknowledged, ClientError, Consistency, GridClient, Put, PutCondition};
-use odgm_shard::protocol::{Code, Effect};
-use odgm_shard::sim::history::{Action, Answer, Operation, Wanted};
+use odgm_shard_client::{Acknowledged, ClientError, Consistency, GridClient, Put, PutCondition};
+use odgm_shard_protocol::protocol::{Code, Effect};
+use odgm_shard_sim::history::{Action, Answer, Operation, Wanted};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-
 use tokio::sync::watch;
 
 use super::connection::Connection;

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use odgm_shard::object::{CollectionName, partition_of};
+use odgm_shard_protocol::object::{CollectionName, partition_of};
 
 use crate::key;
 

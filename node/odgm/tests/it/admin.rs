@@ -1,9 +1,9 @@
 //! `@admin` as used by a stock zenoh client: retries, listings and rejected requests.
 
+use odgm_harness::Node;
 use serde_json::Value;
 
 use crate::zenoh_client::{Answers, answered, ask, until_with};
-use odgm_harness::Node;
 
 fn json(answers: Answers) -> Value {
     serde_json::from_slice(&answers.one().payload().to_bytes()).unwrap()

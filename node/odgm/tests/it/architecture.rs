@@ -8,6 +8,20 @@ use std::process::Command;
 
 use self::uses::{home, uses};
 
+/// The source folders of the product's crates.
+const PRODUCT: [&str; 10] = [
+    "storage/base/src",
+    "storage/src",
+    "transport/src",
+    "shard/protocol/src",
+    "shard/client/src",
+    "shard/server/src",
+    "shard/sim/src",
+    "node/daemon/src",
+    "node/bench/src",
+    "node/cli/src",
+];
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -43,15 +57,13 @@ fn names(text: &str, library: &str) -> bool {
 #[test]
 fn each_library_is_used_only_in_its_designated_folder() {
     let homes = [
-        ("openraft", "shard/src/replication/raft"),
+        ("openraft", "shard/server/src/replication/raft"),
         ("fjall", "storage/src"),
         ("zenoh", "transport/src"),
         ("zenoh_transport", "transport/src"),
     ];
     for (library, home) in homes {
-        let all = ["storage/src", "transport/src", "shard/src", "node/src", "node/bench/src"]
-            .into_iter()
-            .flat_map(sources);
+        let all = PRODUCT.into_iter().flat_map(sources);
         let (inside, outside): (Vec<_>, Vec<_>) =
             all.filter(|(_, text)| names(text, library)).partition(|(path, _)| path.starts_with(home));
         assert!(!inside.is_empty(), "{library} is not in {home}");
@@ -81,25 +93,62 @@ fn the_hidden_api_of_fjall_is_used_only_in_its_workarounds() {
     }
 }
 
+/// Returns the lines of `cargo tree`, without the marks of repeated packages.
+fn tree(arguments: &[&str]) -> BTreeSet<String> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(root()).args(["tree", "--offline", "--prefix", "none"]).args(arguments);
+    let tree = cargo.output().unwrap();
+    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+    let lines = String::from_utf8(tree.stdout).unwrap();
+    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
+
+/// Returns the names of the crates that building a package compiles.
+fn compiled_for(package: &str, features: &[&str]) -> BTreeSet<String> {
+    let lines = tree(&[&["--package", package, "--edges", "normal,build"], features].concat());
+    lines.iter().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
+}
+
 #[test]
 fn dependencies_go_down_only() {
-    let below = [
-        ("storage/src", vec!["odgm_transport", "odgm_shard", "odgm_node"]),
-        ("transport/src", vec!["odgm_storage", "odgm_shard", "odgm_node"]),
-        ("shard/src", vec!["odgm_node"]),
+    let forbidden = [
+        ("odgm-storage", vec!["odgm-transport", "odgm-shard", "odgm-node"]),
+        ("odgm-transport", vec!["odgm-storage", "odgm-shard", "odgm-node"]),
+        ("odgm-shard-protocol", vec!["odgm-shard-client", "odgm-shard-server", "odgm-node"]),
+        ("odgm-shard-client", vec!["odgm-shard-server", "odgm-node"]),
+        ("odgm-shard-server", vec!["odgm-shard-client", "odgm-node"]),
+        ("odgm-node-daemon", vec!["odgm-node-cli", "odgm-bench"]),
     ];
-    for (folder, above) in below {
-        for (path, text) in sources(folder) {
-            let named: Vec<_> = above.iter().filter(|library| names(&text, library)).collect();
-            assert!(named.is_empty(), "{path} names {named:?}");
-        }
+    for (package, prefixes) in forbidden {
+        let mut found = compiled_for(package, &[]);
+        assert!(found.remove(package));
+        found.retain(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)));
+        assert!(found.is_empty(), "{package} depends on {found:?}");
+    }
+}
+
+#[test]
+fn the_tests_of_every_crate_select_the_same_features_of_libraries() {
+    let features = |selection: &[&str]| {
+        let mut lines = tree(&[selection, &["--edges", "normal,build,dev", "--format", "{p} {f}"]].concat());
+        lines.retain(|line| !line.is_empty() && !line.starts_with("odgm"));
+        lines
+    };
+    let all = features(&["--workspace"]);
+    let members = tree(&["--workspace", "--depth", "0"]);
+    let members = members.iter().filter_map(|line| Some(line.split_once(' ')?.0));
+    for package in members {
+        let other: Vec<_> = features(&["--package", package]).symmetric_difference(&all).cloned().collect();
+        assert!(
+            other.is_empty(),
+            "node/features lacks a library or feature, or {package} does not use it: {other:#?}"
+        );
     }
 }
 
 #[test]
 fn code_without_network_access_is_synchronous() {
-    for folder in
-        ["storage/src", "shard/src/object", "shard/src/state", "shard/src/protocol", "shard/src/cluster"]
+    for folder in ["storage/src", "shard/protocol/src", "shard/server/src/state", "shard/server/src/cluster"]
     {
         for (path, text) in sources(folder) {
             assert!(!text.contains("async fn"), "{path} has an async function");
@@ -109,11 +158,10 @@ fn code_without_network_access_is_synchronous() {
 
 #[test]
 fn no_files_form_an_import_cycle() {
-    let shard = ["client", "cluster", "protocol", "replication", "shard", "sim", "state"]
-        .map(|part| format!("crate::{part}"));
-    let others =
-        ["node/src", "node/bench/src", "storage/src", "transport/src"].map(|folder| (folder, "crate"));
-    for (folder, part) in others.into_iter().chain(shard.iter().map(|part| ("shard/src", part.as_str()))) {
+    let server = ["cluster", "replication", "shard", "state"].map(|part| format!("crate::{part}"));
+    let server = server.iter().map(|part| ("shard/server/src", part.as_str()));
+    let others = PRODUCT.into_iter().filter(|folder| *folder != "shard/server/src");
+    for (folder, part) in others.map(|folder| (folder, "crate")).chain(server) {
         let files = uses(folder);
         let modules = files.iter().filter(|(module, _)| module.starts_with(part));
         let mut left: BTreeMap<String, BTreeSet<String>> = modules
@@ -134,18 +182,9 @@ fn no_files_form_an_import_cycle() {
 }
 
 #[test]
-fn a_client_compiles_neither_consensus_nor_a_storage_engine() {
-    let crates = |features: &[&str]| -> BTreeSet<String> {
-        let arguments =
-            ["tree", "--offline", "--package", "odgm", "--edges", "normal,build", "--prefix", "none"];
-        let tree =
-            Command::new(env!("CARGO")).current_dir(root()).args(arguments).args(features).output().unwrap();
-        assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
-        let lines = String::from_utf8(tree.stdout).unwrap();
-        lines.lines().filter_map(|line| line.split(' ').next()).map(str::to_owned).collect()
-    };
-    let (node, client) = (crates(&[]), crates(&["--no-default-features"]));
-    for library in ["openraft", "fjall", "zstd"] {
+fn a_client_compiles_neither_consensus_nor_storage_nor_the_state_machine() {
+    let (node, client) = (compiled_for("odgm", &[]), compiled_for("odgm", &["--no-default-features"]));
+    for library in ["openraft", "fjall", "zstd", "odgm-storage", "odgm-shard-server"] {
         assert!(node.contains(library) && !client.contains(library), "{library}");
     }
 }

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use odgm_node::config::NodeConfig;
-
 use odgm_harness::Node;
+use odgm_node_daemon::config::NodeConfig;
 
 fn node_id(node: &Node) -> String {
     let listed = node.json(&["node", "list"]);

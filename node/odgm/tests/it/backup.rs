@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use odgm_shard::client::Put;
-use odgm_shard::object::{ObjectId, ObjectKey, Value};
-use odgm_shard::state::{Batch, Command, Condition, Input, ObjectTable, Operation, Position};
+use odgm_harness::{Node, collection, key, odgm, stdout};
+use odgm_shard_client::Put;
+use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
+use odgm_shard_server::state::{Batch, Command, Condition, Input, ObjectTable, Operation, Position};
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::data::memory::MemoryData;
 use odgm_storage::disk::RealDisk;
 use odgm_storage::snapshot::{FileSnapshots, RaftSnapshotStorage, SnapshotMeta, SnapshotStoreOptions};
-
-use odgm_harness::{Node, collection, key, odgm, stdout};
 
 use crate::records::contents::{assert_equal, contents};
 
@@ -113,7 +112,7 @@ fn snapshot_after(dir: &Path, operation: Operation) -> PathBuf {
 #[test]
 fn cluster_records_cannot_be_imported_as_objects() {
     let (node, dir) = (Node::start(), tempfile::tempdir().unwrap());
-    let snapshot = snapshot_after(dir.path(), odgm_shard::cluster::transaction::bootstrap(&[]));
+    let snapshot = snapshot_after(dir.path(), odgm_shard_server::cluster::transaction::bootstrap(&[]));
     let refused = node.refused(&["snapshot", "import", snapshot.to_str().unwrap(), "default"]);
     assert!(refused.contains("contains the records of a cluster"), "{refused}");
     assert_eq!(node.json(&["list", "default"]).as_array().map(Vec::len), Some(0));

@@ -1,8 +1,7 @@
 //! `odgm bench` from the outside: what it prints, not how fast it is.
 
-use serde_json::Value;
-
 use odgm_harness::{odgm, stderr, stdout};
+use serde_json::Value;
 
 /// What the documents' tables ask of the storage layers: the beginning of the row's name, and its unit.
 const ASKED: [(&str, &str); 25] = [

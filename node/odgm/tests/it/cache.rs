@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use odgm_harness::{Cluster, Node, Setup, eventually};
-use odgm_shard::client::{Cache, Collection, GridClient};
-use odgm_shard::protocol::Code;
+use odgm_shard_client::{Cache, Collection, GridClient};
+use odgm_shard_protocol::protocol::Code;
 use odgm_transport::tcp_proxy::TcpProxy;
 
 type Values = BTreeMap<String, Bytes>;

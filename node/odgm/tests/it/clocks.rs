@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use odgm_harness::clock::WallClocks;
 use odgm_harness::{Cluster, DEADLINE, Setup, collection, eventually, key};
-use odgm_shard::client::{Consistency, Found, GridClient, Put};
-use odgm_shard::runtime::{Runtime, TokioRuntime};
+use odgm_shard_client::{Consistency, Found, GridClient, Put};
+use odgm_shard_server::runtime::{Runtime, TokioRuntime};
 
 const KINDS: [&str; 4] = ["raft", "none", "mst", "eventual"];
 const HOUR: i64 = 3600;

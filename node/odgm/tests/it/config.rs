@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use odgm_node::config::{ConfigErrors, Loaded, NodeConfig, Period, PeriodRange, Setting, Size};
+use odgm_node_daemon::config::{ConfigErrors, Loaded, NodeConfig, Period, PeriodRange, Setting, Size};
 
 fn settings(given: &[&str]) -> Vec<Setting> {
     given.iter().map(|text| text.parse().unwrap()).collect()

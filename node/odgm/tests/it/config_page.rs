@@ -5,21 +5,21 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
-use odgm_node::config::NodeConfig;
+use odgm_node_daemon::config::NodeConfig;
 use serde_json::Value;
 
 /// Source files that define the configuration types. If two types share a name, the first is used.
 const SOURCES: [&str; 13] = [
-    "node/src/config.rs",
-    "node/src/config/http.rs",
-    "node/src/config/storage.rs",
-    "node/src/config/access.rs",
-    "shard/src/cluster/capture/spec.rs",
-    "shard/src/cluster/collection.rs",
-    "shard/src/cluster/limits.rs",
-    "shard/src/cluster/replication.rs",
-    "shard/src/cluster/tombstones.rs",
-    "shard/src/replication/raft/options.rs",
+    "node/daemon/src/config.rs",
+    "node/daemon/src/config/http.rs",
+    "node/daemon/src/config/storage.rs",
+    "node/daemon/src/config/access.rs",
+    "shard/server/src/cluster/capture/spec.rs",
+    "shard/server/src/cluster/collection.rs",
+    "shard/server/src/cluster/limits.rs",
+    "shard/server/src/cluster/replication.rs",
+    "shard/server/src/cluster/tombstones.rs",
+    "shard/server/src/replication/raft/options.rs",
     "storage/src/composite/options.rs",
     "storage/src/log/options.rs",
     "storage/src/snapshot/options.rs",

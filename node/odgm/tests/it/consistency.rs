@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odgm_harness::load::{Load, LoadOptions};
 use odgm_harness::{Cluster, Node, Setup, collection, stdout, until};
-use odgm_node::config::{NodeConfig, Size};
+use odgm_node_daemon::config::{NodeConfig, Size};
 use odgm_storage::composite::CompositeStorage;
 use odgm_storage::data::{DataView, Direction, Durability, Keyspace, WriteBatch};
 use odgm_storage::disk::RealDisk;

@@ -1,12 +1,12 @@
 //! The protocol of docs/protocol.md, as seen by a stock zenoh session, against a dedicated node in a separate
 //! process.
 
-use odgm_shard::protocol::attachment::Attachment;
+use odgm_harness::Node;
+use odgm_shard_protocol::protocol::attachment::Attachment;
 use serde_json::Value;
 use zenoh::sample::{Sample, SampleKind};
 
 use crate::zenoh_client::{answered, ask, until};
-use odgm_harness::Node;
 
 fn numbers(sample: &Sample) -> Attachment {
     Attachment::decode(&sample.attachment().unwrap().to_bytes().into_owned().into()).unwrap()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use odgm_harness::load::fill;
 use odgm_harness::{Cluster, Node, Setup, collection, eventually, key, until};
-use odgm_shard::client::{GridClient, Put};
+use odgm_shard_client::{GridClient, Put};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Call;
 

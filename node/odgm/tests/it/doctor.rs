@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
-use serde_json::Value;
-
 use odgm_harness::{Node, odgm, stderr, stdout};
+use serde_json::Value;
 
 fn data_of(node: &Node) -> String {
     node.data_dir().display().to_string()

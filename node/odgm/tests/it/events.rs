@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use odgm_harness::{Cluster, DEADLINE, Setup, collection, eventually, key};
-use odgm_shard::client::{GridClient, Put};
-use odgm_shard::object::Partition;
+use odgm_shard_client::{GridClient, Put};
+use odgm_shard_protocol::object::Partition;
 use tokio::task::JoinSet;
 
 const SESSIONS: usize = 6;

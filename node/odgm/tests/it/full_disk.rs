@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Instant;
 
 use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, eventually, key, until, within};
-use odgm_shard::client::{ClientError, Consistency, GridClient, Put};
-use odgm_shard::object::{CollectionName, ObjectKey};
-use odgm_shard::protocol::Code;
+use odgm_shard_client::{ClientError, Consistency, GridClient, Put};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::Code;
 
 use crate::cut::are_equal;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use odgm_harness::{Cluster, Setup, collection, key, until};
-use odgm_shard::client::Put;
+use odgm_shard_client::Put;
 use odgm_transport::session::{Congestion, Priority, Sample};
 
 fn hibernates(cluster: &Cluster, nodes: &[usize]) -> bool {

@@ -3,8 +3,9 @@
 use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 
-use crate::zenoh_client::{answered, ask, until};
 use odgm_harness::Node;
+
+use crate::zenoh_client::{answered, ask, until};
 
 /// Deterministic source of pseudo-random bytes and choices.
 struct Noise(u64);

@@ -4,7 +4,7 @@
 //! as a reboot.
 
 use odgm_harness::{Cluster, Node, Setup, collection, key, until};
-use odgm_shard::client::{GridClient, Put};
+use odgm_shard_client::{GridClient, Put};
 
 fn unsynced(nodes: usize) -> Setup {
     let settings = vec!["storage.log.sync=none".to_owned()];

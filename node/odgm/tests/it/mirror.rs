@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_harness::{Cluster, Node, Setup, collection, eventually, key, program, stderr, until};
-use odgm_shard::client::copy::{CopyOptions, Loader, Write};
-use odgm_shard::client::{GridClient, Put};
-use odgm_shard::object;
+use odgm_shard_client::copy::{CopyOptions, Loader, Write};
+use odgm_shard_client::{GridClient, Put};
+use odgm_shard_protocol::object;
 use odgm_transport::tcp_proxy::TcpProxy;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

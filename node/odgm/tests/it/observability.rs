@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use odgm_harness::{Cluster, Node, Setup, collection, key, odgm, program, stdout, until};
-use odgm_shard::client::Put;
+use odgm_shard_client::Put;
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,15 +1,14 @@
 //! The outcome of one query from a stock client to one node: a value, an error, or no reply.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_transport::KeyExpr;
-use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::Call;
 use odgm_transport::zenoh::ZenohSession;
+use odgm_transport::{KeyExpr, Session};
 use serde_json::Value;
-use std::sync::Arc;
 
 /// The deciding reply: a value takes precedence over any error.
 #[derive(Debug, Clone, PartialEq)]

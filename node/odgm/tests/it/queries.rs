@@ -1,7 +1,7 @@
 //! Filters, aggregates and index order across partitions, on the command line and in the Rust client.
 
 use odgm_harness::{Node, stderr};
-use odgm_shard::client::{ClientError, Find, Number, Operator};
+use odgm_shard_client::{ClientError, Find, Number, Operator};
 use serde_json::json;
 
 const ROBOTS: &str = "collections=[{name: robots, partitions: 4, \

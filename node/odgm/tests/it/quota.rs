@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use odgm_harness::{Cluster, DEADLINE, Node, Setup};
-use odgm_shard::cluster::program::FORMATS;
-use odgm_shard::state::usage::KEY_OVERHEAD_BYTES;
+use odgm_shard_server::cluster::program::FORMATS;
+use odgm_shard_server::state::usage::KEY_OVERHEAD_BYTES;
 
 use crate::zenoh_client::{self, Answers, ask, session};
 

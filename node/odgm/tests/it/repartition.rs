@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use odgm_harness::load::{Load, LoadOptions};
 use odgm_harness::{Cluster, Node, Setup, collection, eventually, key};
-use odgm_shard::client::copy::{CopyOptions, Loader, Write};
-use odgm_shard::client::{Consistency, Found, GridClient, Put};
-use odgm_shard::object::{Value, partition_of};
-use odgm_shard::protocol::{Code, Refusal};
+use odgm_shard_client::copy::{CopyOptions, Loader, Write};
+use odgm_shard_client::{Consistency, Found, GridClient, Put};
+use odgm_shard_protocol::object::{Value, partition_of};
+use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Congestion, Priority, Sample};
 

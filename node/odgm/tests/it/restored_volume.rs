@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use odgm_harness::{Cluster, DEADLINE, Node, Setup, collection, key, until};
-use odgm_shard::client::{GridClient, Put, Seen};
-use odgm_shard::protocol::Code;
+use odgm_shard_client::{GridClient, Put, Seen};
+use odgm_shard_protocol::protocol::Code;
 use serde_json::{Value, json};
 
 fn cluster_of(collections: &[&str]) -> Cluster {

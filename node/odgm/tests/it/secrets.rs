@@ -9,8 +9,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::StreamExt;
 use odgm_harness::{Cluster, Setup};
-use odgm_shard::client::{GridClient, Put};
-use odgm_shard::object::{CollectionName, ObjectId, ObjectKey};
+use odgm_shard_client::{GridClient, Put};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 
 use crate::access::cluster::{ACCESS, alice};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use odgm_harness::{Cluster, DEADLINE, Setup, collection, key, program};
-use odgm_shard::client::{ClientOptions, GridClient, Put};
+use odgm_shard_client::{ClientOptions, GridClient, Put};
 use odgm_transport::Session;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;

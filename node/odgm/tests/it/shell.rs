@@ -4,9 +4,8 @@
 use std::io::{Read, Write};
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
-
 use odgm_harness::{Node, program, stderr, stdout};
+use serde_json::Value;
 
 /// What a command shows on a terminal of its own where somebody types this.
 fn on_terminal(node: &Node, command: &str, typed: &str) -> String {

@@ -1,7 +1,7 @@
 //! Shrinking a cluster node by node: a node leaves only after its votes have moved.
 
 use odgm_harness::{Cluster, Setup, eventually, odgm, until};
-use odgm_shard::client::GridClient;
+use odgm_shard_client::GridClient;
 use serde_json::{Value, json};
 
 const KINDS: [&str; 3] = ["raft", "mst", "eventual"];

@@ -2,7 +2,7 @@
 //! sides of a network partition, and while a replica is down. No expired key reappears.
 
 use odgm_harness::{DEADLINE, collection, eventually, key, until};
-use odgm_shard::client::{GridClient, Put};
+use odgm_shard_client::{GridClient, Put};
 
 use crate::cut::{are_equal, serves, start};
 use crate::divergent::near_of;

@@ -6,8 +6,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 
 use odgm_harness::{DEADLINE, Node, program, stderr};
-use odgm_shard::client::{Event, GridClient, Resumed, Seen};
-use odgm_shard::protocol::Code;
+use odgm_shard_client::{Event, GridClient, Resumed, Seen};
+use odgm_shard_protocol::protocol::Code;
 use odgm_transport::tcp_proxy::TcpProxy;
 use serde_json::json;
 

@@ -5,14 +5,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::checkpoint;
 use super::database::Database;
 use super::dirs::remove_dir;
 use super::engine::FjallEngine;
 use super::generation::{Gate, close_gate};
 use super::inner::Inner;
-use super::restore;
 use super::workarounds::journal;
+use super::{checkpoint, restore};
 use crate::Result;
 use crate::data::{CheckpointRequest, Writer};
 

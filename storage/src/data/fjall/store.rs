@@ -9,10 +9,9 @@ use super::engine::FjallEngine;
 use super::generation::{Gate, Generation};
 use super::import::FjallImport;
 use super::inner::Inner;
-use super::pointer;
 use super::view::FjallView;
 use super::workarounds::journal;
-use super::{checkpoint, pointer::generation_dir, renew, restore};
+use super::{checkpoint, pointer, pointer::generation_dir, renew, restore};
 use crate::data::{
     ApplicationDataStorage, CheckpointManifest, CheckpointRequest, Churn, DataImport, DataStatistics,
     DataView, Durability, Keyspace, SnapshotCapableStorage, WriteBatch, Writer, WriterLock,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use odgm_shard::client::{self, Claim};
-use odgm_shard::sim::coordination::Observation;
+use odgm_shard_client::{self as client, Claim};
+use odgm_shard_sim::coordination::Observation;
 use rand::Rng;
 
 use super::{Coordinator, QUEUES};

@@ -6,8 +6,8 @@ use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use odgm_harness::{Cluster, DEADLINE, Setup, until};
-use odgm_shard::client::{ClientOptions, GridClient};
-use odgm_shard::object::CollectionName;
+use odgm_shard_client::{ClientOptions, GridClient};
+use odgm_shard_protocol::object::CollectionName;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::zenoh::ZenohSession;

@@ -1,8 +1,8 @@
 //! A refused login, certificate or request is reported with its cause, and not as an outage.
 
 use odgm_harness::{Authority, Cluster, Node, Setup, collection, key, odgm, stderr, stdout, until};
-use odgm_shard::client::{ClientError, GridClient, Put};
-use odgm_shard::protocol::Code;
+use odgm_shard_client::{ClientError, GridClient, Put};
+use odgm_shard_protocol::protocol::Code;
 use odgm_transport::login::Login;
 
 const USERS: [&str; 3] = [

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use odgm_harness::Node;
-use odgm_shard::client::GridClient;
-use odgm_shard::client::copy::Write;
-use odgm_shard::object::ObjectKey;
+use odgm_shard_client::GridClient;
+use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::object::ObjectKey;
 
 pub(crate) type Contents = BTreeMap<ObjectKey, Write>;
 

@@ -1,9 +1,9 @@
 //! What an export writes, an import reads back equal.
 
 use odgm_harness::{Node, collection, key, stderr, stdout};
-use odgm_shard::client::GridClient;
-use odgm_shard::client::copy::{CopyOptions, Loader, Write};
-use odgm_shard::object::Value;
+use odgm_shard_client::GridClient;
+use odgm_shard_client::copy::{CopyOptions, Loader, Write};
+use odgm_shard_protocol::object::Value;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};

@@ -1,0 +1,100 @@
+//! Writes a backup. Several partitions may be written concurrently, each as its own section. All calls block.
+
+use std::io::{self, Write as Output};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+
+use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::protocol::bulk;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::wire::fitting_encoding;
+
+use super::contents::{Header, Section, Tally};
+use super::frame::{Encoded, FrameWriter, Kind};
+use super::location::Destination;
+
+/// Size in bytes at which the keys of a section are written as a frame.
+const FRAME_BYTES: usize = 1 << 20;
+
+/// A backup that is being written. Unless it is finished, it leaves no file.
+#[derive(Clone)]
+pub(crate) struct BackupWriter {
+    /// `None` once the backup is finished.
+    frames: Arc<Mutex<Option<FrameWriter<Destination>>>>,
+    sections: Arc<AtomicU32>,
+}
+
+impl BackupWriter {
+    pub(crate) fn new(destination: Destination, header: &Header) -> io::Result<Self> {
+        let frames = Arc::new(Mutex::new(Some(FrameWriter::new(destination)?)));
+        let writer = BackupWriter { frames, sections: Arc::default() };
+        writer.write(Kind::Header, 0, &serde_json::to_vec(header)?)?;
+        Ok(writer)
+    }
+
+    /// Begins the copy of a partition. Readers ignore a section that is not finished.
+    pub(crate) fn section(&self, collection: &str, partition: u32) -> SectionWriter {
+        let (number, collection) = (self.sections.fetch_add(1, Ordering::Relaxed) + 1, collection.to_owned());
+        let section = Section { number, collection, partition, revision: 0, tally: Tally::default() };
+        SectionWriter { backup: self.clone(), section, pending: Vec::new(), pending_bytes: 0 }
+    }
+
+    /// Completes the backup and makes it durable. Returns its size in bytes.
+    pub(crate) fn finish(self) -> io::Result<u64> {
+        self.write(Kind::End, 0, &[])?;
+        let mut frames = self.frames.lock().unpoisoned().take().ok_or_else(finished)?;
+        frames.output.flush()?;
+        frames.output.commit()?;
+        Ok(frames.bytes)
+    }
+
+    fn write(&self, kind: Kind, section: u32, content: &[u8]) -> io::Result<()> {
+        let frame = Encoded::new(kind, section, content)?;
+        self.frames.lock().unpoisoned().as_mut().ok_or_else(finished)?.write(&frame)
+    }
+}
+
+fn finished() -> io::Error {
+    io::Error::other("the backup is already finished")
+}
+
+/// The copy of one partition.
+pub(crate) struct SectionWriter {
+    backup: BackupWriter,
+    section: Section,
+    pending: Vec<Write>,
+    pending_bytes: usize,
+}
+
+impl SectionWriter {
+    /// Adds the next key, in key order. Its `expiry_ms` is Unix time.
+    pub(crate) fn add(&mut self, mut write: Write) -> io::Result<()> {
+        if let Some(value) = &mut write.value {
+            // The first version stored longer encodings than zenoh carries. Readers got this form.
+            value.encoding = fitting_encoding(std::mem::take(&mut value.encoding));
+        }
+        self.section.tally.add(&write);
+        self.pending_bytes += write.size();
+        self.pending.push(write);
+        if self.pending_bytes >= FRAME_BYTES || self.pending.len() >= bulk::MAX_WRITES {
+            self.write_pending()?;
+        }
+        Ok(())
+    }
+
+    /// Completes the section, whose keys are those of the view at `revision`.
+    pub(crate) fn finish(mut self, revision: u64) -> io::Result<Section> {
+        self.write_pending()?;
+        self.section.revision = revision;
+        self.backup.write(Kind::Section, self.section.number, &serde_json::to_vec(&self.section)?)?;
+        Ok(self.section)
+    }
+
+    fn write_pending(&mut self) -> io::Result<()> {
+        self.pending_bytes = 0;
+        match std::mem::take(&mut self.pending).as_slice() {
+            [] => Ok(()),
+            writes => self.backup.write(Kind::Keys, self.section.number, &bulk::encode(writes)),
+        }
+    }
+}

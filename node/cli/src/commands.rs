@@ -1,0 +1,196 @@
+//! The command line: parses the arguments, runs the command, prints the result and returns the exit code.
+
+mod access;
+mod administration;
+mod aligned;
+mod arguments;
+mod backup;
+mod bench;
+mod check;
+mod configuration;
+mod description;
+mod doctor;
+mod export;
+pub(crate) mod fuzz;
+mod health;
+mod import;
+mod kubernetes;
+mod list;
+mod lock;
+mod manual;
+mod mirror;
+mod objects;
+mod progress;
+mod recover;
+mod repartition;
+mod restore;
+mod session;
+mod slow;
+mod snapshot;
+mod start;
+mod status;
+mod watch;
+
+use std::process::ExitCode;
+
+use odgm_bench::Bench;
+pub use odgm_bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPart};
+
+use arguments::{Access, Cluster, Collection, Command, Config, Snapshot};
+pub use arguments::{Cli, Common};
+
+use odgm_node_daemon::telemetry::{self, LogFormat, Program};
+
+use crate::output::{self, Failure};
+
+/// Runs the program with the arguments of the process.
+pub fn main() -> ExitCode {
+    let cli = match Cli::read(std::env::args_os()) {
+        Ok(cli) => cli,
+        Err(error) => {
+            // Help and version are printed to stdout and are not errors.
+            let _ = error.print();
+            return ExitCode::from(if error.use_stderr() { output::USAGE } else { output::DONE });
+        }
+    };
+    odgm_node_daemon::crash::end_on_panic();
+    ExitCode::from(run(cli))
+}
+
+fn run(cli: Cli) -> u8 {
+    let (program, log_format) = match &cli.command {
+        Command::Start(start) => (Program::Node, start.log_format),
+        Command::LockedCommand(locked) => return lock::execute(locked),
+        _ => (Program::Command, LogFormat::Text),
+    };
+    telemetry::log_to_stderr(program, log_format);
+    // Commands that serve queries need more zenoh threads. zenoh reads the thread count from an environment
+    // variable at startup, so the program re-executes itself.
+    let serves = matches!(
+        &cli.command,
+        Command::Start(_)
+            | Command::Bench(Bench::Kv(_) | Bench::Compare(_) | Bench::Events(_) | Bench::EchoServer { .. })
+    );
+    if serves && let Err(error) = odgm_transport::zenoh::prepare_runtime() {
+        tracing::warn!(%error, "failed to configure zenoh threads; using the defaults");
+    }
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            Failure::Refused(format!("failed to start threads: {error}")).report(cli.common.output);
+            return output::REFUSED;
+        }
+    };
+    let format = cli.common.output;
+    let code = match runtime.block_on(dispatch(cli)) {
+        Ok(code) => code,
+        Err(failure) => {
+            failure.report(format);
+            failure.code()
+        }
+    };
+    // The threads of a hung session must not keep the process alive.
+    runtime.shutdown_timeout(std::time::Duration::from_millis(200));
+    code
+}
+
+async fn dispatch(cli: Cli) -> Result<u8, Failure> {
+    let Cli { common, command } = cli;
+    match command {
+        Command::Start(start) => return start::run(start).await,
+        Command::Config(Config::Show(layers)) => configuration::show(&layers, common.output)?,
+        Command::Config(Config::Check(layers)) => configuration::check(&layers, common.output)?,
+        Command::Access(Access::Test(test)) => return access::test(&test, common.output),
+        Command::Kubernetes(command) => kubernetes::run(&common, command).await?,
+        Command::Completions { shell } => manual::completions(shell)?,
+        Command::Man { dir } => manual::man(dir.as_deref())?,
+        Command::Bench(bench) => bench::run(&common, bench).await?,
+        Command::Snapshot(Snapshot::Verify { file }) => snapshot::verify(common.output, &file)?,
+        Command::Backup(backup) => backup::run(&common, backup).await?,
+        Command::Restore(restore) => restore::run(&common, restore).await?,
+        Command::Recover(recover) => recover::run(&common, recover).await?,
+        Command::Import(import) => import::run(&common, import).await?,
+        Command::Export(export) => export::run(&common, export).await?,
+        Command::Mirror(mirror) => mirror::run(&common, mirror).await?,
+        Command::Lock(lock) => return lock::run(&common, lock).await,
+        Command::Doctor(arguments) => return doctor::run(&arguments, common.output),
+        Command::Cluster(Cluster::Check { collection }) => return check::run(&common, collection).await,
+        command => {
+            match &command {
+                Command::Delete(delete) => objects::check_delete(delete)?,
+                Command::Collection(Collection::Delete { name, yes: false, .. }) => {
+                    administration::ask_before_delete(name)?;
+                }
+                _ => {}
+            }
+            let is_one = takes_one_rid(&command);
+            let connected = session::Connected::open(&common).await?;
+            let done = tokio::select! {
+                done = ask(&connected, &common, command) => done,
+                never = connected.report_wrong_root(&common) => match never {},
+            };
+            let done = connected.explain(done).await;
+            connected.close().await;
+            done.map_err(|failure| if is_one { failure } else { failure.without_rid() })?;
+        }
+    }
+    Ok(output::DONE)
+}
+
+/// Whether the command sends a single request, so that the request id of a failure can be given as `--rid`.
+fn takes_one_rid(command: &Command) -> bool {
+    match command {
+        Command::Delete(delete) => matches!(delete.keys.as_slice(), [key] if key.key().is_some()),
+        Command::Snapshot(_) => false,
+        _ => true,
+    }
+}
+
+async fn ask(connected: &session::Connected, common: &Common, command: Command) -> Result<(), Failure> {
+    let (client, format) = (&connected.client, common.output);
+    match command {
+        Command::Get(get) => objects::get(client, format, get).await,
+        Command::Put(put) => objects::put(client, format, put).await,
+        Command::Delete(delete) => objects::delete(client, format, delete).await,
+        Command::Increment(increment) => objects::increment(client, format, increment).await,
+        Command::Touch(touch) => objects::touch(client, format, touch).await,
+        Command::Merge(merge) => objects::merge(client, format, merge).await,
+        Command::List(list) => list::list(client, format, list).await,
+        Command::Watch(watch) => watch::watch(client, format, watch).await,
+        Command::History(history) => watch::history(client, format, history).await,
+        Command::Txn(txn) => objects::txn(client, format, txn).await,
+        Command::Meta { collection } => administration::meta(client, format, &collection).await,
+        Command::Collection(command) => administration::collection(client, format, command).await,
+        Command::Cluster(Cluster::Status(arguments)) | Command::Status(arguments) => {
+            status::run(client, format, arguments).await
+        }
+        Command::Node(command) => administration::node(client, format, command).await,
+        Command::Shard(command) => administration::shard(client, format, command).await,
+        Command::Snapshot(Snapshot::List { shard }) => snapshot::list(client, format, &shard).await,
+        Command::Snapshot(Snapshot::Export { shard, file }) => {
+            snapshot::export(client, format, &shard, &file).await
+        }
+        Command::Snapshot(Snapshot::Import { file, collection, overwrite }) => {
+            snapshot::import(client, format, &file, &collection, overwrite).await
+        }
+        Command::Access(Access::Whoami) => access::whoami(client, common).await,
+        Command::Start(_)
+        | Command::Config(_)
+        | Command::Access(Access::Test(_))
+        | Command::Kubernetes(_)
+        | Command::Bench(_)
+        | Command::Cluster(Cluster::Check { .. })
+        | Command::Completions { .. }
+        | Command::Man { .. }
+        | Command::Backup(_)
+        | Command::Restore(_)
+        | Command::Recover(_)
+        | Command::Import(_)
+        | Command::Export(_)
+        | Command::Mirror(_)
+        | Command::Lock(_)
+        | Command::LockedCommand(_)
+        | Command::Snapshot(Snapshot::Verify { .. })
+        | Command::Doctor(_) => Ok(()),
+    }
+}

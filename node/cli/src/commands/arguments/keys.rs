@@ -1,0 +1,112 @@
+//! Argument types for keys, patterns and shards.
+
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+
+/// A key on the command line: `collection/object[/entry]`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyArgument {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The key within the collection.
+    pub key: ObjectKey,
+}
+
+impl std::str::FromStr for KeyArgument {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Some((collection, key)) = text.split_once('/') else {
+            return Err("expected collection/object or collection/object/entry".into());
+        };
+        if key.matches('/').count() > 1 {
+            return Err("a key has at most three parts: collection/object/entry".into());
+        }
+        let refused = |error: odgm_shard_protocol::object::id::NameError| error.to_string();
+        Ok(KeyArgument {
+            collection: CollectionName::parse(collection).map_err(refused)?,
+            key: key.parse().map_err(refused)?,
+        })
+    }
+}
+
+impl std::fmt::Display for KeyArgument {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}/{}", self.collection, self.key)
+    }
+}
+
+/// The part of a collection to list or watch: `collection[/object[/entry]]`, wildcards allowed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PatternArgument {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The object and entry segments as a zenoh key expression. `None` selects the whole collection.
+    pub pattern: Option<String>,
+}
+
+impl std::str::FromStr for PatternArgument {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, pattern) = match text.split_once('/') {
+            Some((name, pattern)) => (name, Some(pattern)),
+            None => (text, None),
+        };
+        let collection = CollectionName::parse(name).map_err(|error| error.to_string())?;
+        if let Some(pattern) = pattern
+            && pattern.split('/').any(|chunk| chunk.is_empty() || chunk.starts_with('@'))
+        {
+            return Err("the parts of a pattern must not be empty or begin with @".into());
+        }
+        let parts = pattern.iter().flat_map(|pattern| pattern.split('/'));
+        if parts.filter(|part| *part != "**").count() > 2 {
+            return Err("a pattern has at most three parts: collection/object/entry".into());
+        }
+        Ok(PatternArgument { collection, pattern: pattern.map(str::to_owned) })
+    }
+}
+
+impl PatternArgument {
+    /// Returns the key if the pattern has no wildcards.
+    pub fn key(&self) -> Option<KeyArgument> {
+        format!("{}/{}", self.collection, self.pattern.as_ref()?).parse().ok()
+    }
+}
+
+/// `collection/partition`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardArgument {
+    /// The collection.
+    pub collection: CollectionName,
+    /// The partition.
+    pub partition: u32,
+}
+
+impl std::str::FromStr for ShardArgument {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let refused = || "expected collection/partition, such as users/3".to_owned();
+        let (collection, partition) = text.split_once('/').ok_or_else(refused)?;
+        let partition = partition.parse().map_err(|_| refused())?;
+        Ok(ShardArgument { collection: self::collection(collection)?, partition })
+    }
+}
+
+/// Parses the name of a collection.
+pub(super) fn collection(text: &str) -> Result<CollectionName, String> {
+    CollectionName::parse(text).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PatternArgument;
+
+    #[test]
+    fn a_pattern_without_wildcards_is_a_key() {
+        let pattern: PatternArgument = "users/alice/name".parse().unwrap();
+        assert_eq!(pattern.key().unwrap().to_string(), "users/alice/name");
+        assert_eq!("users/*".parse::<PatternArgument>().unwrap().key(), None);
+        assert_eq!("users".parse::<PatternArgument>().unwrap().key(), None);
+    }
+}

@@ -1,0 +1,80 @@
+//! `odgm list|watch|history`.
+
+use clap::Args;
+use odgm_shard_client::Comparison;
+
+use super::keys::{KeyArgument, PatternArgument};
+use super::objects::Consistency;
+
+/// `odgm list`.
+#[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("bounds").multiple(true)))]
+pub struct List {
+    /// collection[/object[/entry]], wildcards allowed
+    pub pattern: PatternArgument,
+    /// Maximum number of results.
+    #[arg(long)]
+    pub limit: Option<usize>,
+    /// Also print the values.
+    #[arg(long)]
+    pub values: bool,
+    /// Print only the number of matches.
+    #[arg(long, conflicts_with_all = ["values", "limit"])]
+    pub count: bool,
+    /// List only keys whose JSON value meets a condition such as '/battery < 20' (= != < <= > >=). Repeatable.
+    #[arg(long = "where", value_name = "CONDITION")]
+    pub conditions: Vec<Comparison>,
+    /// Print only the sum of the numbers at this JSON pointer, such as /load.
+    #[arg(long, value_name = "POINTER", conflicts_with_all = ["values", "limit"])]
+    pub sum: Option<String>,
+    /// Print only the smallest number at this JSON pointer.
+    #[arg(long, value_name = "POINTER", conflicts_with_all = ["values", "limit"])]
+    pub min: Option<String>,
+    /// Print only the largest number at this JSON pointer.
+    #[arg(long, value_name = "POINTER", conflicts_with_all = ["values", "limit"])]
+    pub max: Option<String>,
+    /// List only the objects found by this index, in index order.
+    #[arg(long, requires = "bounds")]
+    pub index: Option<String>,
+    /// Match indexed values equal to this: a JSON scalar, or literal text.
+    #[arg(long, groups = ["bounds"], requires = "index", conflicts_with_all = ["ge", "lt"], allow_hyphen_values = true)]
+    pub eq: Option<String>,
+    /// Match indexed values greater than or equal to this.
+    #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
+    pub ge: Option<String>,
+    /// Match indexed values less than this.
+    #[arg(long, groups = ["bounds"], requires = "index", allow_hyphen_values = true)]
+    pub lt: Option<String>,
+    /// Consistency level; a local read may miss the latest writes. Defaults to the strongest available.
+    #[arg(long, value_enum)]
+    pub cons: Option<Consistency>,
+}
+
+/// `odgm watch`.
+#[derive(Debug, Args)]
+pub struct WatchArguments {
+    /// collection[/object[/entry]], wildcards allowed
+    pub pattern: PatternArgument,
+    /// Replay from this revision first.
+    #[arg(long, value_name = "REV")]
+    pub from: Option<u64>,
+    /// Print the current values first, and then every change.
+    #[arg(long, conflicts_with = "from")]
+    pub initial: bool,
+    /// Also print the commit time of each change, in UTC.
+    #[arg(long)]
+    pub time: bool,
+    /// Exit after this many changes.
+    #[arg(long)]
+    pub count: Option<u64>,
+}
+
+/// `odgm history`.
+#[derive(Debug, Args)]
+pub struct History {
+    /// collection/object[/entry]
+    pub key: KeyArgument,
+    /// Print only this many of the newest versions.
+    #[arg(long)]
+    pub limit: Option<usize>,
+}

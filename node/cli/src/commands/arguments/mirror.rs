@@ -1,0 +1,64 @@
+//! `odgm mirror`.
+
+use std::time::Duration;
+
+use clap::Args;
+use odgm_node_daemon::config::Period;
+use odgm_shard_protocol::object::CollectionName;
+
+use super::contexts::{self, Context};
+use super::keys::collection;
+
+/// `odgm mirror`.
+#[derive(Debug, Args)]
+#[command(after_help = NOTES)]
+pub struct Mirror {
+    /// The collection of this cluster.
+    #[arg(value_parser = collection)]
+    pub collection: CollectionName,
+    /// The context of the target cluster, in ~/.config/odgm/contexts.yaml.
+    #[arg(long, value_name = "CONTEXT")]
+    pub to: String,
+    /// The name of the collection in the target cluster. By default the same name.
+    #[arg(long = "as", value_parser = collection, value_name = "NAME")]
+    pub name: Option<CollectionName>,
+    /// Exit when the target has all changes from before the start.
+    #[arg(long)]
+    pub once: bool,
+    /// Ignore the stored position, compare all keys, and replace whatever the target collection holds.
+    #[arg(long)]
+    pub overwrite: bool,
+    /// The collection of the target cluster that stores the positions and locks of mirrors.
+    #[arg(long, default_value = "odgm-mirrors", value_parser = collection, value_name = "COLLECTION")]
+    pub positions: CollectionName,
+    /// How long the lock on the target outlives this program if it is killed or disconnected.
+    #[arg(long, default_value = "15s", value_parser = lock_ttl, value_name = "DURATION")]
+    pub lock_ttl: Duration,
+    /// The time between status lines, and between comparisons of a source that retains no events.
+    #[arg(long, default_value = "10s", value_parser = period, value_name = "DURATION")]
+    pub interval: Duration,
+}
+
+const NOTES: &str = "The global connection options and ODGM_* variables select the source. The target is reached only \
+ with the settings of its context. Keys that exist only in the target collection are deleted.";
+
+impl Mirror {
+    /// Returns the name of the collection in the target cluster.
+    pub(in crate::commands) fn target_name(&self) -> &CollectionName {
+        self.name.as_ref().unwrap_or(&self.collection)
+    }
+
+    /// Reads the connection settings of the target cluster.
+    pub(in crate::commands) fn target_context(&self) -> Result<Context, String> {
+        contexts::named(&self.to, contexts::file()).map_err(|problem| format!("--to {}: {problem}", self.to))
+    }
+}
+
+fn period(text: &str) -> Result<Duration, String> {
+    text.parse().map(Period::duration).map_err(|forms: &str| format!("expected {forms}"))
+}
+
+fn lock_ttl(text: &str) -> Result<Duration, String> {
+    let (ttl, allowed) = (period(text)?, Duration::from_secs(1)..=Duration::from_secs(3600));
+    if allowed.contains(&ttl) { Ok(ttl) } else { Err("expected 1s to 1h".to_owned()) }
+}

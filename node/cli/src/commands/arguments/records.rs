@@ -1,0 +1,81 @@
+//! `odgm import|export`.
+
+use std::path::PathBuf;
+
+use clap::{Args, ValueEnum};
+use odgm_shard_protocol::object::CollectionName;
+
+use super::keys::collection;
+
+/// The format of a file of records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum RecordFormat {
+    /// One JSON object per line. An import also reads an array of objects.
+    #[value(alias = "json", alias = "ndjson")]
+    Jsonl,
+    /// A table with a header.
+    Csv,
+}
+
+/// The character set of a file that is not Unicode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Charset {
+    /// ISO 8859-1, with the additional characters of Windows-1252.
+    #[value(name = "latin-1", aliases = ["latin1", "iso-8859-1", "windows-1252", "cp1252"])]
+    Latin1,
+}
+
+/// Whether an import adds its changes to the history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ImportHistory {
+    /// Unless the history could not retain all of them anyway.
+    Auto,
+    /// Always.
+    Always,
+    /// Never.
+    Never,
+}
+
+/// `odgm import`.
+#[derive(Debug, Args)]
+pub struct Import {
+    /// The collection, which must exist.
+    #[arg(value_parser = collection)]
+    pub collection: CollectionName,
+    /// The file, or - for stdin.
+    #[arg(default_value = "-")]
+    pub file: PathBuf,
+    /// The column or field that holds the object id. Omit it for the output of `odgm export`.
+    #[arg(long, value_name = "COLUMN", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub id: Option<String>,
+    /// The format. By default it is detected.
+    #[arg(long, value_enum)]
+    pub format: Option<RecordFormat>,
+    /// The character set, if the file is neither UTF-8 nor UTF-16.
+    #[arg(long, value_enum, ignore_case = true)]
+    pub charset: Option<Charset>,
+    /// CSV: store this column as text, even if it holds numbers. Can be repeated.
+    #[arg(long, value_name = "COLUMN", requires = "id")]
+    pub text: Vec<String>,
+    /// CSV: numbers are written like 1.234,5.
+    #[arg(long)]
+    pub decimal_comma: bool,
+    /// Whether the changes are added to the collection's history. Without it the import is faster, but the earlier
+    /// history is discarded, so watches and mirrors list the collection again.
+    #[arg(long, value_enum, default_value_t = ImportHistory::Auto)]
+    pub history: ImportHistory,
+    /// Only check the file.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+/// `odgm export`.
+#[derive(Debug, Args)]
+pub struct Export {
+    /// The collection. Its objects are written to stdout, and the summary to stderr.
+    #[arg(value_parser = collection)]
+    pub collection: CollectionName,
+    /// The format.
+    #[arg(long, value_enum, default_value_t = RecordFormat::Jsonl)]
+    pub format: RecordFormat,
+}

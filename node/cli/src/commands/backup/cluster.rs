@@ -1,0 +1,130 @@
+//! Copies the collections of a running cluster into a backup.
+
+use std::io;
+
+use futures_util::{StreamExt, TryStreamExt};
+use indicatif::ProgressBar;
+use odgm_shard_client::copy::{CopyOptions, Reader};
+use odgm_shard_client::{ClientError, GridClient};
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::Code;
+use odgm_shard_server::cluster::description::CollectionDescription;
+use serde_json::Value;
+
+use crate::backup::{BackupWriter, Destination, Header, Section, SectionWriter};
+use crate::commands::description;
+use crate::commands::progress::{self, Unit};
+use crate::output::{self, Failure};
+
+/// Number of partitions that are copied concurrently.
+const PARTITIONS: usize = 4;
+/// Number of times that the copy of a partition starts again because its view was lost.
+const RESTARTS: usize = 10;
+
+/// Copies the named collections, or all. Returns the unfinished backup with its contents.
+pub(super) async fn copy(
+    client: &GridClient,
+    names: &[CollectionName],
+    destination: Destination,
+) -> Result<(BackupWriter, Header, Vec<Section>), Failure> {
+    let collections = describe(client, names).await?;
+    let header = Header::new(collections.iter().map(|(_, description, _)| description.clone()).collect());
+    let first = header.clone();
+    let writer = write(move || BackupWriter::new(destination, &first)).await?;
+    let (mut partitions, bar) = (Vec::new(), progress::bar("backing up", Some(0), Unit::Items));
+    for (name, description, _) in &collections {
+        partitions.extend((0..description.spec.partitions).map(|partition| (name, Partition(partition))));
+        if !bar.is_hidden() {
+            bar.inc_length(client.collection(name.as_str())?.list("**").totals().await?.count);
+        }
+    }
+    let copies = futures_util::stream::iter(partitions)
+        .map(|(name, partition)| copy_partition(client, name, partition, &writer, &bar));
+    let sections = copies.buffer_unordered(PARTITIONS).try_collect().await?;
+    // A collection that was created again may have another description, and another number of partitions.
+    for (name, _, incarnation) in &collections {
+        if client.meta(name).await?.incarnation != *incarnation {
+            return Err(Failure::Refused(format!(
+                "collection {name} got a new incarnation during the backup; run it again"
+            )));
+        }
+    }
+    Ok((writer, header, sections))
+}
+
+/// Returns the name, the description and the incarnation of each collection.
+async fn describe(
+    client: &GridClient,
+    names: &[CollectionName],
+) -> Result<Vec<(CollectionName, CollectionDescription, String)>, Failure> {
+    let mut described = Vec::new();
+    if names.is_empty() {
+        let all = client.admin("collections", None, &[], None).await?;
+        described.extend(all.as_array().into_iter().flatten().cloned());
+    }
+    for name in std::collections::BTreeSet::from_iter(names) {
+        described.push(client.admin(&format!("collections/{name}"), None, &[], None).await?);
+    }
+    let parse = |described: &Value| {
+        let malformed = |problem: String| ClientError::Malformed(format!("invalid description: {problem}"));
+        let name = CollectionName::parse(described["name"].as_str().unwrap_or_default());
+        let name = name.map_err(|error| malformed(error.to_string()))?;
+        if described["restore"]["complete"] == false {
+            return Err(Failure::Refused(format!(
+                "collection {name} is being restored; name the other collections"
+            )));
+        }
+        let settings =
+            description::settings::<CollectionDescription>(&name, None, described.to_string().as_bytes())?;
+        let description = serde_json::from_slice(&settings).map_err(|error| malformed(error.to_string()))?;
+        Ok((name, description, described["incarnation"].as_str().unwrap_or_default().to_owned()))
+    };
+    described.iter().map(parse).collect()
+}
+
+async fn copy_partition(
+    client: &GridClient,
+    collection: &CollectionName,
+    partition: Partition,
+    writer: &BackupWriter,
+    bar: &ProgressBar,
+) -> Result<Section, Failure> {
+    let mut reader = Reader::new(client, collection, partition, "**", CopyOptions::default());
+    let (mut section, mut revision, mut keys, mut restarts) =
+        (writer.section(collection.as_str(), partition.0), 0, 0, 0);
+    loop {
+        match reader.next_page().await {
+            Ok(Some(page)) => {
+                let count = page.objects.len() as u64;
+                (revision, keys) = (page.revision, keys + count);
+                section = write(move || add(section, page.objects)).await?;
+                bar.inc(count);
+            }
+            Ok(None) => return write(move || section.finish(revision)).await,
+            Err(error) if error.code() == Some(Code::Compacted) && restarts < RESTARTS => {
+                bar.suspend(|| {
+                    output::say(&format!(
+                        "{collection}/{partition} has a new serving replica; copying it again"
+                    ))
+                });
+                bar.dec(std::mem::take(&mut keys));
+                reader.restart();
+                (section, restarts) = (writer.section(collection.as_str(), partition.0), restarts + 1);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+fn add(mut section: SectionWriter, keys: Vec<odgm_shard_client::Listed>) -> io::Result<SectionWriter> {
+    keys.into_iter().try_for_each(|listed| section.add(listed.into()))?;
+    Ok(section)
+}
+
+/// Runs a call that compresses or writes. A closed pipe is a failure here, because the backup is incomplete.
+async fn write<T: Send + 'static>(
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Failure> {
+    let written = tokio::task::spawn_blocking(call).await.unwrap_or_else(|error| Err(error.into()));
+    written.map_err(|error| Failure::Refused(format!("failed to write the backup: {error}")))
+}

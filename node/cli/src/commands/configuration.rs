@@ -1,0 +1,69 @@
+//! `odgm config`: shows and validates the effective configuration of a node.
+
+use odgm_node_daemon::config::{ConfigErrors, Loaded, MemoryLimit, NodeConfig};
+use odgm_node_daemon::http::{Tls, TokenFile};
+use serde_json::json;
+
+use super::arguments::Layers;
+use crate::output::{self, Failure, Format};
+
+/// Returns the environment variables of this process.
+pub(super) fn environment() -> Vec<(String, String)> {
+    let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();
+    std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
+}
+
+/// Loads the configuration from files, the environment and flags.
+pub(super) fn load(layers: &Layers) -> Result<Loaded, ConfigErrors> {
+    let memory = MemoryLimit::of_this_process();
+    NodeConfig::load_within(memory.as_ref(), layers.config.as_deref(), environment(), &layers.settings)
+}
+
+fn loaded(layers: &Layers) -> Result<NodeConfig, Failure> {
+    let loaded = load(layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
+    for warning in &loaded.warnings {
+        output::say(warning);
+    }
+    Ok(loaded.config)
+}
+
+/// Prints the effective configuration.
+pub(super) fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
+    let config = loaded(layers)?;
+    let printed = match format {
+        Format::Text => output::raw(config.to_yaml().as_bytes()),
+        Format::Json => output::line(json!(config).to_string()),
+    };
+    Ok(printed?)
+}
+
+/// Validates the configuration and the files that it references, and prints the result.
+pub(super) fn check(layers: &Layers, format: Format) -> Result<(), Failure> {
+    // The chart checks the configuration before the Secrets exist, in a pod that does not mount them.
+    let is_in_pod = std::env::var_os("KUBERNETES_SERVICE_HOST").is_some();
+    let is_unmounted =
+        |directory: &std::path::Path| is_in_pod && directory.is_absolute() && !directory.exists();
+    let config = loaded(layers)?;
+    let mut errors = config.check_files(is_unmounted);
+    let token = &config.http.token_file;
+    if !token.is_empty() && !std::path::Path::new(token).parent().is_some_and(is_unmounted) {
+        errors.extend(TokenFile::open(token).err().map(|error| format!("http.token_file {token}: {error}")));
+    }
+    if !std::path::Path::new(&config.http.certificate_file).parent().is_some_and(is_unmounted) {
+        let problem = Tls::read(&config.http).map_or_else(Some, |tls| tls?.validity_problem());
+        errors.extend(problem);
+    }
+    if !errors.is_empty() {
+        return Err(Failure::Refused(errors.join("\n")));
+    }
+    let mut ports = config.zenoh_ports();
+    ports.push(config.http_port(config.data_access(layers.config.is_some())));
+    let printed = match format {
+        Format::Text => {
+            ports.iter().for_each(|port| output::say(&port.to_string()));
+            output::line("ok")
+        }
+        Format::Json => output::line(json!({"ok": true, "ports": ports}).to_string()),
+    };
+    Ok(printed?)
+}

@@ -1,0 +1,104 @@
+//! `odgm export`: writes all keys of a collection to stdout, in a form that `odgm import` reads back equal.
+
+mod fields;
+pub(super) mod jsonl;
+mod merge;
+pub(super) mod table;
+
+use std::time::Instant;
+
+use indicatif::ProgressBar;
+use odgm_shard_client::GridClient;
+use odgm_shard_client::copy::Write;
+use serde_json::json;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use self::merge::Merge;
+use self::table::Table;
+use super::arguments::{Common, Export, RecordFormat};
+use super::progress::{self, Stream, Unit, counted};
+use super::session::Connected;
+use crate::output::{self, Failure, Format};
+
+pub(super) async fn run(common: &Common, arguments: Export) -> Result<(), Failure> {
+    Connected::run(common, async |client| export(client, common.output, &arguments).await).await
+}
+
+async fn export(client: &GridClient, format: Format, arguments: &Export) -> Result<(), Failure> {
+    let (started, collection) = (Instant::now(), &arguments.collection);
+    let meta = client.meta(collection).await?;
+    // A bar would garble data that goes to the same terminal.
+    let bar_of = |activity, total| match std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        true => ProgressBar::hidden(),
+        false => progress::bar(activity, Some(total), Unit::Items),
+    };
+    let bar = bar_of("exporting", 0);
+    if !bar.is_hidden() {
+        bar.set_length(client.collection(collection.as_str())?.list("**").totals().await?.count);
+    }
+
+    let (mut merge, kind) = (Merge::new(client, collection, meta.partitions), arguments.format);
+    let mut writing = spawn_blocking(move || Sink::new(kind));
+    while let Some(chunk) = merge.next_chunk().await? {
+        bar.inc(chunk.len() as u64);
+        let sink = joined(writing).await?;
+        writing = spawn_blocking(move || sink.add(&chunk));
+    }
+    let sink = joined(writing).await?;
+    drop(bar);
+    // The partitions of a collection that was created again or repartitioned hold other objects.
+    if client.meta(collection).await?.incarnation != meta.incarnation {
+        let cause = format!("collection {collection} got a new incarnation during the export; run it again");
+        return Err(Failure::Refused(cause));
+    }
+    if let Sink::Table(table) = sink {
+        let bar = bar_of("writing", merge.keys);
+        joined(spawn_blocking(move || table.print(&bar, output::raw))).await?;
+    }
+
+    let interrupted = Vec::from_iter(merge.interrupted.iter().map(|partition| partition.0));
+    if format == Format::Text && !interrupted.is_empty() {
+        output::say(&format!(
+            "the partitions {interrupted:?} were read from more than one view, because another replica began \
+             serving or the output was stalled; they may reflect only some of the concurrent changes"
+        ));
+    }
+    let mut what = counted(merge.objects, "object");
+    if merge.keys != merge.objects {
+        what += &format!(" with {}", counted(merge.keys, "key"));
+    }
+    let fields = json!({
+        "collection": collection.as_str(),
+        "objects": merge.objects,
+        "keys": merge.keys,
+        "interrupted_partitions": interrupted,
+    });
+    progress::summary(format, Stream::Stderr, started, &format!("exported {what} from {collection}"), fields)
+}
+
+/// Where the keys go. All calls block.
+enum Sink {
+    Lines,
+    Table(Box<Table>),
+}
+
+impl Sink {
+    fn new(format: RecordFormat) -> Result<Self, Failure> {
+        match format {
+            RecordFormat::Jsonl => Ok(Sink::Lines),
+            RecordFormat::Csv => Ok(Sink::Table(Box::new(Table::new()?))),
+        }
+    }
+
+    fn add(mut self, chunk: &[Write]) -> Result<Self, Failure> {
+        match &mut self {
+            Sink::Lines => output::raw(&jsonl::lines(chunk))?,
+            Sink::Table(table) => table.add(chunk)?,
+        }
+        Ok(self)
+    }
+}
+
+async fn joined<T>(task: JoinHandle<Result<T, Failure>>) -> Result<T, Failure> {
+    task.await.unwrap_or_else(|error| Err(Failure::Refused(error.to_string())))
+}

@@ -1,0 +1,170 @@
+//! `odgm import`: checks a whole file, then reads it again and writes its keys. A refused file changes nothing.
+
+pub(super) mod cell;
+pub(super) mod column;
+mod exported;
+mod header;
+mod json;
+mod keys;
+pub(super) mod members;
+pub(super) mod objects;
+mod plain;
+mod record;
+mod rows;
+pub(super) mod source;
+mod text;
+
+use std::io::IsTerminal;
+use std::time::Instant;
+
+use odgm_shard_client::GridClient;
+use odgm_shard_client::copy::{CopyOptions, Loader, Write};
+use odgm_shard_server::cluster::collection::EventsSpec;
+use odgm_shard_server::cluster::limits::LimitsSpec;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use self::objects::Grouper;
+use self::record::{MAX_VALUE_BYTES, Problem};
+use self::source::{Contents, Source};
+use super::arguments::{Common, Import, ImportHistory};
+use super::progress::{self, Stream, Unit, counted};
+use super::session::Connected;
+use crate::output::{self, Failure, Format};
+
+/// Size at which the writes that were read are passed to the loader, and the number of such chunks in between.
+const CHUNK_BYTES: usize = 256 << 10;
+const READ_AHEAD: usize = 4;
+
+pub(super) async fn run(common: &Common, arguments: Import) -> Result<(), Failure> {
+    if arguments.file.as_os_str() == "-" && std::io::stdin().is_terminal() {
+        return Err(Failure::Usage("standard input is a terminal; name a file, or use a pipe".into()));
+    }
+    Connected::run(common, async |client| import(client, common.output, arguments).await).await
+}
+
+async fn import(client: &GridClient, format: Format, arguments: Import) -> Result<(), Failure> {
+    let (started, collection, is_dry_run) = (Instant::now(), arguments.collection.clone(), arguments.dry_run);
+    let name = match arguments.file.display().to_string() {
+        name if name == "-" => "standard input".to_owned(),
+        name => name,
+    };
+    client.meta(&collection).await?;
+    // A login without `admin` may not read the description.
+    let described =
+        client.admin(&format!("collections/{collection}"), None, &[], None).await.unwrap_or_default();
+    let (limit, history) = (value_limit(&described), arguments.history);
+    let checking = tokio::task::spawn_blocking(move || {
+        let mut source = Source::open(&arguments)?;
+        source.check(limit).map(|contents| (source, contents))
+    });
+    let (source, contents) = joined(checking)
+        .await
+        .map_err(|problem| Failure::Refused(format!("{name}: {problem}. Nothing was imported")))?;
+    let say = |note: &str| {
+        if format == Format::Text {
+            output::say(note);
+        }
+    };
+    contents.notes.iter().for_each(|note| say(&format!("{name}: {note}")));
+
+    let mut expired = 0;
+    if !is_dry_run {
+        let mut options = CopyOptions::default();
+        options.history = match history {
+            ImportHistory::Auto if exceeds_history(&described, &contents) => {
+                say(
+                    "the file is larger than the collection's history, which is therefore discarded; see --history",
+                );
+                false
+            }
+            history => history != ImportHistory::Never,
+        };
+        let mut loader = Loader::new(client, &collection, options).await?;
+        expired = load(&mut loader, source, contents.keys).await.inspect_err(|_| {
+            let stored = counted(loader.stored(), "key");
+            say(&format!("the import is incomplete after at least {stored}; it is safe to run it again"));
+        })?;
+    }
+    let mut what = counted(contents.objects, "object");
+    if contents.keys != contents.objects {
+        what += &format!(" with {}", counted(contents.keys, "key"));
+    }
+    let text = match expired {
+        _ if is_dry_run => format!("checked {what} for {collection}"),
+        0 => format!("imported {what} into {collection}"),
+        _ => format!("imported {what} into {collection}, except {},", counted(expired, "expired key")),
+    };
+    let fields = json!({
+        "collection": collection.as_str(),
+        "objects": contents.objects,
+        "keys": contents.keys,
+        "expired": expired,
+        "dry_run": is_dry_run,
+        "notes": contents.notes,
+    });
+    progress::summary(format, Stream::Stdout, started, &text, fields)
+}
+
+/// Returns the size limit of the collection's values.
+fn value_limit(described: &Value) -> u64 {
+    let limit = LimitsSpec::deserialize(&described["limits"]).ok().and_then(|limits| limits.value_bytes);
+    limit.map_or(u64::MAX, |size| size.bytes()).min(MAX_VALUE_BYTES as u64)
+}
+
+/// Returns whether the changes of an import would displace the collection's whole history.
+fn exceeds_history(described: &Value, contents: &Contents) -> bool {
+    let events = EventsSpec::deserialize(&described["events"]).ok().filter(|events| events.enabled);
+    events.zip(described["partitions"].as_u64().filter(|count| *count > 0)).is_some_and(
+        |(events, partitions)| {
+            contents.keys / partitions > events.retain.count
+                || contents.bytes / partitions > events.retain.bytes.bytes()
+        },
+    )
+}
+
+/// Writes the keys of a checked source. Returns the number of those that were skipped because they had expired.
+async fn load(loader: &mut Loader, source: Source, keys: u64) -> Result<u64, Failure> {
+    let bar = progress::bar("importing", Some(keys), Unit::Items);
+    let (sender, mut chunks) = mpsc::channel(READ_AHEAD);
+    let reading = tokio::task::spawn_blocking(move || send_chunks(source, keys, &sender));
+    while let Some(chunk) = chunks.recv().await {
+        loader.write(chunk).await?;
+        bar.set_position(loader.stored());
+    }
+    let expired = joined(reading)
+        .await
+        .map_err(|problem| Failure::Refused(format!("failed to read the file again: {problem}")))?;
+    loader.flush().await?;
+    Ok(expired)
+}
+
+/// Reads a source in chunks of whole objects. Returns the number of expired keys.
+fn send_chunks(mut source: Source, keys: u64, sender: &mpsc::Sender<Vec<Write>>) -> Result<u64, Problem> {
+    let send = |chunk| sender.blocking_send(chunk).map_err(|_| Problem::File("the import has ended".into()));
+    let (mut grouper, mut chunk, mut bytes, mut read) = (Grouper::default(), Vec::new(), 0, 0);
+    source.read(&indicatif::ProgressBar::hidden(), &mut |_, write| {
+        read += 1;
+        if let Some(piece) = grouper.push(write) {
+            bytes += piece.bytes;
+            chunk.extend(piece.writes);
+        }
+        if bytes >= CHUNK_BYTES {
+            bytes = 0;
+            send(std::mem::take(&mut chunk))?;
+        }
+        Ok(())
+    })?;
+    if read != keys {
+        return Err(Problem::File("it has changed since it was checked".into()));
+    }
+    chunk.extend(grouper.finish().into_iter().flat_map(|piece| piece.writes));
+    send(chunk)?;
+    Ok(grouper.expired())
+}
+
+async fn joined<T>(task: JoinHandle<Result<T, Problem>>) -> Result<T, Problem> {
+    task.await.unwrap_or_else(|error| Err(Problem::Io(error.into())))
+}

@@ -1,0 +1,146 @@
+//! The input of an import: detects its format, checks it, and reads it any number of times. All calls block.
+
+use std::io::Read;
+use std::path::Path;
+
+use indicatif::ProgressBar;
+use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::object::Value;
+use odgm_transport::wire;
+
+use super::cell::Decimal;
+use super::column::Column;
+use super::exported::Exported;
+use super::header::Header;
+use super::json;
+use super::keys::Keys;
+use super::plain::Plain;
+use super::record::{Problem, Visit};
+use super::text::Text;
+use crate::backup::Location;
+use crate::commands::arguments::{Import, RecordFormat};
+use crate::commands::progress::{self, Unit};
+
+/// An opened input.
+pub(crate) struct Source {
+    text: Text,
+    reader: Reader,
+}
+
+enum Reader {
+    Json { id: Option<String> },
+    Plain(Plain),
+    Exported(Exported),
+}
+
+/// What a valid input contains.
+#[derive(Debug)]
+pub(crate) struct Contents {
+    pub(crate) objects: u64,
+    pub(crate) keys: u64,
+    /// The total size of the keys and values.
+    pub(crate) bytes: u64,
+    /// The decisions about the input that the user should know of.
+    pub(crate) notes: Vec<String>,
+}
+
+impl Source {
+    /// Opens the input. A stream is copied to a temporary file.
+    pub(crate) fn open(arguments: &Import) -> Result<Self, Problem> {
+        let path = &arguments.file;
+        let location =
+            if path.as_os_str() == "-" { Location::Standard } else { Location::Path(path.clone()) };
+        let text = Text::decode(location.open()?, arguments.charset)?;
+        let reader = match arguments.format.map_or_else(|| detect(path, &text), Ok)? {
+            RecordFormat::Csv => table(&text, arguments)?,
+            RecordFormat::Jsonl if arguments.decimal_comma || !arguments.text.is_empty() => {
+                return Err(Problem::File(
+                    "--text and --decimal-comma are for CSV, but this is JSON".to_owned(),
+                ));
+            }
+            RecordFormat::Jsonl => Reader::Json { id: arguments.id.clone() },
+        };
+        Ok(Source { text, reader })
+    }
+
+    /// Checks all that can be checked without writing. `limit` is the maximum size of a value.
+    pub(crate) fn check(&mut self, limit: u64) -> Result<Contents, Problem> {
+        let (bar, mut all) =
+            (progress::bar("checking", Some(self.text.bytes()), Unit::Bytes), Keys::default());
+        let mut bytes = 0;
+        let notes = self.read(&bar, &mut |line, write| {
+            bytes += write.size() as u64;
+            all.add(&write.key);
+            check_value(&write, limit).map_err(|cause| Problem::Line(line, cause))
+        })?;
+        let (objects, keys, mut suspects) = all.finish();
+        if !suspects.is_empty() {
+            bar.reset();
+            self.read(&bar, &mut |line, write| {
+                suspects.add(line, &write.key);
+                Ok(())
+            })?;
+        }
+        suspects.finish()?;
+        Ok(Contents { objects, keys, bytes, notes })
+    }
+
+    /// Visits all keys, and advances the bar by the bytes read. The values are final only after [`Source::check`].
+    pub(crate) fn read(&mut self, bar: &ProgressBar, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
+        let input = bar.wrap_read(self.text.reader()?);
+        match &mut self.reader {
+            Reader::Json { id } => json::read(input, id.as_deref(), visit),
+            Reader::Plain(plain) => plain.read(input, visit),
+            Reader::Exported(exported) => exported.read(input, visit),
+        }
+    }
+}
+
+fn detect(path: &Path, text: &Text) -> Result<RecordFormat, Problem> {
+    let mut head = Vec::new();
+    text.reader()?.take(4096).read_to_end(&mut head)?;
+    let extension = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+    let is_json = match (head.trim_ascii_start(), extension.as_str()) {
+        ([b'{', ..], _) => true,
+        ([b'_', ..], _) => false,
+        (_, "json" | "jsonl" | "ndjson") => true,
+        // The export of an empty collection.
+        _ if head.is_empty() => true,
+        (_, "csv" | "tsv") => false,
+        (first, _) => first.starts_with(b"["),
+    };
+    Ok(if is_json { RecordFormat::Jsonl } else { RecordFormat::Csv })
+}
+
+fn table(text: &Text, arguments: &Import) -> Result<Reader, Problem> {
+    let decimal = if arguments.decimal_comma { Decimal::Comma } else { Decimal::Point };
+    let Some(id) = &arguments.id else {
+        let header = Header::find(text, Column::Object.name(), "name the one that holds the id with --id")?;
+        return Exported::new(header, decimal).map(Reader::Exported);
+    };
+    let header = Header::find(text, id, &format!("--id {id:?} names none of them"))?;
+    if header.row.filled().any(|(_, name)| Column::named(name) == Some(Column::Object)) {
+        let cause = "odgm wrote this file, as the column \"_object\" shows; import it without --id";
+        return Err(Problem::Line(header.row.line, cause.to_owned()));
+    }
+    Plain::new(header, id, &arguments.text, decimal).map(Reader::Plain)
+}
+
+/// Refuses what a node would refuse.
+fn check_value(write: &Write, limit: u64) -> Result<(), String> {
+    let Some(Value { payload, encoding, attachment }) = &write.value else { return Ok(()) };
+    for (what, bytes) in
+        [("value", payload.len()), ("attachment", attachment.as_ref().map_or(0, |it| it.len()))]
+    {
+        if bytes as u64 > limit {
+            return Err(format!(
+                "the {what} of {:?} has {bytes} bytes, the limit is {limit}",
+                write.key.to_string()
+            ));
+        }
+    }
+    if encoding == Value::NONE_ENCODING {
+        return Err(format!("the encoding {encoding} is reserved for objects without a value"));
+    }
+    wire::check_encoding(encoding).map_err(|error| error.to_string())
+}

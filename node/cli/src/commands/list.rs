@@ -1,0 +1,110 @@
+//! `odgm list`.
+
+use odgm_shard_client::{self as client, Find, GridClient, Lister, Selected, Totals};
+
+use super::arguments::{Consistency, List, PatternArgument};
+use crate::output::{self, Failure, Format};
+
+/// Keys per page of a list.
+const PAGE: usize = 500;
+
+/// A builder method that requests an aggregate.
+type Aggregate = fn(Lister<'static>, &str) -> Lister<'static>;
+
+pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Result<(), Failure> {
+    let chunks = match (&list.pattern.pattern, list.pattern.key()) {
+        (None, _) => "*".to_owned(),
+        // An object: its value and its entries.
+        (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
+        (Some(pattern), _) => pattern.clone(),
+    };
+    let collection = &list.pattern.collection;
+    let mut what = selected(&list.pattern, chunks, list.cons);
+    if let Some(key) = list.pattern.key() {
+        what.partition = Some(client.partition(collection, &key.key.object).await?);
+    }
+    what.values = list.values;
+    what.find = list.index.map(|index| Find { index, eq: list.eq, ge: list.ge, lt: list.lt });
+    what.page = list.limit.unwrap_or(PAGE).clamp(1, PAGE);
+    let mut lister = list.conditions.into_iter().fold(client.list(what), Lister::matching);
+    let mut columns = Vec::from_iter(list.count.then_some("count"));
+    let aggregates: [(_, _, Aggregate); 3] =
+        [("sum", list.sum, Lister::sum), ("min", list.min, Lister::min), ("max", list.max, Lister::max)];
+    for (name, pointer, request) in aggregates {
+        if let Some(pointer) = pointer {
+            lister = request(lister, &pointer);
+            columns.push(name);
+        }
+    }
+    if !columns.is_empty() {
+        return Ok(output::line(totals_text(format, &columns, lister.totals().await?))?);
+    }
+    let mut left = list.limit.unwrap_or(usize::MAX);
+    let mut shown = 0;
+    while left > 0 {
+        let Some(page) = lister.next_page().await? else { break };
+        for listed in page.objects.iter().take(left) {
+            match format {
+                Format::Text => output::line(output::listed_line(collection, listed, list.values))?,
+                Format::Json => {
+                    let partition = Some(page.partition);
+                    let object =
+                        output::found_json(collection, partition, &listed.key, &listed.found, list.values);
+                    output::raw(if shown == 0 { b"[\n" } else { b",\n" })?;
+                    output::raw(object.to_string().as_bytes())?;
+                }
+            }
+            shown += 1;
+        }
+        left = left.saturating_sub(page.objects.len());
+    }
+    if format == Format::Json {
+        output::line(if shown == 0 { "[]" } else { "\n]" })?;
+    }
+    Ok(())
+}
+
+/// Formats the requested totals. As text, a single one is only its number, for use in scripts.
+fn totals_text(format: Format, names: &[&str], totals: Totals) -> String {
+    // Not a `serde_json::Value`, which cannot hold a sum beyond 64 bits.
+    let number = |number: Option<client::Number>| {
+        number.map_or_else(|| "null".to_owned(), |number| number.to_string())
+    };
+    let all = [
+        ("count", totals.count.to_string()),
+        ("sum", number(totals.sum)),
+        ("min", number(totals.min)),
+        ("max", number(totals.max)),
+    ];
+    let shown = all.into_iter().filter(|(name, _)| names.contains(name));
+    match format {
+        Format::Text if names.len() == 1 => shown.map(|(_, value)| value).collect(),
+        Format::Text => Vec::from_iter(shown.map(|(name, value)| format!("{name}\t{value}"))).join("\n"),
+        Format::Json => {
+            format!(
+                "{{{}}}",
+                Vec::from_iter(shown.map(|(name, value)| format!("\"{name}\":{value}"))).join(",")
+            )
+        }
+    }
+}
+
+pub(super) fn selected(pattern: &PatternArgument, chunks: String, cons: Option<Consistency>) -> Selected {
+    Selected {
+        collection: pattern.collection.clone(),
+        pattern: chunks,
+        partition: None,
+        values: false,
+        consistency: consistency(cons),
+        page: PAGE,
+        find: None,
+    }
+}
+
+pub(super) fn consistency(given: Option<Consistency>) -> client::Consistency {
+    match given {
+        None => client::Consistency::Strongest,
+        Some(Consistency::Linearizable) => client::Consistency::Linearizable,
+        Some(Consistency::Local) => client::Consistency::Local,
+    }
+}

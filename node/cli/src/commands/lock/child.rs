@@ -1,0 +1,133 @@
+//! The command that runs under a lock, with its descendants.
+//!
+//! The command stays in this process group, so that it can use the terminal. This process adopts orphaned
+//! descendants (`PR_SET_CHILD_SUBREAPER`), so all of them can be found by their parents in `/proc`.
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::time::Duration;
+
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use tokio::signal::unix::{self, SignalKind};
+
+use crate::commands::arguments::LockedCommand;
+use crate::output;
+
+/// The exit codes of a shell for a command that cannot be run, and for one that does not exist.
+const NOT_EXECUTABLE: u8 = 126;
+const NOT_FOUND: u8 = 127;
+/// Interval at which descendants are killed again, because one may have forked meanwhile.
+const KILL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of those attempts. A process of another user cannot be killed.
+const KILLS: u32 = 100;
+
+/// A running command.
+pub(super) struct Child {
+    pid: Pid,
+    exited: unix::Signal,
+    exit_code: Option<u8>,
+}
+
+impl Child {
+    /// Starts the command through [`execute`]. Call it on the main thread: the kernel kills the command when
+    /// the thread that started it exits.
+    pub(super) fn spawn(command: &[OsString], environment: [(&str, String); 2]) -> io::Result<Self> {
+        process::set_child_subreaper(Some(process::getpid()))?;
+        let exited = unix::signal(SignalKind::child())?;
+        let mut step = Command::new("/proc/self/exe");
+        step.arg0("odgm").args(["locked-command", &std::process::id().to_string(), "--"]).args(command);
+        Ok(Child { pid: Pid::from_child(&step.envs(environment).spawn()?), exited, exit_code: None })
+    }
+
+    /// Waits for the command to exit. Cancel-safe.
+    pub(super) async fn exit_code(&mut self) -> u8 {
+        loop {
+            self.reap();
+            if let Some(code) = self.exit_code {
+                return code;
+            }
+            self.exited.recv().await;
+        }
+    }
+
+    /// Sends a signal to the command and to all its descendants.
+    pub(super) fn signal_all(&self, signal: Signal) {
+        for pid in descendants() {
+            // The process may have exited.
+            let _ = process::kill_process(pid, signal);
+        }
+    }
+
+    /// Waits for all descendants to exit, and kills those that remain after `grace`.
+    pub(super) async fn kill_after(&mut self, grace: Duration) {
+        let all_exited = async {
+            while self.reap() {
+                self.exited.recv().await;
+            }
+        };
+        let _ = tokio::time::timeout(grace, all_exited).await;
+        for _ in 0..KILLS {
+            if !self.reap() {
+                return;
+            }
+            self.signal_all(Signal::KILL);
+            tokio::time::sleep(KILL_INTERVAL).await;
+        }
+    }
+
+    /// Collects the children that have exited. Returns whether others remain.
+    fn reap(&mut self) -> bool {
+        loop {
+            match process::wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) if pid == self.pid => {
+                    let signaled = status.terminating_signal().map(|signal| 128 + signal);
+                    self.exit_code = status.exit_status().or(signaled).map(|code| code as u8);
+                }
+                Ok(Some(_)) => {}
+                Ok(None) => return true,
+                Err(_) => return false,
+            }
+        }
+    }
+}
+
+/// Returns the exit code by which a shell reports that a signal ended a command.
+pub(super) fn exit_code_of(signal: Signal) -> u8 {
+    (128 + signal.as_raw()) as u8
+}
+
+/// Replaces this process with the command, which is killed if `odgm lock` dies and so no longer renews the
+/// lock. Returns an exit code if the command cannot be run.
+pub(in crate::commands) fn execute(locked: &LockedCommand) -> u8 {
+    let Some((program, arguments)) = locked.command.split_first() else { return output::USAGE };
+    let error = match process::set_parent_process_death_signal(Some(Signal::KILL)) {
+        Ok(()) if process::getppid() != Pid::from_raw(locked.parent.max(0)) => return output::REFUSED,
+        Ok(()) => Command::new(program).args(arguments).exec(),
+        Err(error) => error.into(),
+    };
+    output::say(&format!("{}: {error}", program.display()));
+    if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
+}
+
+/// Returns the descendants of this process, parents first.
+fn descendants() -> Vec<Pid> {
+    let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    let mut parents: Vec<(Pid, Pid)> = processes
+        .filter_map(|entry| {
+            let pid = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+            let stat = std::fs::read(entry.path().join("stat")).ok()?;
+            // The fields after the name, which may contain any character: the state, then the parent.
+            let parent =
+                String::from_utf8_lossy(&stat).rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?;
+            Some((pid, Pid::from_raw(parent)?))
+        })
+        .collect();
+    let (mut found, mut next) = (vec![process::getpid()], 0);
+    while let Some(&ancestor) = found.get(next) {
+        found.extend(parents.extract_if(.., |(_, parent)| *parent == ancestor).map(|(pid, _)| pid));
+        next += 1;
+    }
+    found.split_off(1)
+}

@@ -1,0 +1,134 @@
+//! The record of a mirror in the target cluster: its source, its positions and its lag. It is a JSON object in
+//! the collection of positions, named after the target collection.
+
+use std::time::{Duration, Instant};
+
+use odgm_shard_client::{Consistency, GridClient, Put, PutCondition};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::problem::{At, Problem, Side};
+use super::status::{Position, Status, now_unix_ms};
+
+/// Interval at which the lag is stored while the positions do not change.
+const REFRESH: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) source: Origin,
+    pub(super) target_incarnation: String,
+    pub(super) updated_unix_ms: u64,
+    /// The lag at the time of the update.
+    pub(super) lag_ms: Option<u64>,
+    pub(super) changes_behind: u64,
+    /// By partition of the source; `None` for a partition that must be copied.
+    pub(super) positions: Vec<Option<Position>>,
+}
+
+/// Identifies a source collection.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Origin {
+    pub(super) collection: String,
+    pub(super) incarnation: String,
+    /// The id of the cluster, if the login may read it.
+    pub(super) cluster: Option<String>,
+    /// The endpoints and the root of the cluster, and the host that the mirror runs on.
+    pub(super) address: String,
+}
+
+impl Origin {
+    /// Returns whether both are the same collection of the same cluster, possibly in different incarnations.
+    pub(super) fn is_same_as(&self, other: &Origin) -> bool {
+        let is_same_cluster = match (&self.cluster, &other.cluster) {
+            (Some(own), Some(other)) => own == other,
+            _ => self.address == other.address,
+        };
+        self.collection == other.collection && (is_same_cluster || self.incarnation == other.incarnation)
+    }
+}
+
+/// The key of a record, and the revision at which it was last read or written.
+#[derive(Debug)]
+pub(super) struct Slot {
+    client: GridClient,
+    collection: CollectionName,
+    key: ObjectKey,
+    revision: u64,
+}
+
+impl Slot {
+    /// Returns the slot for a target collection with its content, which is an error if it is not a record.
+    pub(super) async fn read(
+        client: &GridClient,
+        collection: &CollectionName,
+        target: &CollectionName,
+    ) -> Result<(Slot, Option<serde_json::Result<Record>>), Problem> {
+        let object = ObjectId::parse(target.as_str()).expect("the name of a collection is a valid id");
+        let key = ObjectKey { object, entry: None };
+        let found = client.find(collection, &key, Consistency::Strongest).await.at(Side::Target)?;
+        let revision = found.as_ref().map_or(0, |found| found.revision);
+        let slot = Slot { client: client.clone(), collection: collection.clone(), key, revision };
+        Ok((slot, found.map(|found| serde_json::from_slice(&found.value))))
+    }
+
+    /// Fails with `CONFLICT` if another mirror has written since. Every mirror writes when it gets the lock, so
+    /// a former holder cannot store a position.
+    async fn write(&mut self, record: &Record) -> Result<(), Problem> {
+        let put = Put {
+            encoding: "application/json".to_owned(),
+            condition: PutCondition::Revision(self.revision),
+            ..Put::value(json!(record).to_string())
+        };
+        self.revision =
+            self.client.put(&self.collection, &self.key, put, None).await.at(Side::Target)?.revision;
+        Ok(())
+    }
+}
+
+/// Stores the record of the mirror that holds the lock.
+#[derive(Debug)]
+pub(super) struct Store(tokio::sync::Mutex<Stored>);
+
+#[derive(Debug)]
+struct Stored {
+    slot: Slot,
+    record: Record,
+    at: Instant,
+}
+
+impl Store {
+    /// Writes the first record.
+    pub(super) async fn claim(mut slot: Slot, record: Record) -> Result<Self, Problem> {
+        slot.write(&record).await?;
+        Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now() })))
+    }
+
+    /// Stores the status if a position has changed, or if the stored lag is old.
+    pub(super) async fn update(&self, status: &Status) -> Result<(), Problem> {
+        self.store_unless_newer_than(REFRESH, status).await
+    }
+
+    pub(super) async fn store(&self, status: &Status) -> Result<(), Problem> {
+        self.store_unless_newer_than(Duration::ZERO, status).await
+    }
+
+    async fn store_unless_newer_than(&self, age: Duration, status: &Status) -> Result<(), Problem> {
+        let mut stored = self.0.lock().await;
+        let (summary, positions) = (status.summary(), status.positions());
+        if positions == stored.record.positions && stored.at.elapsed() < age {
+            return Ok(());
+        }
+        let (lag_ms, changes_behind) = (summary.lag_ms, summary.changes_behind);
+        let record = Record {
+            updated_unix_ms: now_unix_ms(),
+            lag_ms,
+            changes_behind,
+            positions,
+            ..stored.record.clone()
+        };
+        stored.slot.write(&record).await?;
+        (stored.record, stored.at) = (record, Instant::now());
+        Ok(())
+    }
+}

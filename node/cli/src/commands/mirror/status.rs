@@ -1,0 +1,175 @@
+//! What the mirror has achieved so far. The partitions update it; the report and the stored record show it.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::SystemTime;
+
+use odgm_shard_client::copy::Write;
+use odgm_shard_protocol::object::Partition;
+use odgm_storage::unpoisoned::Unpoisoned;
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of messages that wait to be printed. Further ones are dropped.
+const MAX_NOTES: usize = 64;
+
+/// The position in a partition of the source. The target has acknowledged every change before it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Position {
+    /// The revision of the next change.
+    pub(super) next: u64,
+    /// The incarnation that the revision belongs to, which is the replica's own unless the kind is `raft`.
+    pub(super) incarnation: String,
+    /// Whether any entry was mirrored since the partition was copied.
+    pub(super) has_entries: bool,
+    /// Whether any object's own value with a deadline was.
+    pub(super) has_deadlines: bool,
+}
+
+/// The progress in one partition of the source.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Progress {
+    /// `None` until the partition is copied.
+    pub(super) position: Option<Position>,
+    /// The target has every change from before this time.
+    pub(super) synced_unix_ms: Option<u64>,
+    /// The number of changes after the position, as last seen.
+    pub(super) behind: u64,
+    /// The number of keys that its copy has examined, and is expected to examine.
+    pub(super) copied: u64,
+    pub(super) to_copy: u64,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum State {
+    Connecting,
+    Copying,
+    Following,
+    Waiting,
+}
+
+/// The status of the whole mirror at one moment.
+#[derive(Debug, Clone, Serialize)]
+pub(super) struct Summary {
+    pub(super) state: State,
+    /// The target has every change that is older than this. `None` until all partitions are copied.
+    pub(super) lag_ms: Option<u64>,
+    pub(super) changes_behind: u64,
+    pub(super) copied: u64,
+    pub(super) to_copy: u64,
+    /// The totals of this process: writes to the target, and source keys that copies have examined.
+    pub(super) puts: u64,
+    pub(super) deletes: u64,
+    pub(super) compared: u64,
+    pub(super) problem: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Status(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// Empty until an attempt has started mirroring.
+    partitions: Vec<Progress>,
+    problem: Option<String>,
+    puts: u64,
+    deletes: u64,
+    compared: u64,
+    notes: Vec<String>,
+}
+
+impl Status {
+    /// Records that an attempt starts mirroring from these positions.
+    pub(super) fn start(&self, positions: &[Option<Position>], synced_unix_ms: Option<u64>) {
+        let progress = |position: &Option<Position>| Progress {
+            position: position.clone(),
+            synced_unix_ms,
+            ..Progress::default()
+        };
+        let mut inner = self.lock();
+        (inner.partitions, inner.problem) = (positions.iter().map(progress).collect(), None);
+    }
+
+    pub(super) fn has_started(&self) -> bool {
+        !self.lock().partitions.is_empty()
+    }
+
+    /// Records why nothing is mirrored until the next [`Status::start`].
+    pub(super) fn wait_because(&self, problem: String) {
+        self.lock().problem = Some(problem);
+    }
+
+    /// Reads or changes the progress in one of the partitions given to [`Status::start`].
+    pub(super) fn with<T>(&self, partition: Partition, access: impl FnOnce(&mut Progress) -> T) -> T {
+        access(&mut self.lock().partitions[partition.0 as usize])
+    }
+
+    /// Records that the copy of a partition has examined one more key.
+    pub(super) fn count_compared(&self, partition: Partition) {
+        let mut inner = self.lock();
+        inner.compared += 1;
+        inner.partitions[partition.0 as usize].copied += 1;
+    }
+
+    pub(super) fn count_writes(&self, writes: &[Write]) {
+        let deletes = writes.iter().filter(|write| write.value.is_none()).count();
+        let mut inner = self.lock();
+        inner.puts += (writes.len() - deletes) as u64;
+        inner.deletes += deletes as u64;
+    }
+
+    /// Records that a partition is copied. The progress of the copies is cleared with the last of them.
+    pub(super) fn finish_copy(&self, partition: Partition, position: Position) {
+        let partitions = &mut self.lock().partitions;
+        partitions[partition.0 as usize].position = Some(position);
+        if partitions.iter().all(|progress| progress.position.is_some()) {
+            partitions.iter_mut().for_each(|progress| (progress.copied, progress.to_copy) = (0, 0));
+        }
+    }
+
+    /// Queues a message for the user.
+    pub(super) fn note(&self, message: String) {
+        let notes = &mut self.lock().notes;
+        notes.extend((notes.len() < MAX_NOTES).then_some(message));
+    }
+
+    pub(super) fn take_notes(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().notes)
+    }
+
+    pub(super) fn positions(&self) -> Vec<Option<Position>> {
+        self.lock().partitions.iter().map(|progress| progress.position.clone()).collect()
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        let inner = self.lock();
+        let partitions = || inner.partitions.iter();
+        let problem = inner.problem.iter().chain(partitions().flat_map(|progress| &progress.problem)).next();
+        let state = match problem {
+            Some(_) => State::Waiting,
+            None if inner.partitions.is_empty() => State::Connecting,
+            None if partitions().any(|progress| progress.position.is_none()) => State::Copying,
+            None => State::Following,
+        };
+        let synced = partitions().map(|progress| progress.synced_unix_ms).min().flatten();
+        Summary {
+            state,
+            lag_ms: synced.map(|synced| now_unix_ms().saturating_sub(synced)),
+            changes_behind: partitions().map(|progress| progress.behind).sum(),
+            copied: partitions().map(|progress| progress.copied).sum(),
+            to_copy: partitions().map(|progress| progress.to_copy.max(progress.copied)).sum(),
+            puts: inner.puts,
+            deletes: inner.deletes,
+            compared: inner.compared,
+            problem: problem.cloned(),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.0.lock().unpoisoned()
+    }
+}
+
+pub(super) fn now_unix_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64)
+}

@@ -1,0 +1,222 @@
+//! Commands for objects.
+
+use std::io::Read;
+use std::path::Path;
+
+use odgm_shard_client::{self as client, ClientError, Condition, Edit, GridClient, Selected};
+use odgm_shard_protocol::object::{ObjectId, Partition};
+use odgm_shard_protocol::protocol::{Code, Refusal, check_transaction};
+use odgm_shard_protocol::text;
+use serde_json::{Value, json};
+
+use super::arguments::{Delete, Get, Increment, KeyArgument, Merge, PatternArgument, Put, Touch, Txn};
+use super::list::{consistency, selected};
+use crate::output::{self, Failure, Format};
+
+pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
+    let mut failure = None;
+    for KeyArgument { collection, key } in &get.keys {
+        match client.get(collection, key, consistency(get.cons)).await {
+            Ok(found) if get.raw => output::raw(&found.value)?,
+            Ok(found) if format == Format::Text => output::line(&found.value)?,
+            Ok(found) => {
+                let partition = client.partition(collection, &key.object).await?;
+                output::line(output::found_json(collection, Some(partition), key, &found, true).to_string())?;
+            }
+            Err(error @ ClientError::Refused(_)) if get.keys.len() > 1 => {
+                let error = Failure::from(error);
+                error.report(format);
+                failure = Some(error);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    match failure {
+        Some(_) => Err(Failure::Refused(format!("failed to read some of the {} keys", get.keys.len()))),
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result<(), Failure> {
+    let value = argument_or_file(put.value, put.file.as_deref())?;
+    let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
+    let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
+    let KeyArgument { collection, key } = &put.key;
+    let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await?;
+    acknowledged(format, &done)
+}
+
+pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {
+    let patch = argument_or_file(merge.patch, merge.file.as_deref())?;
+    let (KeyArgument { collection, key }, edit) =
+        (&merge.key, Edit::Merge { patch: patch.into(), ttl: merge.ttl });
+    let done = client.edit(collection, key, edit, merge.only.condition(), merge.rid.as_deref()).await?;
+    acknowledged(format, &done)
+}
+
+/// Checks the arguments before a request is sent.
+pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
+    if delete.keys.len() > 1 && delete.rid.is_some() {
+        return Err(Failure::Usage("--rid can only be used with a single key".into()));
+    }
+    for pattern in delete.keys.iter().filter(|pattern| pattern.key().is_none()) {
+        if pattern.pattern.is_none() {
+            return Err(Failure::Usage(
+                "expected collection/object, or 'collection/*' for all objects".into(),
+            ));
+        }
+        if !delete.yes || delete.only.condition() != Condition::None || delete.rid.is_some() {
+            return Err(Failure::Usage(
+                "deleting by pattern requires --yes, and cannot be combined with a condition or --rid".into(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) -> Result<(), Failure> {
+    for pattern in &delete.keys {
+        let Some(KeyArgument { collection, key }) = pattern.key() else {
+            delete_all(client, format, pattern).await?;
+            continue;
+        };
+        let done = client
+            .edit(&collection, &key, Edit::Delete, delete.only.condition(), delete.rid.as_deref())
+            .await?;
+        output::read_or_not(acknowledged(format, &done))?;
+    }
+    Ok(())
+}
+
+/// Deletes the keys that currently match a pattern, one by one. This is not atomic, and keys added
+/// concurrently may remain.
+async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
+    let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
+    let mut lister = client.list(Selected { values: false, ..selected(pattern, chunks, None) });
+    let mut deleted = 0_u64;
+    while let Some(page) = lister.next_page().await? {
+        for listed in page.objects {
+            client.delete(&pattern.collection, &listed.key, None, None).await?;
+            deleted += 1;
+        }
+    }
+    match format {
+        Format::Text => output::line(format!("deleted {deleted}"))?,
+        Format::Json => output::line(json!({"deleted": deleted}).to_string())?,
+    }
+    Ok(())
+}
+
+pub(super) async fn increment(
+    client: &GridClient,
+    format: Format,
+    increment: Increment,
+) -> Result<(), Failure> {
+    let KeyArgument { collection, key } = &increment.key;
+    let (edit, condition) = (Edit::Increment(increment.by), increment.only.condition());
+    let done = client.edit(collection, key, edit, condition, increment.rid.as_deref()).await?;
+    match format {
+        Format::Text => Ok(output::line(&done.value)?),
+        Format::Json => acknowledged(format, &done),
+    }
+}
+
+pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> Result<(), Failure> {
+    let KeyArgument { collection, key } = &touch.key;
+    let done = client
+        .edit(collection, key, Edit::Touch(touch.ttl), touch.only.condition(), touch.rid.as_deref())
+        .await?;
+    acknowledged(format, &done)
+}
+
+fn acknowledged(format: Format, done: &client::Acknowledged) -> Result<(), Failure> {
+    match format {
+        Format::Text => output::line(format!("revision {}", done.revision))?,
+        Format::Json => {
+            let mut shown = json!({
+                "revision": done.revision,
+                "created_revision": done.created_revision,
+                "version": done.version,
+                "rid": done.rid,
+            });
+            if done.expires_unix_ms != 0 {
+                shown["expires_unix_ms"] = json!(done.expires_unix_ms);
+            }
+            if !done.value.is_empty() {
+                let (name, value) = output::value_json(&done.value);
+                shown[name] = value;
+            }
+            output::line(shown.to_string())?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn txn(client: &GridClient, format: Format, txn: Txn) -> Result<(), Failure> {
+    let file = txn.file.display();
+    let bytes = read(&txn.file)?;
+    let text = text::decode(&bytes).map_err(|error| Failure::Usage(format!("{file} {error}")))?;
+    let body = odgm_storage::json::parse(text.as_bytes())
+        .map_err(|error| Failure::Usage(format!("{file} is not valid JSON: {error}")))?;
+    check_transaction(text.as_bytes()).map_err(|problem| {
+        let message = format!("{file}: the transaction {problem}");
+        ClientError::Refused(Refusal::new(Code::InvalidParameter, message))
+    })?;
+    let partition = partition_of_txn(client, &txn, &body).await?;
+    let done = client.txn_text(&txn.collection, partition, text.into_owned(), txn.rid.as_deref()).await?;
+    if format == Format::Json {
+        return Ok(output::line(done.to_string())?);
+    }
+    let branch = done["branch"].as_str().unwrap_or("?");
+    output::line(format!("{branch}, revision {}", done["revision"]))?;
+    for result in done["results"].as_array().into_iter().flatten() {
+        output::line(result.to_string())?;
+    }
+    Ok(())
+}
+
+/// Returns the partition that holds all objects named in a transaction.
+async fn partition_of_txn(client: &GridClient, txn: &Txn, body: &Value) -> Result<Partition, Failure> {
+    let checks = body["if"].as_array().into_iter().flatten().map(|check| &check["object"]);
+    let branches =
+        ["then", "else"].into_iter().flat_map(|branch| body[branch].as_array().into_iter().flatten());
+    let steps = branches.filter_map(|step| step.as_object()?.values().next()).map(|step| &step["object"]);
+    let mut found: Option<(Partition, String)> = None;
+    for object in checks.chain(steps).filter_map(Value::as_str) {
+        let id = ObjectId::parse(object).map_err(|error| Failure::Usage(error.to_string()))?;
+        let partition = client.partition(&txn.collection, &id).await?;
+        match &found {
+            Some((other, first)) if *other != partition => {
+                let message = format!(
+                    "a transaction cannot span partitions: {first:?} is in {other}, {object:?} in {partition}"
+                );
+                return Err(ClientError::Refused(Refusal::new(Code::WrongPartition, message)).into());
+            }
+            _ => found = Some((partition, object.to_owned())),
+        }
+    }
+    found
+        .map(|(partition, _)| partition)
+        .ok_or_else(|| Failure::Usage("the transaction names no object".into()))
+}
+
+fn argument_or_file(argument: Option<String>, file: Option<&Path>) -> Result<Vec<u8>, Failure> {
+    match (argument, file) {
+        (_, Some(path)) => read(path),
+        (Some(value), None) if value == "-" => read(Path::new("-")),
+        (Some(value), None) => Ok(value.into_bytes()),
+        (None, None) => Err(Failure::Usage("no value given".into())),
+    }
+}
+
+/// Reads a file, or stdin for `-`.
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    let outcome = if path.as_os_str() == "-" {
+        std::io::stdin().lock().read_to_end(&mut bytes)
+    } else {
+        std::fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes))
+    };
+    outcome.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+    Ok(bytes)
+}

@@ -1,0 +1,118 @@
+//! Fills closed collections from a backup, and compares their digests with it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use futures_util::{StreamExt, TryStreamExt};
+use indicatif::ProgressBar;
+use odgm_shard_client::GridClient;
+use odgm_shard_client::copy::{Loader, Reader, Write};
+use odgm_shard_protocol::object::Partition;
+
+use super::target::{Target, restoring};
+use crate::backup::{Backup, Tally};
+use crate::commands::backup::tally_of;
+use crate::commands::progress::{self, Unit};
+use crate::output::Failure;
+
+/// Number of frames that are read ahead, and of partitions that are compared concurrently.
+const CONCURRENCY: usize = 4;
+
+/// Writes the keys of a backup.
+pub(super) async fn load(
+    client: &GridClient,
+    backup: &Arc<Backup>,
+    targets: &[&Target],
+) -> Result<(), Failure> {
+    let mut loaders = HashMap::new();
+    for target in targets {
+        loaders.insert(target.source.clone(), Loader::new(client, &target.name, restoring()).await?);
+    }
+    let bar = bar_of("restoring", backup, targets);
+    let (sender, mut frames) = tokio::sync::mpsc::channel(CONCURRENCY);
+    let source = backup.clone();
+    let reading = tokio::task::spawn_blocking(move || {
+        source.read_keys(|section, writes| sender.blocking_send((section.clone(), writes)).is_ok())
+    });
+    let mut sections = HashMap::<u32, OwnValueLast>::new();
+    while let Some((section, writes)) = frames.recv().await {
+        let Some(loader) = loaders.get_mut(&section.collection) else { continue };
+        let (order, count) = (sections.entry(section.number).or_default(), writes.len() as u64);
+        let writes = order.reorder(writes);
+        let last = (order.keys == section.tally.keys).then(|| order.own.take()).flatten();
+        loader.write(writes.into_iter().chain(last)).await?;
+        bar.inc(count);
+    }
+    let read = reading.await.unwrap_or_else(|error| Err(error.into()));
+    read.map_err(|error| Failure::Refused(format!("failed to read the backup again: {error}")))?;
+    for loader in loaders.values_mut() {
+        loader.flush().await?;
+    }
+    Ok(())
+}
+
+/// Moves an own value that expires behind the entries of its object. The object may be written in several
+/// transactions, and entries that arrived after its expiry would otherwise remain without it.
+#[derive(Default)]
+struct OwnValueLast {
+    own: Option<Write>,
+    /// The number of keys so far.
+    keys: u64,
+}
+
+impl OwnValueLast {
+    fn reorder(&mut self, writes: Vec<Write>) -> Vec<Write> {
+        self.keys += writes.len() as u64;
+        let mut ordered = Vec::with_capacity(writes.len() + 1);
+        for write in writes {
+            ordered.extend(self.own.take_if(|own| own.key.object != write.key.object));
+            if write.key.entry.is_none() && write.expiry_ms > 0 {
+                self.own = Some(write);
+            } else {
+                ordered.push(write);
+            }
+        }
+        ordered
+    }
+}
+
+/// Checks that each collection has the keys of the backup, by their number and digest.
+pub(super) async fn verify(client: &GridClient, backup: &Backup, targets: &[&Target]) -> Result<(), Failure> {
+    let bar = bar_of("verifying", backup, targets);
+    for target in targets {
+        let partitions = futures_util::stream::iter(0..target.description.spec.partitions);
+        let tallies = partitions.map(|partition| tally(client, target, Partition(partition), &bar));
+        let tallies: Vec<Tally> = tallies.buffer_unordered(CONCURRENCY).try_collect().await?;
+        let (found, wanted) = (Tally::sum(&tallies), tally_of(&backup.sections, &target.source));
+        if (found.permanent_keys, found.digest) != (wanted.permanent_keys, wanted.digest)
+            || found.keys > wanted.keys
+        {
+            return Err(Failure::Refused(format!(
+                "collection {} differs from the backup: it has {} keys with the digest {:032x}, instead of {} with {:032x}",
+                target.name, found.keys, found.digest, wanted.keys, wanted.digest
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn tally(
+    client: &GridClient,
+    target: &Target,
+    partition: Partition,
+    bar: &ProgressBar,
+) -> Result<Tally, Failure> {
+    let (mut reader, mut tally) =
+        (Reader::new(client, &target.name, partition, "**", restoring()), Tally::default());
+    // A closed collection does not change, so the pages may come from different views.
+    while let Some(page) = reader.next_tally().await? {
+        bar.inc(page.keys);
+        tally = Tally::sum([&tally, &page]);
+    }
+    Ok(tally)
+}
+
+fn bar_of(activity: &str, backup: &Backup, targets: &[&Target]) -> ProgressBar {
+    let keys = targets.iter().map(|target| tally_of(&backup.sections, &target.source).keys).sum();
+    progress::bar(activity, Some(keys), Unit::Items)
+}

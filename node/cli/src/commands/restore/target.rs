@@ -1,0 +1,223 @@
+//! A collection that a backup is restored into: whether it may be, and how it is closed and opened.
+
+use std::time::{Duration, Instant};
+
+use odgm_shard_client::copy::{CopyOptions, Reader};
+use odgm_shard_client::{ClientError, GridClient};
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_transport::session::Call;
+use serde_json::{Value, json};
+
+use crate::backup::Header;
+use crate::commands::arguments::Restore;
+use crate::output::{self, Failure};
+
+/// Interval at which the partitions are asked whether they have closed or opened.
+const POLL: Duration = Duration::from_millis(20);
+
+/// Returns the options for the requests of a restore, which a closed collection accepts.
+pub(super) fn restoring() -> CopyOptions {
+    let mut options = CopyOptions::default();
+    options.restoring = true;
+    options.history = false;
+    options
+}
+
+/// The state in which a target was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum State {
+    Absent,
+    /// It exists without objects, for example because the configuration lists it.
+    Empty,
+    /// An earlier restore from the same backup was interrupted.
+    Closed,
+    Complete,
+}
+
+#[derive(Debug)]
+pub(super) struct Target {
+    pub(super) name: CollectionName,
+    /// The name in the backup.
+    pub(super) source: String,
+    pub(super) description: CollectionDescription,
+    /// Whether the user chose the number of partitions.
+    has_chosen_partitions: bool,
+    /// The id of the restore in the collection's record.
+    id: String,
+}
+
+impl Target {
+    /// Returns the collections that the arguments select from a backup.
+    pub(super) fn select(header: &Header, arguments: &Restore) -> Result<Vec<Target>, Failure> {
+        let names: Vec<&str> = header.collections.iter().map(|collection| &*collection.spec.name).collect();
+        if let Some(unknown) = arguments.only.iter().find(|name| !names.contains(&name.as_str())) {
+            return Err(Failure::Refused(format!(
+                "the backup has no collection {unknown}; it has: {}",
+                names.join(", ")
+            )));
+        }
+        let is_selected =
+            |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only.as_str() == name);
+        let selected: Vec<_> =
+            header.collections.iter().filter(|collection| is_selected(&collection.spec.name)).collect();
+        if arguments.name.is_some() && selected.len() != 1 {
+            return Err(Failure::Usage(format!(
+                "--as requires one collection; use --only with one of: {}",
+                names.join(", ")
+            )));
+        }
+        let target = |original: &CollectionDescription| {
+            let (source, mut description) = (original.spec.name.clone(), original.clone());
+            if let Some(name) = arguments.name.as_ref().filter(|name| name.as_str() != source) {
+                // The original collection may still capture the same keys.
+                (description.spec.name, description.capture) = (name.to_string(), Vec::new());
+            }
+            description.spec.partitions = arguments.partitions.unwrap_or(description.spec.partitions);
+            let name = description.spec.validate().map_err(|error| Failure::Usage(error.to_string()))?;
+            let (id, has_chosen_partitions) =
+                (format!("{}-{source}", header.id), arguments.partitions.is_some());
+            Ok(Target { name, source, description, has_chosen_partitions, id })
+        };
+        selected.into_iter().map(target).collect()
+    }
+
+    /// Checks that the collection can be restored without losing data. An existing one keeps its partitions.
+    pub(super) async fn inspect(&mut self, client: &GridClient) -> Result<State, Failure> {
+        let existing = match client.admin(&self.path(), None, &[], None).await {
+            Err(error) if error.code() == Some(Code::NoCollection) => return Ok(State::Absent),
+            existing => existing?,
+        };
+        let (spec, restore) = (&mut self.description.spec, &existing["restore"]);
+        let wanted_partitions = spec.partitions;
+        spec.partitions =
+            existing["partitions"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(1);
+        let is_ours = restore["source"] == self.id;
+        if is_ours && restore["complete"] == true {
+            return Ok(State::Complete);
+        }
+        if existing["replication"] != json!(spec.replication) {
+            return Err(self.exists("with another kind of replication"));
+        }
+        if spec.partitions != wanted_partitions {
+            if self.has_chosen_partitions {
+                return Err(self.exists("with another number of partitions"));
+            }
+            output::say(&format!(
+                "collection {} exists, and keeps its {} partitions",
+                self.name, spec.partitions
+            ));
+        }
+        match (is_ours, restore["complete"] == false) {
+            (true, _) => Ok(State::Closed),
+            (false, true) => Err(self.exists("and is being restored from another backup")),
+            _ if existing["capture"].is_array() => Err(self.exists("and captures keys")),
+            _ if self.has_objects(client, CopyOptions::default()).await? => {
+                Err(self.exists("and has objects"))
+            }
+            _ => Ok(State::Empty),
+        }
+    }
+
+    /// Closes the collection to clients, and creates it if necessary.
+    pub(super) async fn close(&self, client: &GridClient, state: State) -> Result<(), Failure> {
+        if state != State::Closed {
+            let mut description = self.description.clone();
+            // The write rate is a limit on clients, and applies from `open` on.
+            description.spec.limits.writes_per_second = None;
+            let mut closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
+            if closed.as_ref().is_err_and(|error| error.to_string().contains("replicas is")) {
+                output::say(&format!(
+                    "the cluster has fewer nodes than {} had replicas; using the default",
+                    self.name
+                ));
+                description.spec.replicas = None;
+                closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
+            }
+            closed?;
+        }
+        self.await_partitions(client, true).await?;
+        // A client may have written between the inspection and now.
+        if state == State::Empty && self.has_objects(client, restoring()).await? {
+            self.administer(client, "restored", None, json!({})).await?;
+            return Err(self.exists("and has objects"));
+        }
+        Ok(())
+    }
+
+    /// Applies the description, and opens the collection to clients.
+    pub(super) async fn open(&self, client: &GridClient) -> Result<(), Failure> {
+        let mut update = json!(self.description);
+        if let Some(fields) = update.as_object_mut() {
+            fields.remove("replicas");
+        }
+        self.administer(client, "restored", Some(&self.id), update).await?;
+        self.await_partitions(client, false).await
+    }
+
+    async fn administer(
+        &self,
+        client: &GridClient,
+        op: &str,
+        id: Option<&str>,
+        body: Value,
+    ) -> Result<Value, ClientError> {
+        let parameters = Vec::from_iter(id.map(|id| ("id", id)));
+        client.admin(&self.path(), Some(op), &parameters, Some(body.to_string().into())).await
+    }
+
+    /// Waits until every partition is closed, or open. The nodes learn of the change shortly after the reply.
+    async fn await_partitions(&self, client: &GridClient, is_closed: bool) -> Result<(), Failure> {
+        let (started, options) = (Instant::now(), client.options());
+        for partition in (0..self.description.spec.partitions).map(Partition) {
+            let key = options
+                .keys
+                .matching(Plane::Data, &self.name, partition, "*")
+                .map_err(ClientError::Refused)?;
+            let call = Call { parameters: "count=1".to_owned(), ..Call::new(key, options.attempt) };
+            loop {
+                let reply = client.session().call(call.clone()).map_err(ClientError::from)?.next().await;
+                let error = reply.and_then(Result::err);
+                let last = error.as_ref().and_then(Refusal::decode);
+                let has_arrived = match &last {
+                    Some(refused) => is_closed && refused.facts.contains_key("restoring"),
+                    None => {
+                        !is_closed
+                            && error.is_some_and(|end| {
+                                end.encoding == odgm_shard_protocol::protocol::refusal::JSON
+                            })
+                    }
+                };
+                if has_arrived {
+                    break;
+                }
+                if started.elapsed() > CopyOptions::default().max_outage {
+                    return Err(ClientError::Unknown { waited: started.elapsed(), last, rid: None }.into());
+                }
+                tokio::time::sleep(POLL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn has_objects(&self, client: &GridClient, options: CopyOptions) -> Result<bool, Failure> {
+        for partition in (0..self.description.spec.partitions).map(Partition) {
+            let page = Reader::new(client, &self.name, partition, "**", options).next_page().await?;
+            if page.is_some_and(|page| !page.objects.is_empty()) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    fn path(&self) -> String {
+        format!("collections/{}", self.name)
+    }
+
+    fn exists(&self, how: &str) -> Failure {
+        let message =
+            format!("collection {} exists {how}; delete it, or restore with --only and --as", self.name);
+        ClientError::Refused(Refusal::new(Code::Exists, message)).into()
+    }
+}

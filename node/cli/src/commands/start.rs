@@ -1,0 +1,172 @@
+//! `odgm start`: loads the configuration and runs a node until it stops.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt;
+use std::sync::Arc;
+
+use odgm_node_daemon::config::{HttpOptions, MemoryLimit, NodeConfig, ReloadedAccess};
+use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
+use odgm_node_daemon::node::{self, Node};
+use odgm_node_daemon::telemetry::Metrics;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::arguments::{Layers, Start};
+use super::configuration;
+use crate::output::{self, Failure};
+
+/// Time after the first signal during which a second one is ignored.
+const SECOND_SIGNAL_AFTER: std::time::Duration = std::time::Duration::from_secs(2);
+
+/// Runs a node until it gets a signal, or fails.
+pub(super) async fn run(start: Start) -> Result<u8, Failure> {
+    use_small_pages();
+    let loaded = configuration::load(&start.layers).map_err(|errors| Failure::Refused(errors.to_string()))?;
+    for warning in &loaded.warnings {
+        tracing::warn!("{warning}");
+    }
+    let mut terminate = signals()?;
+    let metrics = Metrics::install();
+    let stop = CancellationToken::new();
+    let upkeep = tokio::spawn(metrics.clone().upkeep(stop.clone()));
+    let config = loaded.config;
+    let (name, http) = (config.node.name.clone(), config.http.listen.clone());
+    let settings = http_settings(&config, &start.layers)?;
+    let scheme = if settings.tls.is_some() { "https" } else { "http" };
+    tracing::info!(node = name, version = env!("CARGO_PKG_VERSION"), "starting");
+    tracing::info!(
+        limit = MemoryLimit::of_this_process().map_or_else(|| "unknown".to_owned(), |limit| limit.to_string()),
+        write_buffer = %config.storage.data.write_buffer_bytes,
+        data_cache = %config.storage.data.cache_bytes,
+        log_cache = %config.storage.log.cache_bytes,
+        inflight = %config.limits.inflight_bytes,
+        "memory"
+    );
+
+    let first = config.clone();
+    let node = tokio::select! {
+        started = Node::start(config) => started.map_err(|error| Failure::Refused(format!("{error:#}")))?,
+        () = signalled(&mut terminate) => return Ok(output::DONE),
+    };
+    let code = match HttpServer::start_for(&node, Views::of(&node, metrics), settings).await {
+        Ok(server) => {
+            tracing::info!(node = name, http = %server.address(), "started");
+            tracing::info!("the console is at {scheme}://{}/", reachable(server.address()));
+            let code = serve(&node, (start.layers, first), &mut terminate).await;
+            server.stop().await;
+            code
+        }
+        Err(error) => {
+            Failure::Refused(format!("http.listen {http:?}: {error}")).report(output::Format::Text);
+            output::REFUSED
+        }
+    };
+    let needs_restart = code != output::DONE && node.needs_restart();
+    let is_forced = tokio::select! {
+        () = node.stop_before_exit() => false,
+        () = second_signal(&mut terminate) => true,
+    };
+    tracing::info!(node = name, impatient = is_forced, "stopped");
+    stop.cancel();
+    // The task only waits for the cancellation token.
+    let _ = upkeep.await;
+    if needs_restart && !is_forced {
+        return Err(Failure::Refused(format!("failed to restart: {}", restart())));
+    }
+    Ok(code)
+}
+
+/// Replaces this process by a new one with the same arguments. Returns only when that fails.
+fn restart() -> std::io::Error {
+    tracing::info!("restarting");
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).arg0(name).args(arguments).exec(),
+        Err(error) => error,
+    }
+}
+
+fn http_settings(config: &NodeConfig, layers: &Layers) -> Result<Settings, Failure> {
+    let data = config.data_access(layers.config.is_some());
+    let tls = Tls::read(&config.http).map_err(Failure::Refused)?;
+    Ok(Settings { data, token: read_token(&config.http)?, tls })
+}
+
+/// Replaces the address of all interfaces by one that a browser on this machine can open.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
+}
+
+fn read_token(http: &HttpOptions) -> Result<Option<TokenFile>, Failure> {
+    let path = &http.token_file;
+    let open = || TokenFile::open(path).map(|token| token.trusting_localhost(http.trust_localhost));
+    let token = (!path.is_empty()).then(open).transpose();
+    token.map_err(|error| Failure::Refused(format!("http.token_file {path}: {error}")))
+}
+
+/// Disables huge pages, which the allocator requests. Each thread has its own part of the heap. A node with
+/// hundreds of partitions has hundreds of threads that allocate little, so most of each 2 MiB page would be
+/// empty.
+fn use_small_pages() {
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(%error, "failed to disable transparent huge pages");
+    }
+}
+
+/// Waits for a signal or a failure; returns the exit code.
+async fn serve(node: &Node, (layers, first): (Layers, NodeConfig), terminate: &mut Signals) -> u8 {
+    let ready = async {
+        if node.ready().await.is_ok() {
+            tracing::info!("ready");
+        }
+    };
+    let is_file = layers.config.as_ref().is_some_and(|file| file.is_file());
+    let access = node.reload_access(Arc::new(move || match &layers.config {
+        // A pipe can be read only once.
+        Some(_) if !is_file => ReloadedAccess::valid(first.clone()),
+        file => NodeConfig::reload_access(file.as_deref(), &configuration::environment(), &layers.settings),
+    }));
+    let running = async {
+        tokio::join!(ready, access);
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = signalled(terminate) => output::DONE,
+        failure = node.failed() => {
+            let code = if matches!(failure, node::Failure::Storage(_)) { output::STORAGE } else { output::REFUSED };
+            Failure::Refused(failure.to_string()).report(output::Format::Text);
+            code
+        }
+        () = running => output::DONE,
+    }
+}
+
+type Signals = [tokio::signal::unix::Signal; 2];
+
+fn signals() -> Result<Signals, Failure> {
+    let listen = |kind| signal(kind).map_err(|error| Failure::Refused(format!("signals: {error}")));
+    Ok([listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?])
+}
+
+/// Waits for a second signal. An immediate one is ignored, because a process may receive the same signal
+/// twice: directly and through its process group.
+async fn second_signal(signals: &mut Signals) {
+    let pause = tokio::time::Instant::now() + SECOND_SIGNAL_AFTER;
+    loop {
+        signalled(signals).await;
+        if tokio::time::Instant::now() > pause {
+            return;
+        }
+    }
+}
+
+async fn signalled([terminate, interrupt]: &mut Signals) {
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+    }
+}

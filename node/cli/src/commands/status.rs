@@ -1,0 +1,227 @@
+//! `odgm cluster status`.
+
+use std::io::{IsTerminal, Write};
+use std::time::{Duration, Instant};
+
+use odgm_node_daemon::availability::Availability;
+use odgm_node_daemon::report::Problem;
+use odgm_shard_client::{ClientError, CollectionMeta, GridClient};
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::administration::{NODE_COLUMNS, show_collections, show_list, size};
+use super::arguments::Status;
+use super::health::{self, ClusterStatus};
+use crate::output::{self, Failure, Format, plain};
+
+/// Interval between the screens of `--watch`.
+const WATCH_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) async fn run(client: &GridClient, format: Format, status: Status) -> Result<(), Failure> {
+    if !status.watch {
+        return once(client, format).await;
+    }
+    // Reports a wrong root or a missing permission, which the loop could not tell from an outage.
+    client.admin("health", None, &[], None).await?;
+    let mut ticks = tokio::time::interval(WATCH_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let overview = health::overview(client).await;
+        match (format, overview) {
+            (Format::Json, overview) => output::line(json!(overview).to_string())?,
+            (Format::Text, overview) => {
+                clear_terminal()?;
+                match overview {
+                    Some(overview) => show_overview(&overview)?,
+                    None => {
+                        output::line("unavailable: no node replies, or the nodes run an earlier version\n")?
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn clear_terminal() -> std::io::Result<()> {
+    let mut stdout = std::io::stdout();
+    if stdout.is_terminal() { stdout.write_all(b"\x1b[H\x1b[2J") } else { Ok(()) }
+}
+
+fn show_overview(overview: &Value) -> Result<(), Failure> {
+    let problems = Vec::<Problem>::deserialize(&overview["problems"]).unwrap_or_default();
+    show_headline(&problems, &overview["nodes"], &overview["collections"])?;
+    let last = &overview["traffic"][0];
+    let number = |value: &Value, unit: &str| {
+        value.as_f64().map_or_else(|| "-".to_owned(), |it| format!("{it:.1}{unit}"))
+    };
+    let traffic = ["reads", "writes", "lists"].map(|kind| {
+        let latencies = ["p50_ms", "p99_ms"].map(|quantile| number(&last[kind][quantile], " ms"));
+        [kind.to_owned(), number(&last[kind]["per_second"], "")].into_iter().chain(latencies).collect()
+    });
+    let failed = vec!["failed".to_owned(), number(&last["failed_per_second"], "")];
+    output::table(
+        &["REQUESTS", "PER SECOND", "P50", "P99"],
+        traffic.into_iter().chain([failed]).collect(),
+        "",
+    )?;
+    output::line("")?;
+    let row = |node: &Value| {
+        let resources = &node["resources"];
+        let sizes = ["memory_bytes", "disk_free_bytes"].map(|field| size(&resources[field]));
+        let counts =
+            [&node["name"], &node["state"], &node["replicas"], &node["serving"], &resources["sessions"]];
+        counts.map(plain).into_iter().chain(sizes).collect()
+    };
+    let rows = overview["nodes"].as_array().into_iter().flatten().map(row).collect();
+    output::table(
+        &["NAME", "STATE", "REPLICAS", "SERVING", "SESSIONS", "MEMORY", "DISK FREE"],
+        rows,
+        "no nodes",
+    )?;
+    output::line("")?;
+    show_collections(Format::Text, &overview["collections"])?;
+    Ok(output::line("")?)
+}
+
+/// Shows the problems of the cluster, its nodes and its shards. If the system shard is unavailable, shows the
+/// local view of one node and fails.
+async fn once(client: &GridClient, format: Format) -> Result<(), Failure> {
+    let begun = Instant::now();
+    let agreed = tokio::select! {
+        agreed = agreed_status(client) => agreed,
+        local = health::status_without_majority(client) => return show_local_status(client, format, local, begun).await,
+    };
+    let is_unavailable = match &agreed {
+        // A leader that has just lost its majority answers until its lease expires.
+        Ok(status) => status.health.as_ref().is_some_and(Availability::lacks_majority),
+        Err(failure) => matches!(failure, Failure::Client(ClientError::Unknown { .. })),
+    };
+    if is_unavailable && let Some(local) = health::local_status(client).await {
+        return show_local_status(client, format, local, begun).await;
+    }
+    show_status(client, format, agreed?).await
+}
+
+async fn show_local_status(
+    client: &GridClient,
+    format: Format,
+    status: ClusterStatus,
+    begun: Instant,
+) -> Result<(), Failure> {
+    let node = status.health.as_ref().map(|view| view.node.clone()).unwrap_or_default();
+    output::read_or_not(show_status(client, format, status).await)?;
+    let message = format!(
+        "the system shard is unavailable; this status is the local view of {node} and may be out of date"
+    );
+    let last = Some(Refusal::new(Code::Unavailable, message));
+    Err(ClientError::Unknown { waited: begun.elapsed(), last, rid: None }.into())
+}
+
+/// Returns the status according to the leader of the system shard.
+async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
+    let nodes = client.admin("nodes", None, &[], None).await?;
+    let collections = client.admin("collections", None, &[], None).await?;
+    // Nodes of earlier versions do not report it.
+    let cluster = client.admin("cluster", None, &[], None).await.unwrap_or_default();
+    Ok(ClusterStatus { health: health::availability(client).await, cluster, nodes, collections })
+}
+
+async fn show_status(client: &GridClient, format: Format, status: ClusterStatus) -> Result<(), Failure> {
+    let problems = diagnose(client, &status).await;
+    if format == Format::Json {
+        let mut shown = json!(status);
+        shown["state"] = json!(status.health.map(|_| Problem::state(&problems)));
+        shown["problems"] = json!(problems);
+        return Ok(output::line(shown.to_string())?);
+    }
+    let ClusterStatus { health, cluster, nodes, collections } = status;
+    // Nodes of earlier versions do not report their health.
+    if health.is_some() {
+        show_headline(&problems, &nodes, &collections)?;
+    }
+    show_list(format, &nodes, &NODE_COLUMNS, "no nodes")?;
+    output::line("")?;
+    let collections: Vec<CollectionMeta> =
+        serde_json::from_value(collections).map_err(|error| ClientError::Malformed(error.to_string()))?;
+    let mut rows = Vec::new();
+    for meta in &collections {
+        for shard in &meta.shards {
+            let serving = shard.serving.clone().unwrap_or_else(|| "nobody".into());
+            rows.push(vec![
+                format!("{}/{}", meta.collection, shard.partition),
+                serving,
+                shard.replicas.join(" "),
+            ]);
+        }
+    }
+    output::table(&["SHARD", "SERVING", "REPLICAS"], rows, "no collections")?;
+    if let Some(said) = formats(&cluster) {
+        output::line(said)?;
+    }
+    for other in cluster["others_met"].as_array().into_iter().flatten() {
+        let seconds = other["seen_ms_ago"].as_u64().unwrap_or_default() / 1000;
+        output::line(format!(
+            "another cluster, {} (nodes {}), has the same root {} on the client network; seen {seconds} s ago",
+            plain(&other["cluster"]),
+            other["nodes"],
+            cluster["root"]
+        ))?;
+    }
+    Ok(())
+}
+
+/// Prints whether the cluster is healthy, or each problem with its remedy.
+fn show_headline(problems: &[Problem], nodes: &Value, collections: &Value) -> Result<(), Failure> {
+    let line = |problem: &Problem| {
+        format!(
+            "{}: {}. {}\n",
+            Problem::state(std::slice::from_ref(problem)),
+            problem.message,
+            problem.remedy
+        )
+    };
+    if !problems.is_empty() {
+        return Ok(output::line(problems.iter().map(line).collect::<String>())?);
+    }
+    let collections = collections.as_array().map(Vec::as_slice).unwrap_or_default();
+    let partitions = collections.iter().filter_map(|collection| collection["partitions"].as_u64()).sum();
+    let members = nodes.as_array().into_iter().flatten().filter(|node| node["state"] != "waiting").count();
+    let counts =
+        [(members as u64, "node"), (collections.len() as u64, "collection"), (partitions, "partition")];
+    let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
+    Ok(output::line(format!("healthy: {}\n", counts.join(", ")))?)
+}
+
+/// Returns the problems of the cluster and of each node, the most severe first.
+async fn diagnose(client: &GridClient, status: &ClusterStatus) -> Vec<Problem> {
+    let mut problems = status.health.as_ref().map(Availability::diagnose).unwrap_or_default();
+    let overview = health::overview(client).await.unwrap_or_default();
+    for node in overview["nodes"].as_array().into_iter().flatten() {
+        problems.extend(Vec::<Problem>::deserialize(&node["problems"]).unwrap_or_default());
+    }
+    problems.sort_by_key(|problem| !problem.is_outage);
+    problems
+}
+
+/// Names the nodes that prevent the use of newer formats. Nodes of earlier versions do not report this.
+fn formats(cluster: &Value) -> Option<String> {
+    let waits_for: Vec<&str> =
+        cluster["formats_wait_for"].as_array()?.iter().filter_map(Value::as_str).collect();
+    let names = waits_for.join(", ");
+    (!names.is_empty())
+        .then(|| format!("newer formats are not used yet: these nodes cannot read them: {names}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nodes_that_hold_back_newer_formats_are_named() {
+        let said = |nodes: Value| formats(&json!({"formats": 1, "formats_wait_for": nodes}));
+        assert!(said(json!(["a", "b"])).unwrap().ends_with(": a, b"));
+        assert_eq!((said(json!([])), formats(&json!({"id": 1}))), (None, None));
+    }
+}

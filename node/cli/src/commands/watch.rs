@@ -1,0 +1,108 @@
+//! `odgm watch` and `odgm history`.
+
+use odgm_shard_client::{ClientError, Event, GridClient, Seen};
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_protocol::protocol::Code;
+use serde_json::json;
+
+use super::arguments::{History, WatchArguments};
+use crate::output::{self, Failure, Format};
+
+pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArguments) -> Result<(), Failure> {
+    let collection = &watch.pattern.collection;
+    let chunks = match (&watch.pattern.pattern, watch.pattern.key()) {
+        (None, _) => "**".to_owned(),
+        (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
+        (Some(pattern), _) => pattern.clone(),
+    };
+    let mut events = match watch.from {
+        Some(from) => client.resume(collection, &chunks, None, from).await?,
+        None if watch.initial => client.collection(collection.as_str())?.watch_with_values(&chunks).await?,
+        None => client.collection(collection.as_str())?.watch_from_now(&chunks).await?,
+    };
+    output::say(&format!("watching {collection}/{chunks}"));
+    let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
+    let (mut left, mut warned) = (watch.count.unwrap_or(u64::MAX), None);
+    while left > 0 {
+        let next = tokio::select! {
+            next = events.next() => next,
+            _ = &mut interrupted => return Ok(()),
+        };
+        let (seen, event) = match next {
+            Ok(next) => next.ok_or_else(closed)?,
+            Err(error) => {
+                let Some(consequence) = consequence(&error).filter(|_| watch.from.is_none()) else {
+                    return Err(error.into());
+                };
+                if warned.replace(consequence) != Some(consequence) {
+                    output::say(&format!("warning: {consequence}: {error}"));
+                }
+                continue;
+            }
+        };
+        (left, warned) = (left - 1, None);
+        match format {
+            Format::Text if watch.time => output::line(timed_line(collection, &event))?,
+            Format::Text => output::line(output::event_line(collection, &event))?,
+            Format::Json => {
+                let mut shown = output::event_json(collection, &event);
+                if watch.from.is_some() || watch.initial {
+                    shown["seen"] = json!(match seen {
+                        Seen::Live => "live",
+                        Seen::Replayed => "replayed",
+                        Seen::Listed => "listed",
+                    });
+                }
+                if watch.time {
+                    shown["time"] = json!(output::event_time(&event));
+                }
+                output::line(shown.to_string())?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns what an error means for a watch that continues after it, or `None` if the watch must end.
+fn consequence(error: &ClientError) -> Option<&'static str> {
+    match (error, error.code()) {
+        (_, Some(Code::Compacted)) => Some("changes may have been missed"),
+        (_, Some(Code::NoCollection)) => Some("waiting for the collection"),
+        (ClientError::Unknown { .. }, _) => Some("retrying"),
+        _ => None,
+    }
+}
+
+pub(super) async fn history(client: &GridClient, format: Format, history: History) -> Result<(), Failure> {
+    let History { key, limit } = history;
+    let events = client.history(&key.collection, &key.key).await?;
+    let newest = &events[events.len().saturating_sub(limit.unwrap_or(usize::MAX))..];
+    match format {
+        Format::Text if events.is_empty() => output::say(&format!("no change of {key} is retained")),
+        Format::Text => {
+            newest.iter().try_for_each(|event| output::line(timed_line(&key.collection, event)))?
+        }
+        Format::Json => {
+            for (number, event) in newest.iter().enumerate() {
+                let mut shown = output::event_json(&key.collection, event);
+                shown["time"] = json!(output::event_time(event));
+                output::raw(format!("{}\n{shown}", if number == 0 { '[' } else { ',' }).as_bytes())?;
+            }
+            output::line(if newest.is_empty() { "[]" } else { "\n]" })?;
+        }
+    }
+    Ok(())
+}
+
+fn closed() -> Failure {
+    Failure::Unreachable(odgm_transport::Error::Session("closed".into()))
+}
+
+fn timed_line(collection: &CollectionName, event: &Event) -> Vec<u8> {
+    [
+        output::event_time(event).as_deref().unwrap_or("-").as_bytes(),
+        b"\t",
+        &output::event_line(collection, event),
+    ]
+    .concat()
+}

@@ -1,0 +1,146 @@
+//! `ROOT/@admin`: cluster administration. The node that serves the system shard handles requests for
+//! collections and nodes, and rejects keys that do not exist. Each shard handles requests about itself
+//! ([`shards`]).
+
+pub(crate) mod auto_join;
+mod captures;
+mod check;
+mod collections;
+pub(crate) mod configured_collections;
+pub(crate) mod fuzz;
+pub(crate) mod health;
+pub(crate) mod idempotent_request;
+pub(crate) mod meta;
+mod nodes;
+pub(crate) mod replica_survey;
+pub(crate) mod request;
+pub(crate) mod shards;
+
+use std::sync::Arc;
+
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::{ClusterMap, moves};
+use odgm_shard_server::replication::{Role, ShardState};
+use odgm_transport::KeyExpr;
+use odgm_transport::session::{Declaration, Query};
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use self::request::AdminRequest;
+use crate::context::NodeContext;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+
+/// Maximum number of queued requests. Further requests are rejected as busy.
+const QUEUE: usize = 64;
+
+/// Declares the keys and handles requests while this node serves the system shard. Runs until the node stops.
+pub(crate) async fn serve(context: Arc<NodeContext>) {
+    let Some(system) = context.system() else { return };
+    let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
+    let mut status = system.raft.status();
+    let mut declared: Option<Box<dyn Declaration>> = None;
+    loop {
+        let serves = status.borrow_and_update().role == Role::Serving;
+        if serves && declared.is_none() {
+            declared = declare(&context, &sender);
+        } else if !serves {
+            declared = None;
+        }
+        tokio::select! {
+            () = context.stop.cancelled() => return,
+            changed = status.changed() => if changed.is_err() { return },
+            query = queries.recv() => if let Some(query) = query {
+                let (context, system) = (context.clone(), system.clone());
+                if health::answers(&context, &query) || is_shard(&context, &system.map().borrow(), &query) {
+                    continue;
+                }
+                tokio::spawn(async move {
+                    let answer = async |request: &AdminRequest| answer(&context, &system, request).await;
+                    request::serve(&context.config.cluster.root, query, answer).await;
+                });
+            },
+        }
+    }
+}
+
+/// Declares all of `@admin`, so that keys that do not exist are also rejected.
+fn declare(context: &NodeContext, sender: &mpsc::Sender<Query>) -> Option<Box<dyn Declaration>> {
+    let key = KeyExpr::try_from(format!("{}/@admin/**", context.config.cluster.root));
+    let handler = request::queueing(sender.clone());
+    let served = key.map_err(|error| error.to_string());
+    let served =
+        served.and_then(|key| context.client.serve(&key, false, handler).map_err(|error| error.to_string()));
+    served.inspect_err(|error| tracing::error!(error, "failed to serve @admin")).ok()
+}
+
+/// Returns whether a query is for an existing shard, in which case the node that serves the shard answers it.
+fn is_shard(context: &NodeContext, map: &ClusterMap, query: &Query) -> bool {
+    map.shards().any(|(collection, _, partition, _)| {
+        query.key.as_str()
+            == format!("{}/@admin/shards/{collection}/{partition}", context.config.cluster.root)
+    })
+}
+
+async fn answer(
+    context: &Arc<NodeContext>,
+    system: &SystemShard,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
+    system.raft.read_barrier().await?;
+    match (path.as_slice(), request.op.as_deref()) {
+        (["collections"], None | Some("list")) => {
+            Ok(collections::list(context, &ClusterMap::read(&system.raft.view())?))
+        }
+        (["collections", name], None) => collections::describe(context, system, name),
+        (["collections", name], Some("create" | "restore")) => {
+            collections::create(context, system, name, request).await
+        }
+        (["collections", name], Some("delete")) => collections::delete(context, system, name, request).await,
+        (["collections", name], Some("update" | "restored")) => {
+            collections::update(context, system, name, request).await
+        }
+        (["collections", name], Some("repartition")) => {
+            collections::repartition(context, system, name, request).await
+        }
+        (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
+        (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
+        (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
+        (["nodes"], None | Some("list")) => {
+            Ok(nodes::list(context, &ClusterMap::read(&system.raft.view())?).await)
+        }
+        (["nodes", name], None) => nodes::describe(context, system, name).await,
+        (["nodes", name], Some("replace")) => nodes::replace(context, system, name, request).await,
+        (["nodes", name], Some("drain")) => {
+            let state = json!({"node": name, "drained": true});
+            nodes::change(context, system, request, state, |map, limits| {
+                moves::drain_node(map, name, true, limits)
+            })
+            .await
+        }
+        (["nodes", name], Some("undrain")) => nodes::undrain(context, system, name, request).await,
+        (["nodes", name], Some("remove")) => {
+            let state = json!({"removed": name});
+            nodes::change(context, system, request, state, |map, limits| {
+                moves::remove_node(map, name, limits)
+            })
+            .await
+        }
+        (["collections", _], Some(op)) => {
+            Err(request::unknown_op(op, "create, update, delete, repartition, restore or restored"))
+        }
+        (["nodes", _], op) => {
+            Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
+        }
+        (["cluster"], Some(op)) => Err(request::unknown_op(op, "status")),
+        (["collections" | "nodes"], Some(op)) => Err(request::unknown_op(op, "list")),
+        (["shards", collection, partition], _) => {
+            Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))
+        }
+        _ => {
+            let allowed =
+                "cluster, health, collections[/NAME], nodes[/NAME], shards/COLLECTION/PARTITION, system";
+            Err(Refusal::new(Code::InvalidKey, format!("valid keys under @admin/ are {allowed}")))
+        }
+    }
+}

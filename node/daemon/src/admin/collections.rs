@@ -1,0 +1,244 @@
+//! Lists, creates, changes and deletes collections.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{CollectionName, GroupId};
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::collection::CollectionUpdate;
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::repartition::{self, Phase};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, restore, transaction};
+use odgm_shard_server::replication::ShardState;
+use odgm_shard_server::state::Operation;
+use odgm_storage::unpoisoned::Unpoisoned;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
+use crate::admin::replica_survey::ReplicaSurvey;
+use crate::admin::request::AdminRequest;
+use crate::admin::{captures, meta};
+use crate::context::NodeContext;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+
+/// How long a reply waits for the nodes to apply a change of the records.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for the other nodes to subscribe to newly captured keys, which they do not report.
+const SUBSCRIBE_DELAY: Duration = Duration::from_millis(250);
+
+pub(super) fn list(context: &NodeContext, map: &ClusterMap) -> Value {
+    map.collections.iter().map(|(name, collection)| summary(context, map, name, &collection.record)).collect()
+}
+
+fn summary(
+    context: &NodeContext,
+    map: &ClusterMap,
+    name: &CollectionName,
+    collection: &CollectionRecord,
+) -> Value {
+    let mut described = meta::describe(context, map, name, collection);
+    described["name"] = json!(name.as_str());
+    described["replicas"] = json!(collection.spec.replicas);
+    described["events"] = json!(collection.spec.events);
+    described["indexes"] = json!(collection.spec.indexes);
+    described["limits"] = json!(collection.spec.limits);
+    if let Some(tombstones) = collection.spec.tombstones() {
+        described["tombstones"] = json!(tombstones);
+    }
+    if let Some(restore) = &collection.restore {
+        described["restore"] = json!(restore);
+    }
+    if let Some(running) = collection.repartitioning() {
+        let progress = context.repartitions.progress.lock().unpoisoned().get(name).cloned();
+        let target = if running.phase < Phase::Switched { &running.shards } else { &collection.shards };
+        described["repartition"] = json!(progress.unwrap_or_default());
+        described["repartition"]["partitions"] = json!(target.len());
+        described["repartition"]["phase"] = json!(running.phase);
+    }
+    if !collection.capture.is_empty() {
+        described["capture"] = json!(collection.capture);
+    }
+    described
+}
+
+pub(super) fn describe(context: &NodeContext, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
+    let map = ClusterMap::read(&system.raft.view())?;
+    let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
+    let (name, collection) =
+        found.ok_or_else(|| Refusal::new(Code::NoCollection, format!("no collection {name:?}")))?;
+    Ok(summary(context, &map, name, &collection.record))
+}
+
+/// Creates a collection. With `op=restore`, begins its restore, whether or not it exists.
+pub(super) async fn create(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let description: CollectionDescription = request.body_named(name)?;
+    let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
+    captures::check(context, name, &description.capture)?;
+    // A deleted collection of this name may still accept writes, which would be lost.
+    if !settled(context, || !has_deleted_shards(context, system)).await {
+        return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served"));
+    }
+    let incarnation = Uuid::new_v4();
+    let per_node = context.config.limits.replicas_per_node as usize;
+    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        let operation = match source {
+            Some(source) => restore::begin(map, &description, source, *incarnation.as_bytes(), per_node)?,
+            None => transaction::create_described(map, &description, *incarnation.as_bytes(), per_node)?,
+        };
+        Ok((operation, stored_reply(&description, &incarnation.simple().to_string())))
+    });
+    let created = created.await?;
+    // Wait so that the client can write to the new collection immediately.
+    settled(context, || is_served(context, &system.map().borrow(), name)).await;
+    reply(context, system, name, created)
+}
+
+/// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
+fn stored_reply(description: &CollectionDescription, incarnation: &str) -> Value {
+    let mut described = json!(description);
+    described["collection"] = json!(description.spec.name);
+    described["hash"] = json!("crc32");
+    described["incarnation"] = json!(incarnation);
+    described
+}
+
+/// Describes the collection with its current shards. A retry receives the original reply if that collection
+/// no longer exists.
+fn reply(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    changed: Changed,
+) -> Result<Value, Refusal> {
+    match (describe(context, system, name), changed) {
+        (Ok(now), Changed::Now(_)) => Ok(now),
+        (Ok(now), Changed::Before(first)) if now["incarnation"] == first["incarnation"] => Ok(now),
+        (_, Changed::Before(first)) => Ok(first),
+        (Err(refused), Changed::Now(_)) => Err(refused),
+    }
+}
+
+/// Whether a serving node is known for all shards of a collection; [`has_deleted_shards`] needs to know them.
+fn is_served(context: &NodeContext, map: &ClusterMap, name: &str) -> bool {
+    let mut shards = map.shards().filter(|(collection, ..)| collection.as_str() == name);
+    shards.all(|(.., shard)| context.reports().server(shard.group, context.now()).is_some())
+}
+
+/// Whether any shard that is no longer in the records is still being served.
+fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
+    let map = system.map().borrow().clone();
+    let wanted: BTreeSet<GroupId> = map.placed().map(|placed| placed.shard.group).collect();
+    let here = context.shards.all().into_iter().map(|(group, _)| group);
+    let mut known = here.chain(context.reports().served_groups(context.now()));
+    known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
+}
+
+/// Waits until the nodes have applied a change of the records. Returns `false` on timeout.
+async fn settled(context: &NodeContext, done: impl Fn() -> bool) -> bool {
+    let deadline = context.now() + SETTLE_TIMEOUT;
+    while !done() {
+        if context.now() >= deadline {
+            return false;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    true
+}
+
+fn restore_source(request: &AdminRequest) -> Result<&str, Refusal> {
+    let source = request.parameter("id").filter(|id| (1..=128).contains(&id.len()));
+    source.ok_or_else(|| Refusal::new(Code::InvalidParameter, "op=restore requires an id of 1 to 128 bytes"))
+}
+
+/// Updates a collection. With `op=restored`, also ends its restore.
+pub(super) async fn update(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let parsed = collection_name(name)?;
+    let update: CollectionUpdate = request.body_named(name)?;
+    captures::check(context, name, update.capture.as_deref().unwrap_or_default())?;
+    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let survey = ReplicaSurvey::take(context).await;
+    let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        let limits = survey.placement_limits();
+        let operation = match request.op.as_deref() {
+            Some("restored") => {
+                restore::finish(map, &parsed, request.parameter("id"), update.clone(), &limits)?
+            }
+            _ => transaction::update_collection(map, &parsed, update.clone(), &limits)?,
+        };
+        let first = map.collections.get(&parsed).and_then(|collection| {
+            let spec = update.clone().apply(&collection.record.spec).ok()?;
+            let capture = update.capture.as_ref().unwrap_or(&collection.record.capture).clone();
+            Some(stored_reply(&CollectionDescription { spec, capture }, &collection.record.incarnation))
+        });
+        Ok((operation, first.unwrap_or_default()))
+    });
+    let changed = changed.await?;
+    if update.capture.is_some() {
+        let revision = system.map().borrow().revision;
+        settled(context, || context.shards.reconciled() >= revision).await;
+        tokio::time::sleep(SUBSCRIBE_DELAY).await;
+    }
+    reply(context, system, name, changed)
+}
+
+/// Starts or cancels a repartition, and replies without waiting for it.
+pub(super) async fn repartition(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let parsed = collection_name(name)?;
+    let partitions = request.parameter("to").and_then(|to| to.parse().ok());
+    let partitions = partitions.ok_or_else(|| {
+        Refusal::new(Code::InvalidParameter, "op=repartition requires to, a number of partitions")
+    })?;
+    let (incarnation, per_node) =
+        (*Uuid::new_v4().as_bytes(), context.config.limits.replicas_per_node as usize);
+    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        let nothing = Operation::Txn { checks: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
+        Ok((
+            repartition::begin(map, &parsed, partitions, incarnation, per_node)?.unwrap_or(nothing),
+            Value::Null,
+        ))
+    });
+    changed.await?;
+    describe(context, system, name)
+}
+
+pub(super) async fn delete(
+    context: &NodeContext,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let parsed = collection_name(name)?;
+    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let deleted = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        Ok((transaction::delete_collection(map, &parsed)?, json!({"deleted": name})))
+    });
+    match deleted.await? {
+        Changed::Now(answer) | Changed::Before(answer) => {
+            // Writes that its shards acknowledge after this reply would be lost.
+            settled(context, || !has_deleted_shards(context, system)).await;
+            Ok(answer)
+        }
+    }
+}
+
+fn collection_name(name: &str) -> Result<CollectionName, Refusal> {
+    CollectionName::parse(name).map_err(|error| Refusal::new(Code::InvalidParameter, error.to_string()))
+}

@@ -1,0 +1,88 @@
+//! Creates missing configured collections whenever a node starts, except those that were explicitly deleted.
+//! An existing collection that differs from the configuration is logged and left unchanged.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
+
+use crate::context::NodeContext;
+use crate::message_handler::ask_system_shard;
+use crate::messages::NodeRequest;
+
+/// How long to wait before the next attempt.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Describes the differences between the configuration and the existing collections.
+fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<String> {
+    let mut found = Vec::new();
+    for CollectionDescription { spec, capture } in configured {
+        let Some(present) = map.collections.values().find(|present| present.record.spec.name == spec.name)
+        else {
+            found.push(format!(
+                "collection {} was deleted; use `odgm collection create` to recreate it",
+                spec.name
+            ));
+            continue;
+        };
+        let (present, captured) = (&present.record.spec, &present.record.capture);
+        let mut differ = |what: &str, configured: String, exists: String| {
+            if configured != exists {
+                found.push(format!(
+                    "collection {}: {what} is {exists}, but the configuration specifies {configured}",
+                    spec.name
+                ));
+            }
+        };
+        differ("partitions", spec.partitions.to_string(), present.partitions.to_string());
+        // After a recovery, the count is open until enough nodes have joined.
+        if let Some((configured, present)) = spec.replicas.zip(present.replicas) {
+            differ("replicas", configured.to_string(), present.to_string());
+        }
+        differ("replication", format!("{:?}", spec.replication), format!("{:?}", present.replication));
+        differ("events.enabled", spec.events.enabled.to_string(), present.events.enabled.to_string());
+        let retain = |spec: &CollectionSpec| serde_json::to_string(&spec.events.retain).unwrap_or_default();
+        differ("events.retain", retain(spec), retain(present));
+        let kept = |spec: &CollectionSpec| spec.tombstones().unwrap_or_default().retain.to_string();
+        differ("tombstones.retain", kept(spec), kept(present));
+        let capture = capture::resolve(capture, captured).unwrap_or_else(|_| capture.clone());
+        let [capture, captured] =
+            [&capture, captured].map(|it| serde_json::to_string(it).unwrap_or_default());
+        differ("capture", capture, captured);
+    }
+    found
+}
+
+/// Asks the node that serves the system shard to create the missing collections, until all exist.
+pub(crate) async fn create(context: Arc<NodeContext>) {
+    let Some(system) = context.system() else { return };
+    let config = &context.config;
+    let mut last_logged = String::new();
+    let mut records = system.map();
+    loop {
+        let map = records.borrow_and_update().clone();
+        if map.counters.is_some() {
+            let collections: Vec<_> =
+                map.lacking(&config.collections).map(|spec| config.description(spec)).collect();
+            if collections.is_empty() {
+                for difference in differences(&map, &config.descriptions()) {
+                    tracing::warn!("{difference}; the configuration is not applied to a running cluster");
+                }
+                return;
+            }
+            if let Err(reason) =
+                ask_system_shard(&context, NodeRequest::CreateCollections { collections }).await
+                && reason != last_logged
+            {
+                tracing::warn!(reason, "failed to create configured collections; retrying");
+                last_logged = reason;
+            }
+        }
+        tokio::select! {
+            () = context.stop.cancelled() => return,
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
+            changed = records.changed() => if changed.is_err() { return },
+        }
+    }
+}

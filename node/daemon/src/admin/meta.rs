@@ -1,0 +1,135 @@
+//! `ROOT/@meta/{collection}`: collection metadata for clients. Every node serves this key, and a client
+//! receives the reply of the nearest node. Also declares the node's liveliness token,
+//! `ROOT/@live/node/{name}`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord};
+use odgm_transport::KeyExpr;
+use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
+use serde_json::{Value, json};
+
+use crate::client_endpoint::refuse;
+use crate::context::NodeContext;
+
+/// Serves until the node stops.
+pub(crate) async fn serve(context: Arc<NodeContext>) {
+    let prefix = format!("{}/@meta/", context.config.cluster.root);
+    let served = KeyExpr::try_from(format!("{prefix}*")).map_err(|error| error.to_string());
+    let answering = context.clone();
+    // The records are in memory and a reply takes microseconds, so the handler can run on the receiving
+    // thread.
+    let handler: QueryHandler = Arc::new(move |query| answer(&answering, &prefix, query));
+    let declared =
+        served.and_then(|key| context.client.serve(&key, true, handler).map_err(|error| error.to_string()));
+    let lives = announce(&context);
+    for failed in [declared.as_ref().err(), lives.as_ref().err()].into_iter().flatten() {
+        tracing::error!(error = failed, "failed to serve @meta");
+    }
+    context.stop.cancelled().await;
+}
+
+/// Declares the liveliness token of this node. Dropping the result undeclares it.
+fn announce(context: &NodeContext) -> Result<Box<dyn Declaration>, String> {
+    let key = format!("{}/@live/node/{}", context.config.cluster.root, context.config.node.name);
+    let key = KeyExpr::try_from(key).map_err(|error| error.to_string())?;
+    context.client.announce(&key).map_err(|error| error.to_string())
+}
+
+fn answer(context: &NodeContext, prefix: &str, query: Query) {
+    let asked = query.key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
+    if let Some(parameter) = query.parameters.split(';').find(|parameter| !parameter.is_empty()) {
+        let message = format!("@meta accepts no parameters, got {parameter:?}");
+        return refuse(query, Refusal::new(Code::InvalidParameter, message));
+    }
+    let Some(map) = context.system().map(|system| system.map().borrow().clone()) else {
+        return refuse(query, Refusal::new(Code::Unavailable, "the node has not joined a cluster yet"));
+    };
+    if context.system().is_some_and(|system| system.raft.is_quarantined()) {
+        return refuse(
+            query,
+            Refusal::new(Code::Unavailable, "the system shard of this node is being rebuilt"),
+        );
+    }
+    if map.counters.is_none() {
+        return refuse(query, Refusal::new(Code::Unavailable, "the cluster is not bootstrapped yet"));
+    }
+    if asked.contains('*') {
+        let root = query.key.clone();
+        let matching: Vec<Sample> = map
+            .collections
+            .iter()
+            .filter_map(|(name, collection)| sample(context, &map, prefix, name, &collection.record))
+            .filter(|sample| odgm_transport::intersects(&sample.key, &root))
+            .collect();
+        let stream = query.stream();
+        for sample in matching {
+            if stream.send(Ok(sample)).is_err() {
+                return;
+            }
+        }
+        return;
+    }
+    let known = map.collections.iter().find(|(name, _)| name.as_str() == asked);
+    let found = known.and_then(|(name, collection)| sample(context, &map, prefix, name, &collection.record));
+    match found {
+        Some(sample) => query.respond(Ok(sample)),
+        None => {
+            let message = format!("no collection {asked:?}");
+            refuse(query, Refusal::new(Code::NoCollection, message));
+        }
+    }
+}
+
+fn sample(
+    context: &NodeContext,
+    map: &ClusterMap,
+    prefix: &str,
+    name: &CollectionName,
+    collection: &CollectionRecord,
+) -> Option<Sample> {
+    let mut description = describe(context, map, name, collection);
+    description["node"] = context.config.node.name.as_str().into();
+    let payload = serde_json::to_vec(&description).ok()?;
+    Some(Sample {
+        key: KeyExpr::try_from(format!("{prefix}{name}")).ok()?,
+        payload: Some(Bytes::from(payload)),
+        encoding: "application/json".into(),
+        attachment: None,
+        timestamp: None,
+    })
+}
+
+/// Returns the `@meta` description of a collection.
+pub(crate) fn describe(
+    context: &NodeContext,
+    map: &ClusterMap,
+    name: &CollectionName,
+    collection: &CollectionRecord,
+) -> Value {
+    let shards: Vec<Value> = collection
+        .shards
+        .iter()
+        .enumerate()
+        .map(|(partition, shard)| {
+            let serving = context.server_of(shard.group).map(|node| map.name_of(node));
+            let replicas: Vec<String> =
+                shard.replicas.iter().map(|replica| map.name_of(replica.node)).collect();
+            json!({"partition": partition, "serving": serving, "replicas": replicas})
+        })
+        .collect();
+    json!({
+        "collection": name.as_str(),
+        "partitions": collection.spec.partitions,
+        "hash": "crc32",
+        "replication": collection.spec.replication,
+        "incarnation": collection.incarnation,
+        "shards": shards,
+        // For clients that retry commands: after this time a request id expires, and a retry would execute
+        // the command again.
+        "rid_window_ms": u64::try_from(context.config.limits.rid_window.duration().as_millis()).ok(),
+    })
+}

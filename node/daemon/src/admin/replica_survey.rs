@@ -1,0 +1,89 @@
+//! Queries all nodes for their running replicas and the current voters, to decide whether nodes can be
+//! drained, removed or replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::votes::{PlacementLimits, Standing, Votes};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
+
+use crate::context::NodeContext;
+use crate::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport, ask};
+
+/// The nodes that replied, and the replicas that they run.
+#[derive(Debug)]
+pub(crate) struct ReplicaSurvey {
+    /// All nodes that replied, with their names.
+    pub(crate) nodes: BTreeMap<NodeId, String>,
+    /// Other clusters with the same root that the nodes have seen.
+    pub(crate) met: Vec<OtherCluster>,
+    present: BTreeSet<NodeId>,
+    groups: BTreeMap<GroupId, Standing>,
+    replicas_per_node: usize,
+}
+
+impl ReplicaSurvey {
+    /// Queries all nodes concurrently.
+    pub(crate) async fn take(context: &NodeContext) -> Self {
+        let peers = context.links.peers();
+        let asked = peers.into_iter().map(async |(peer, name)| {
+            match ask(&context.links, peer, &NodeRequest::Replicas).await {
+                Ok(NodeReply::Replicas { replicas, met }) => Some((NodeId(peer.0), name, replicas, met)),
+                other => {
+                    tracing::debug!(%peer, ?other, "failed to list the replicas of a node");
+                    None
+                }
+            }
+        });
+        let answered = join_all(asked).await.into_iter().flatten();
+        let me = (
+            context.node,
+            context.config.node.name.clone(),
+            context.replica_reports(),
+            context.other_clusters.met(context.now()),
+        );
+        let (mut nodes, mut met) = (BTreeMap::new(), Vec::new());
+        let mut groups: BTreeMap<GroupId, Standing> = BTreeMap::new();
+        for (node, name, replicas, others) in answered.chain([me]) {
+            met.extend(others);
+            nodes.insert(node, name);
+            for ReplicaReport { group, replica, votes } in replicas {
+                let standing = groups.entry(group).or_default();
+                standing.running.insert(ReplicaRecord { replica, node });
+                let term = |votes: &Option<Votes>| votes.as_ref().map(|votes| votes.term);
+                if term(&votes) > term(&standing.votes) {
+                    standing.votes = votes;
+                }
+            }
+        }
+        let present = nodes.keys().copied().collect();
+        let replicas_per_node = context.config.limits.replicas_per_node as usize;
+        ReplicaSurvey { nodes, met, present, groups, replicas_per_node }
+    }
+
+    /// Returns the constraints on the placement of replicas.
+    pub(crate) fn placement_limits(&self) -> PlacementLimits<'_> {
+        PlacementLimits {
+            present: &self.present,
+            groups: &self.groups,
+            replicas_per_node: self.replicas_per_node,
+        }
+    }
+
+    /// Counts, for each node, the replicas that still have to move away because the records no longer place
+    /// them there. For a removed node, these are all of its replicas.
+    pub(crate) fn moving(&self, map: &ClusterMap) -> BTreeMap<NodeId, usize> {
+        let shards = map.placed().flat_map(|placed| &placed.shard.replicas).copied();
+        let wanted: BTreeSet<ReplicaRecord> = shards.chain(map.system_replicas()).collect();
+        let mut moving = BTreeMap::new();
+        for standing in self.groups.values() {
+            let voters = standing.votes.iter().flat_map(|votes| votes.quorums.iter().flatten());
+            let counted: BTreeSet<&ReplicaRecord> = voters.chain(&standing.running).collect();
+            for replica in counted.into_iter().filter(|replica| !wanted.contains(replica)) {
+                *moving.entry(replica.node).or_default() += 1;
+            }
+        }
+        moving
+    }
+}

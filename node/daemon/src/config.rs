@@ -1,0 +1,347 @@
+//! The configuration of a node: every key, its default, its unit and its effect.
+//!
+//! [`NodeConfig::load`] applies the YAML file, the environment and `--set` on top of the defaults. It rejects
+//! unknown keys, wrong types and invalid values before anything starts, reporting the key, its value, its
+//! source and the allowed values. A validated configuration is not checked again.
+
+use std::collections::BTreeMap;
+
+use odgm_shard_server::cluster::CollectionSpec;
+use odgm_shard_server::cluster::capture::CaptureSpec;
+use odgm_shard_server::cluster::collection::{DEFAULT_PARTITIONS, EventsSpec, Replication};
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::limits::LimitsSpec;
+pub use odgm_shard_server::replication::raft::ReadMode;
+pub use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
+pub use odgm_storage::log::SyncPolicy;
+pub use odgm_storage::snapshot::Compression;
+use serde::{Deserialize, Serialize};
+
+pub(crate) mod access;
+mod check;
+mod convert;
+mod document;
+mod endpoints;
+mod error;
+mod files;
+mod http;
+mod layer;
+mod layers;
+mod memory;
+mod ports;
+mod provenance;
+mod reload;
+pub(crate) mod secret;
+mod slips;
+mod storage;
+
+pub use access::{AccessOptions, Grant, Permission, UserOptions};
+pub use document::Document;
+pub use error::{ConfigError, ConfigErrors};
+pub(crate) use files::certificate_time;
+pub(crate) use http::SPARE_CONNECTIONS;
+pub use http::{HttpLimits, HttpOptions};
+pub use layers::{Loaded, SetError, Setting};
+pub use memory::MemoryLimit;
+pub use odgm_shard_protocol::quantity::{Period, PeriodRange, Size};
+pub(crate) use ports::DataAccess;
+pub use reload::ReloadedAccess;
+pub use secret::Password;
+pub use storage::{
+    DataOptions, DataSync, LogOptions, RetainOptions, RetainStrategy, SnapshotOptions, StorageOptions,
+};
+
+/// Everything that a node reads at startup. The defaults assume at least 2 GiB of memory; `odgm start` scales
+/// the budgets down to fit less.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "Written", into = "Written")]
+pub struct NodeConfig {
+    /// This node.
+    pub node: NodeOptions,
+    /// The cluster that the node belongs to.
+    pub cluster: ClusterOptions,
+    /// The client session.
+    pub zenoh: ZenohOptions,
+    /// Access control on the client port. Without this section, anyone who can reach the port has full
+    /// access; with it, only what a role allows. Changes take effect without a restart.
+    pub access: Option<AccessOptions>,
+    /// Probes, metrics, status, the console, and access to the data.
+    pub http: HttpOptions,
+    /// The storage layers.
+    pub storage: StorageOptions,
+    /// Consensus.
+    pub raft: RaftOptions,
+    /// Limits on the resources that clients may use.
+    pub limits: LimitOptions,
+    /// Collections to create at any start if they are missing, unless they were explicitly deleted.
+    /// Differences from existing collections are reported, never applied. Defaults to a single collection,
+    /// `default`, with one replica.
+    pub collections: Vec<CollectionSpec>,
+    /// The captures of those collections, by name. In YAML, they are the `capture` of each collection.
+    pub captures: BTreeMap<String, Vec<CaptureSpec>>,
+}
+
+impl Default for NodeConfig {
+    fn default() -> Self {
+        NodeConfig {
+            node: NodeOptions::default(),
+            cluster: ClusterOptions::default(),
+            zenoh: ZenohOptions::default(),
+            access: None,
+            http: HttpOptions::default(),
+            storage: StorageOptions::default(),
+            raft: RaftOptions::default(),
+            limits: LimitOptions::default(),
+            collections: vec![default_collection()],
+            captures: BTreeMap::new(),
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Returns the effective configuration as YAML.
+    pub fn to_yaml(&self) -> String {
+        yaml_serde::to_string(self).expect("the tree has only string keys and plain values")
+    }
+
+    /// Returns a configured collection with its captures.
+    pub(crate) fn description(&self, spec: &CollectionSpec) -> CollectionDescription {
+        let capture = self.captures.get(&spec.name).cloned().unwrap_or_default();
+        CollectionDescription { spec: spec.clone(), capture }
+    }
+
+    /// Returns all configured collections with their captures.
+    pub(crate) fn descriptions(&self) -> Vec<CollectionDescription> {
+        self.collections.iter().map(|spec| self.description(spec)).collect()
+    }
+}
+
+/// A [`NodeConfig`] as it is written, with the captures inside their collections.
+#[derive(Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename = "NodeConfig")]
+struct Written {
+    node: NodeOptions,
+    cluster: ClusterOptions,
+    zenoh: ZenohOptions,
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "access::given")]
+    access: Option<AccessOptions>,
+    http: HttpOptions,
+    storage: StorageOptions,
+    raft: RaftOptions,
+    limits: LimitOptions,
+    collections: Vec<CollectionDescription>,
+}
+
+impl Default for Written {
+    fn default() -> Self {
+        NodeConfig::default().into()
+    }
+}
+
+impl From<NodeConfig> for Written {
+    fn from(config: NodeConfig) -> Self {
+        let collections = config.descriptions();
+        let NodeConfig {
+            node,
+            cluster,
+            zenoh,
+            access,
+            http,
+            storage,
+            raft,
+            limits,
+            collections: _,
+            captures: _,
+        } = config;
+        Written { node, cluster, zenoh, access, http, storage, raft, limits, collections }
+    }
+}
+
+impl From<Written> for NodeConfig {
+    fn from(written: Written) -> Self {
+        let Written { node, cluster, zenoh, access, http, storage, raft, limits, collections } = written;
+        let capturing = collections.iter().filter(|it| !it.capture.is_empty());
+        let captures = capturing.map(|it| (it.spec.name.clone(), it.capture.clone())).collect();
+        let collections = collections.into_iter().map(|it| it.spec).collect();
+        NodeConfig { node, cluster, zenoh, access, http, storage, raft, limits, collections, captures }
+    }
+}
+
+/// This node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NodeOptions {
+    /// The node name, unique in the cluster: letters, digits, `.`, `_`, `-`. Default `odgm-0`.
+    pub name: String,
+    /// The data directory. Default `./odgm-data`.
+    pub data_dir: std::path::PathBuf,
+    /// The zone of the node, or empty for none. The replicas of a shard are spread over zones.
+    pub zone: String,
+    /// An identifier that distinguishes this installation of the node from an earlier one on the same data,
+    /// such as the uid of its pod, or empty for none. With `cluster.auto_join`, a removed node that returns
+    /// in another installation joins as a new node.
+    pub installation: String,
+}
+
+impl Default for NodeOptions {
+    fn default() -> Self {
+        NodeOptions {
+            name: "odgm-0".into(),
+            data_dir: "./odgm-data".into(),
+            zone: String::new(),
+            installation: String::new(),
+        }
+    }
+}
+
+/// The cluster a node belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ClusterOptions {
+    /// The cluster name. Nodes with a different cluster name are ignored. Default `odgm`.
+    pub name: String,
+    /// The prefix of every key. Default `odgm`.
+    pub root: String,
+    /// The endpoints on which this node listens for other nodes. Default `tcp/127.0.0.1:7448`.
+    pub listen: Vec<String>,
+    /// The cluster endpoints of the other nodes. `{ordinal}` expands to every number lower than the one at
+    /// the end of this node's name.
+    pub peers: Vec<String>,
+    /// The initial number of nodes in the cluster. Default 1.
+    pub expected_nodes: u32,
+    /// The node that bootstraps the cluster, once, when all expected nodes respond and none has data. Default
+    /// `odgm-0`; a standalone node without this setting bootstraps its own cluster.
+    pub bootstrap: String,
+    /// Whether this node joins automatically when it has no data and finds a cluster. Default `false`: it
+    /// waits for `odgm node undrain` or `replace`. A node with the name of a member always waits.
+    pub auto_join: bool,
+    /// A file with the secret that all nodes share, or empty for none. During a rotation, the file contains
+    /// both the old and the new secret.
+    pub secret_file: String,
+    /// Interval between background comparisons of the replicas of each Raft shard; `0s` disables them.
+    /// Default 6 h.
+    pub check_interval: Period,
+}
+
+impl Default for ClusterOptions {
+    fn default() -> Self {
+        ClusterOptions {
+            name: "odgm".into(),
+            root: "odgm".into(),
+            listen: vec!["tcp/127.0.0.1:7448".into()],
+            peers: Vec::new(),
+            expected_nodes: 1,
+            bootstrap: "odgm-0".into(),
+            auto_join: false,
+            secret_file: String::new(),
+            check_interval: Period::from_secs(6 * 3600),
+        }
+    }
+}
+
+/// The client session.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct ZenohOptions {
+    /// The zenoh mode of the session. Default `peer`.
+    pub mode: ZenohMode,
+    /// The endpoints on which this node listens for clients. Default `tcp/127.0.0.1:7447`.
+    #[serde(serialize_with = "secret::endpoints_without_secrets")]
+    pub listen: Vec<String>,
+    /// The other nodes' client endpoints, or routers. `{ordinal}` as in `cluster.peers`. If empty, the default,
+    /// the node learns the other nodes' endpoints over the cluster port.
+    #[serde(serialize_with = "secret::endpoints_without_secrets")]
+    pub connect: Vec<String>,
+    /// Native zenoh settings, which override the others. Keys are nested maps or paths such as
+    /// `transport/link/tls/enable_mtls`.
+    #[serde(serialize_with = "secret::without_secrets")]
+    pub config: serde_json::Map<String, serde_json::Value>,
+}
+
+impl Default for ZenohOptions {
+    fn default() -> Self {
+        ZenohOptions {
+            mode: ZenohMode::Peer,
+            listen: vec!["tcp/127.0.0.1:7447".into()],
+            connect: Vec::new(),
+            config: serde_json::Map::new(),
+        }
+    }
+}
+
+/// zenoh's modes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ZenohMode {
+    /// Connects to every other peer directly.
+    Peer,
+    /// Connects through one router or peer.
+    Client,
+    /// Relays messages for other sessions.
+    Router,
+}
+
+/// Consensus.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RaftOptions {
+    /// The interval of the heartbeats that a node sends to each other node, for all partitions that it leads. Default 100 ms.
+    pub heartbeat: Period,
+    /// The range of the election timeout, after which a follower that has not heard from a leader starts an
+    /// election. Default `400ms..600ms`.
+    pub election: PeriodRange,
+    /// How a leader confirms linearizable reads. Default `lease`.
+    pub reads: ReadMode,
+}
+
+impl Default for RaftOptions {
+    fn default() -> Self {
+        RaftOptions {
+            heartbeat: Period::from_millis(100),
+            election: PeriodRange::from_millis(400, 600),
+            reads: ReadMode::default(),
+        }
+    }
+}
+
+/// Limits on the resources that clients may use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LimitOptions {
+    /// The maximum size of a value, at most 8 MiB. Default 8 MiB.
+    pub value_bytes: Size,
+    /// The maximum total size of the requests in flight on a node, at least `value_bytes`. Default 64 MiB.
+    pub inflight_bytes: Size,
+    /// How long replies are remembered by request id. Default 60 s.
+    pub rid_window: Period,
+    /// The duration from which a request is kept for `odgm node slow`. Default 100 ms.
+    pub slow_request: Period,
+    /// The maximum number of replicas on a node. Default 4,096, or one per 2 MiB of memory, but at least 256.
+    pub replicas_per_node: u32,
+}
+
+impl Default for LimitOptions {
+    fn default() -> Self {
+        LimitOptions {
+            value_bytes: Size::mib(8),
+            inflight_bytes: Size::mib(64),
+            rid_window: Period::from_secs(60),
+            slow_request: Period::from_millis(100),
+            replicas_per_node: 4_096,
+        }
+    }
+}
+
+/// Returns the collection that an unconfigured node serves.
+fn default_collection() -> CollectionSpec {
+    CollectionSpec {
+        name: "default".into(),
+        partitions: DEFAULT_PARTITIONS,
+        replicas: Some(1),
+        replication: Replication::Raft,
+        events: EventsSpec::default(),
+        indexes: Vec::new(),
+        tombstones: None,
+        limits: LimitsSpec::default(),
+    }
+}

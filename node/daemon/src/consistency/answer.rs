@@ -1,0 +1,125 @@
+//! Sends and handles the requests of a consistency check or a rebuild.
+
+use std::sync::Arc;
+
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_transport::link::PeerId;
+
+use super::digest;
+use super::messages::{CheckReply, CheckRequest};
+use super::replica::LocalReplica;
+use super::report::Report;
+use super::state::Received;
+use crate::context::NodeContext;
+use crate::messages::{self, NodeReply, NodeRequest};
+
+/// Sends a request to a node, which may be this one.
+///
+/// # Errors
+/// Returns a description of the failure if there is no reply. A node that cannot participate replies
+/// [`CheckReply::Refused`].
+pub(super) async fn ask(
+    context: &Arc<NodeContext>,
+    node: NodeId,
+    group: GroupId,
+    request: CheckRequest,
+) -> Result<CheckReply, String> {
+    if node == context.node {
+        return Ok(answer(context, group, request).await);
+    }
+    if !context.links.peers().contains_key(&PeerId(node.0)) {
+        return Ok(CheckReply::Refused("the node is not connected".to_owned()));
+    }
+    match messages::ask(&context.links, PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
+        Ok(NodeReply::Consistency(reply)) => Ok(reply),
+        Ok(other) => Ok(CheckReply::Refused(format!("unexpected reply {other:?}"))),
+        // This matches the message of the released versions.
+        Err(error) if error.contains("this build does not understand") => {
+            Ok(CheckReply::Refused("the node runs a version without consistency checks".to_owned()))
+        }
+        Err(error) => Err(format!("the node did not respond: {error}")),
+    }
+}
+
+/// Handles a request for a group.
+pub(crate) async fn answer(context: &Arc<NodeContext>, group: GroupId, request: CheckRequest) -> CheckReply {
+    try_answer(context, group, request).await.unwrap_or_else(CheckReply::Refused)
+}
+
+async fn try_answer(
+    context: &Arc<NodeContext>,
+    group: GroupId,
+    request: CheckRequest,
+) -> Result<CheckReply, String> {
+    const ABSENT: &str = "the replica is not running";
+    let local = || LocalReplica::of(context, group).ok_or(ABSENT);
+    match request {
+        CheckRequest::Pin { check, replica, version } => {
+            digest::pin(context, local()?, check, (replica, version)).await
+        }
+        CheckRequest::Digest { check, position, pace } => digest::poll(context, check, position, pace).await,
+        CheckRequest::Root => {
+            let running = context.shards.get(group).ok_or(ABSENT)?;
+            let digest = running.replica.mst.as_ref().ok_or(ABSENT)?.digest();
+            Ok(CheckReply::Digest { digest: digest.root, revision: digest.revision })
+        }
+        CheckRequest::Finished { check, rid, report } => {
+            context.consistency.sessions().remove(&check);
+            context.consistency.record(group, Received { at: context.now(), rid, report: report.clone() });
+            if let Ok(local) = local() {
+                quarantine_if_named(context, local, &report).await;
+            }
+            Ok(CheckReply::Done)
+        }
+        CheckRequest::CanRebuild { replica } => {
+            check_majority_without(context, &local()?, replica).map(|()| CheckReply::Done)
+        }
+        CheckRequest::WriteMarker { replica } => {
+            let local = local()?;
+            check_majority_without(context, &local, replica)?;
+            local.raft.write_marker().await.map(CheckReply::Position).map_err(|error| error.to_string())
+        }
+        CheckRequest::SendSnapshot { replica, marker } => {
+            let local = local()?;
+            check_majority_without(context, &local, replica)?;
+            if local.raft.present_status().purged_log_index < Some(marker) {
+                local.raft.snapshot_for(&[replica]).await.map_err(|error| error.to_string())?;
+            }
+            Ok(CheckReply::Done)
+        }
+    }
+}
+
+async fn quarantine_if_named(context: &NodeContext, local: LocalReplica, report: &Report) {
+    let LocalReplica { shard, raft, .. } = local;
+    if !report.names(raft.replica()) || raft.is_quarantined() {
+        return;
+    }
+    tracing::error!(
+        shard,
+        revision = report.revision,
+        "this replica differs from the majority: it stops serving and will be rebuilt"
+    );
+    if let Err(error) = digest::blocking(move || raft.quarantine()).await {
+        tracing::warn!(shard, %error, "failed to persist the quarantine; it will be lost if the node restarts");
+    }
+    context.consistency.quarantined.notify_one();
+}
+
+/// Checks that this replica serves the group, and that the group can commit without `rebuilt`.
+fn check_majority_without(
+    context: &NodeContext,
+    local: &LocalReplica,
+    rebuilt: ReplicaId,
+) -> Result<(), String> {
+    let votes = local.raft.votes().filter(|_| !local.raft.is_quarantined());
+    let votes = votes.ok_or("the node does not serve the shard")?;
+    let peers = context.links.peers();
+    let has_majority = votes.quorums.iter().all(|voters| {
+        let others = voters.iter().filter(|voter| voter.replica != rebuilt);
+        let present =
+            others.filter(|voter| voter.node == context.node || peers.contains_key(&PeerId(voter.node.0)));
+        2 * present.filter(|voter| !votes.behind.contains(&voter.replica)).count() > voters.len()
+    });
+    if has_majority { Ok(()) } else { Err("the shard has no majority without this replica".to_owned()) }
+}

@@ -1,0 +1,36 @@
+//! The recent requests of this node, and the round trips to the others.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use odgm_shard_protocol::object::NodeId;
+use odgm_shard_server::shard::traffic::Interval;
+use odgm_storage::unpoisoned::Unpoisoned;
+
+/// The length of an interval.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
+/// Number of intervals that are kept: five minutes.
+pub(crate) const INTERVALS: usize = 150;
+
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// Newest first.
+    intervals: Mutex<VecDeque<Interval>>,
+    pub(crate) round_trips: Mutex<BTreeMap<NodeId, Duration>>,
+    /// Held while the replicas are read for a report or a scrape, so that a hanging disk blocks only one thread.
+    pub(crate) reading: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Activity {
+    pub(crate) fn push(&self, interval: Interval) {
+        let mut intervals = self.intervals.lock().unpoisoned();
+        intervals.truncate(INTERVALS - 1);
+        intervals.push_front(interval);
+    }
+
+    /// Returns up to `count` intervals, newest first.
+    pub(crate) fn last(&self, count: usize) -> Vec<Interval> {
+        self.intervals.lock().unpoisoned().iter().take(count).cloned().collect()
+    }
+}

@@ -1,0 +1,165 @@
+//! Lists and replays as JSON lines. The next page is requested only when the caller has read the previous one.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::stream;
+use odgm_shard_client::Reserved;
+use odgm_shard_protocol::object::{Partition, partition_of};
+use odgm_shard_protocol::protocol::refusal::former_partition;
+use odgm_shard_protocol::protocol::{Code, End, Plane};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
+
+use super::body::streamed;
+use super::error::{HttpError, Result};
+use super::seats::{Occupied, busy};
+use super::site::Site;
+use super::target::{Objects, Parameters};
+use crate::json;
+
+/// Number of keys or changes in a page.
+const PAGE: u64 = 1000;
+/// The parameters whose results are in the END, and describe one page.
+const OF_ONE_PAGE: [&str; 7] = ["count", "sum", "min", "max", "indexed", "tally", "pack"];
+
+/// A list or replay in progress.
+struct Lines {
+    site: Arc<Site>,
+    objects: Objects,
+    parameters: Parameters,
+    /// The number of partitions of the collection.
+    layout: u32,
+    /// The remaining partitions.
+    partitions: Range<u32>,
+    /// The number of keys per partition; `None` if each partition is requested once, with unchanged parameters.
+    limit: Option<u64>,
+    wants_end: bool,
+    /// The progress in the first remaining partition, after its first page.
+    progress: Option<Progress>,
+}
+
+#[derive(Clone)]
+struct Progress {
+    count: u64,
+    next: String,
+    /// The revision of the first page, at which a replay ends.
+    revision: u64,
+}
+
+pub(super) async fn stream(
+    site: Arc<Site>,
+    seat: Occupied,
+    objects: Objects,
+    mut parameters: Parameters,
+) -> Result<Response> {
+    let layout = site.client.meta(&objects.collection).await?.partitions;
+    let partitions = match (objects.object(), objects.partition) {
+        (Some(object), _) => partition_of(&object, layout).0..partition_of(&object, layout).0 + 1,
+        (None, Some(Partition(number))) if number < layout => number..number + 1,
+        (None, Some(_)) => return Err(former_partition(layout).into()),
+        (None, None) if parameters.contains_key("cursor") => {
+            return Err(HttpError::new(Code::InvalidParameter, "cursor needs a partition number, not *"));
+        }
+        (None, None) => 0..layout,
+    };
+    let is_one_page = OF_ONE_PAGE.iter().any(|name| parameters.contains_key(*name));
+    let wants_end = match parameters.remove("end").as_deref() {
+        Some("1") => true,
+        None | Some("0") => is_one_page,
+        Some(_) => return Err(HttpError::new(Code::InvalidParameter, "end must be 1 or 0")),
+    };
+    // The node refuses an invalid limit.
+    let limit =
+        parameters.get("limit").map_or(Some(u64::MAX), |limit| limit.parse().ok()).filter(|_| !is_one_page);
+    let mut lines = Lines { site, objects, parameters, layout, partitions, limit, wants_end, progress: None };
+    // The first page decides the status. A later refusal is the last line.
+    let first = lines.page().await?;
+    let rest = stream::unfold((lines, seat), async |(mut lines, seat)| {
+        if lines.partitions.is_empty() {
+            return None;
+        }
+        let page = lines.page().await.unwrap_or_else(|error| {
+            lines.partitions = 0..0;
+            format!("{}\n", String::from_utf8_lossy(&error.refusal.encode().payload)).into()
+        });
+        Some((page, (lines, seat)))
+    });
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], streamed(first, rest)).into_response())
+}
+
+impl Lines {
+    /// Returns the next page, counted against the memory for lists.
+    async fn page(&mut self) -> Result<Bytes> {
+        let (site, mut reserved) = (self.site.clone(), Reserved::default());
+        let deadline = Instant::now() + site.client.options().deadline;
+        loop {
+            let turn = site.pages.take(&self.objects.collection, Partition(self.partitions.start));
+            let crowded = |_| HttpError::new(Code::Busy, "too many lists are waiting for this partition");
+            let (turn, position) = (
+                timeout_at(deadline, turn).await.map_err(crowded)?,
+                (self.partitions.clone(), self.progress.clone()),
+            );
+            let text = turn.run(self.text()).await?;
+            let bytes = text.len();
+            if site.memory.lists.try_grow(&mut reserved, bytes) {
+                return Ok(reserved.attach(text.into()));
+            }
+            // Nothing is held while waiting, so the page is requested again.
+            drop((text, reserved));
+            (self.partitions, self.progress) = position;
+            reserved = timeout_at(deadline, site.memory.lists.reserve(bytes))
+                .await
+                .map_err(|_| busy("response_bytes"))?;
+        }
+    }
+
+    async fn text(&mut self) -> Result<String> {
+        let (earlier, is_replay) = (self.progress.take(), self.objects.plane == Plane::Event);
+        let (mut parameters, listed) = (self.parameters.clone(), earlier.as_ref().map_or(0, |it| it.count));
+        if let Some(limit) = self.limit {
+            parameters.insert("limit".into(), (limit - listed).min(PAGE).to_string());
+        }
+        if let Some(earlier) = &earlier {
+            parameters.insert(if is_replay { "from" } else { "cursor" }.into(), earlier.next.clone());
+        }
+        let (mut lines, mut end) = self.fetch(&parameters).await?;
+        if end.partitions != self.layout {
+            return Err(former_partition(end.partitions).into());
+        }
+        end.count += listed;
+        let revision = earlier.map_or(end.revision, |earlier| earlier.revision);
+        let has_more = |next: &String| !is_replay || next.parse().is_ok_and(|next: u64| next <= revision);
+        match end
+            .next
+            .clone()
+            .filter(|next| has_more(next) && self.limit.is_some_and(|limit| end.count < limit))
+        {
+            Some(next) => self.progress = Some(Progress { count: end.count, next, revision }),
+            None => {
+                self.partitions.start += 1;
+                lines.extend(self.wants_end.then(|| json!(end)));
+            }
+        }
+        Ok(lines.iter().map(|line| format!("{line}\n")).collect())
+    }
+
+    async fn fetch(&self, parameters: &Parameters) -> Result<(Vec<Value>, End)> {
+        let Objects { collection, pattern, plane, .. } = &self.objects;
+        let partition = Partition(self.partitions.start);
+        if *plane == Plane::Event {
+            let (events, end) =
+                self.site.client.replay_raw((collection, partition), pattern, parameters).await?;
+            return Ok((events.iter().map(|event| json::timed_event_json(collection, event)).collect(), end));
+        }
+        let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
+        let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
+        let line = |listed: &odgm_shard_client::Listed| {
+            json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values)
+        };
+        Ok((keys.iter().map(line).collect(), end))
+    }
+}

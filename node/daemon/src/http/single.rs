@@ -1,0 +1,170 @@
+//! Requests with a single reply: reads of one key, commands and administration. This file turns replies into
+//! responses.
+
+use std::sync::Arc;
+
+use axum::body::Body as HttpBody;
+use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use odgm_shard_client::RawRequest;
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::refusal::former_partition;
+use odgm_shard_protocol::protocol::request::Body;
+use odgm_shard_protocol::protocol::{Attachment, Code, Plane, Refusal};
+use odgm_transport::KeyExpr;
+use odgm_transport::session::Sample;
+use serde_json::json;
+
+use super::body::receive;
+use super::conditions::{Conditions, Tag};
+use super::error::{HttpError, Result};
+use super::headers::{ATTACHMENT, add_request_id};
+use super::seats::{Kind, Seat, busy};
+use super::site::Site;
+use super::target::{Objects, Parameters};
+use super::write;
+
+pub(super) async fn read(
+    site: &Site,
+    objects: Objects,
+    mut parameters: Parameters,
+    conditions: &Conditions,
+) -> Result<Response> {
+    // A response cannot be left out.
+    parameters.remove("missing");
+    let sample = site.client.send_raw(request(site, objects, parameters).await?).await?;
+    let numbers = numbers(&sample)?;
+    let mut described = describe(&numbers);
+    conditions.check_matching(tag(&numbers))?;
+    if conditions.is_excluded(tag(&numbers)) {
+        return Ok((StatusCode::NOT_MODIFIED, described).into_response());
+    }
+    let reserved = site.memory.values.try_reserve(sample.size()).ok_or_else(|| busy("response_bytes"))?;
+    described.insert(header::CONTENT_TYPE, media_type(&sample.encoding));
+    described.extend(
+        HeaderValue::try_from(&sample.encoding).map(|it| (HeaderName::from_static("odgm-encoding"), it)),
+    );
+    let attachment = HeaderValue::try_from(STANDARD.encode(&numbers.user)).ok().filter(|it| !it.is_empty());
+    described.extend(attachment.map(|attachment| (ATTACHMENT, attachment)));
+    Ok((described, reserved.attach(sample.payload.unwrap_or_default())).into_response())
+}
+
+pub(super) async fn command(
+    site: &Site,
+    seat: &Arc<Seat>,
+    (objects, mut parameters, conditions): (Objects, Parameters, Conditions),
+    (headers, body): (&HeaderMap, HttpBody),
+) -> Result<Response> {
+    add_request_id(headers, &mut parameters)?;
+    let is_on_partition = objects.pattern.is_empty();
+    let mut command = request(site, objects.clone(), parameters).await?;
+    let _waiting = match command.waiting_time() {
+        Some(_) => Some(seat.occupy(Kind::Waits)?),
+        None => seat.check_ordinary().map(|()| None)?,
+    };
+    command.body = receive(&site.memory.requests, headers, body).await?;
+    if command.parameters.get("op").is_some_and(|op| op == "put") {
+        command.body.payload.get_or_insert_default();
+    }
+    let sample = write::send(&site.client, command, &conditions, current_tag(site, objects)).await?;
+    let (numbers, payload) = (numbers(&sample)?, sample.payload.unwrap_or_default());
+    if is_on_partition {
+        return Ok((describe(&numbers), json_response(&payload)).into_response());
+    }
+    let mut reply = json!({
+        "revision": numbers.revision, "created_revision": numbers.created_revision, "version": numbers.version,
+        "incarnation": incarnation(&numbers),
+    });
+    if numbers.expires_unix_ms != 0 {
+        reply["expires_unix_ms"] = json!(numbers.expires_unix_ms);
+    }
+    if !payload.is_empty() {
+        reply["value"] = json!(String::from_utf8_lossy(&payload));
+    }
+    Ok((describe(&numbers), json_response(reply.to_string().as_bytes())).into_response())
+}
+
+/// Reads metadata, or the state of the cluster.
+pub(super) async fn inquire(site: &Site, key: KeyExpr<'static>, parameters: Parameters) -> Result<Response> {
+    let request = RawRequest { key, collection: None, parameters, body: Body::default(), changes: false };
+    Ok(json_response(&site.client.send_raw(request).await?.payload.unwrap_or_default()))
+}
+
+pub(super) async fn administer(
+    site: &Site,
+    key: KeyExpr<'static>,
+    parameters: Parameters,
+    (headers, body): (&HeaderMap, HttpBody),
+) -> Result<Response> {
+    let body = receive(&site.memory.requests, headers, body).await?;
+    let request = RawRequest { key, collection: None, parameters, body, changes: true };
+    Ok(json_response(&site.client.send_raw(request).await?.payload.unwrap_or_default()))
+}
+
+/// Addresses a request for one object to its partition, whichever partition the path names.
+async fn request(site: &Site, mut objects: Objects, parameters: Parameters) -> Result<RawRequest> {
+    if !objects.pattern.is_empty() {
+        let key: ObjectKey = objects.pattern.parse().map_err(Refusal::from)?;
+        objects.partition = Some(site.client.partition(&objects.collection, &key.object).await?);
+    } else {
+        let partitions = site.client.meta(&objects.collection).await?.partitions;
+        if objects.partition.is_some_and(|partition| partition.0 >= partitions) {
+            return Err(former_partition(partitions).into());
+        }
+    }
+    let (key, changes) = (objects.key(&site.client.options().keys)?, objects.plane == Plane::Command);
+    Ok(RawRequest { key, collection: Some(objects.collection), parameters, body: Body::default(), changes })
+}
+
+/// Reads the version of a key, if it has a value.
+async fn current_tag(site: &Site, objects: Objects) -> Result<Option<Tag>> {
+    let without_value = Parameters::from([("keys".to_owned(), "1".to_owned())]);
+    let read = request(site, Objects { plane: Plane::Data, ..objects }, without_value).await?;
+    match site.client.send_raw(read).await {
+        Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
+        found => Ok(Some(tag(&numbers(&found?)?))),
+    }
+}
+
+fn numbers(sample: &Sample) -> Result<Attachment> {
+    let numbers = sample.attachment.as_ref().and_then(Attachment::decode);
+    numbers.ok_or_else(|| HttpError::new(Code::Internal, "the reply has no valid attachment"))
+}
+
+fn incarnation(numbers: &Attachment) -> String {
+    format!("{:032x}", u128::from_be_bytes(numbers.incarnation))
+}
+
+fn tag(numbers: &Attachment) -> Tag {
+    Tag { revision: numbers.revision, incarnation: Some(u128::from_be_bytes(numbers.incarnation)) }
+}
+
+fn describe(numbers: &Attachment) -> HeaderMap {
+    let fields = [
+        ("odgm-revision", numbers.revision),
+        ("odgm-created-revision", numbers.created_revision),
+        ("odgm-version", numbers.version),
+        ("odgm-expires-unix-ms", numbers.expires_unix_ms),
+    ];
+    let known = fields.into_iter().filter(|(_, number)| *number != 0);
+    let mut headers: HeaderMap =
+        known.map(|(name, number)| (HeaderName::from_static(name), number.into())).collect();
+    headers.extend(HeaderValue::try_from(tag(numbers).to_string()).map(|tag| (header::ETAG, tag)));
+    headers
+}
+
+/// zenoh's encodings are media types, except for its own.
+fn media_type(encoding: &str) -> HeaderValue {
+    let named = match encoding {
+        "zenoh/string" => "text/plain; charset=utf-8",
+        _ if encoding.starts_with("zenoh/") || !encoding.contains('/') => "application/octet-stream",
+        _ => encoding,
+    };
+    HeaderValue::try_from(named).unwrap_or(HeaderValue::from_static("application/octet-stream"))
+}
+
+fn json_response(json: &[u8]) -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], [json, b"\n"].concat()).into_response()
+}

@@ -1,0 +1,138 @@
+//! The path of a request as a key, and its query string as parameters.
+
+use std::collections::BTreeMap;
+
+use axum::http::Uri;
+use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
+use odgm_shard_protocol::protocol::parameters::percent_decode;
+use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, parameters};
+use odgm_transport::KeyExpr;
+
+use super::error::{HttpError, Result};
+
+/// The decoded parameters of a request.
+pub(super) type Parameters = BTreeMap<String, String>;
+
+/// What a path addresses.
+#[derive(Debug)]
+pub(super) enum Target {
+    Objects(Objects),
+    Meta(KeyExpr<'static>),
+    Admin(KeyExpr<'static>),
+}
+
+/// Keys of one collection.
+#[derive(Debug, Clone)]
+pub(super) struct Objects {
+    pub(super) plane: Plane,
+    pub(super) collection: CollectionName,
+    /// `None` for `*`.
+    pub(super) partition: Option<Partition>,
+    /// The chunks after the partition; empty for a command on the partition itself.
+    pub(super) pattern: String,
+}
+
+impl Target {
+    /// Returns `None` if the path is not below the root. The path is split before it is decoded, so an escaped
+    /// character is never syntax (RFC 3986, 2.2). Takes the parameter `key`, which replaces the end of the path for
+    /// the ids `.` and `..`, because a URL cannot have them as segments.
+    pub(super) fn parse(keys: &Keys, uri: &Uri, parameters: &mut Parameters) -> Result<Option<Target>> {
+        let mut segments = uri.path().split('/').skip(1);
+        if !keys
+            .root()
+            .split('/')
+            .all(|chunk| segments.next().and_then(percent_decode).is_some_and(|it| it == chunk))
+        {
+            return Ok(None);
+        }
+        let Some(first) = segments.next().map(decode).transpose()? else { return Ok(None) };
+        let plane = match first.as_str() {
+            "@admin" => return Ok(Some(Target::Admin(keys.admin(&[&chunks(segments)?])?))),
+            "@meta" => return Ok(Some(Target::Meta(keys.meta(&collection(&chunks(segments)?)?)))),
+            "@cmd" => Plane::Command,
+            "@ev" => Plane::Event,
+            "@near" => Plane::Near,
+            _ => Plane::Data,
+        };
+        let mut next = || decode(segments.next().unwrap_or_default());
+        let collection = collection(&if plane == Plane::Data { first } else { next()? })?;
+        // No number contains `*`, so here it is a wildcard even if it is escaped.
+        let (partition, mut pattern) = (next()?, chunks(segments)?);
+        if let Some(key) = parameters.remove("key") {
+            if !pattern.is_empty() || partition == "**" {
+                return Err(invalid("with the parameter key, the path must end after the partition"));
+            }
+            pattern = key;
+        }
+        let partition = match partition.as_str() {
+            "**" if pattern.is_empty() => {
+                pattern = partition;
+                None
+            }
+            "*" => None,
+            number => Some(Partition(number.parse().map_err(|_| invalid(SHAPE))?)),
+        };
+        Ok(Some(Target::Objects(Objects { plane, collection, partition, pattern })))
+    }
+}
+
+fn decode(segment: &str) -> Result<String> {
+    percent_decode(segment).ok_or_else(|| invalid("the path is not percent-encoded UTF-8"))
+}
+
+/// Decodes segments that are names or wildcards, and joins them as the chunks of a key.
+fn chunks<'a>(segments: impl Iterator<Item = &'a str>) -> Result<String> {
+    let chunk = |segment: &str| {
+        let (name, count) = (decode(segment)?, |text: &str| text.matches(['/', '*', '$']).count());
+        match count(&name) == count(segment) {
+            true => Ok(name),
+            false => Err(invalid(
+                "a name must not contain / * $; as separators and wildcards, they must not be escaped",
+            )),
+        }
+    };
+    Ok(segments.map(chunk).collect::<Result<Vec<_>>>()?.join("/"))
+}
+
+const SHAPE: &str =
+    "the collection must be followed by a partition number or *, and an object: /odgm/default/*/alice";
+
+impl Objects {
+    /// Returns the key that a zenoh client would use for the same request.
+    pub(super) fn key(&self, keys: &Keys) -> Result<KeyExpr<'static>> {
+        let chunk = self.partition.map_or(PartitionChunk::Any, PartitionChunk::Concrete);
+        match (self.pattern.as_str(), self.plane, self.partition) {
+            ("", Plane::Command, Some(partition)) => {
+                Ok(keys.partition(self.plane, &self.collection, partition))
+            }
+            ("", Plane::Command, None) => Err(invalid("a transaction or claim needs a partition number")),
+            ("", ..) => Err(invalid(SHAPE)),
+            (pattern, ..) => Ok(keys.matching(self.plane, &self.collection, chunk, pattern)?),
+        }
+    }
+
+    pub(super) fn has_wildcard(&self) -> bool {
+        self.pattern.contains('*')
+    }
+
+    /// Returns the object, if all keys belong to one.
+    pub(super) fn object(&self) -> Option<ObjectId> {
+        ObjectId::parse(self.pattern.split('/').next()?).ok()
+    }
+}
+
+/// Parses a query string. Pairs are separated by `&` or `;`, and `+` is a space, as in HTML forms.
+pub(super) fn parse_parameters(uri: &Uri) -> Result<Parameters> {
+    Ok(parameters::pairs(&uri.query().unwrap_or_default().replace('&', ";").replace('+', "%20"))?)
+}
+
+fn collection(name: &str) -> Result<CollectionName> {
+    if name.contains('*') {
+        return Err(invalid("a request over HTTP must name its collection"));
+    }
+    Ok(CollectionName::parse(name).map_err(Refusal::from)?)
+}
+
+fn invalid(message: &str) -> HttpError {
+    HttpError::new(Code::InvalidKey, message)
+}

@@ -1,0 +1,160 @@
+//! The identity of this node: a random id that is stored with its data and never reused, and the cluster that
+//! the node belongs to.
+//!
+//! The identity is one small file, replaced by write, fsync, rename and directory fsync. A directory without
+//! this file is a new node.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::Context;
+use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use odgm_shard_server::cluster::NodeRecord;
+use odgm_storage::disk::{Disk, OpenMode};
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+/// The name of the identity file in the data directory.
+pub const FILE: &str = "node.json";
+const FORMAT: u32 = 1;
+
+/// The contents of the identity file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Identity {
+    /// The format version of this file.
+    pub(crate) format: u32,
+    /// The node id.
+    pub(crate) node: NodeId,
+    /// The node's membership; `None` until this node is a member.
+    pub(crate) membership: Option<Membership>,
+    /// Whether `odgm recover` has begun to change the directory. Earlier versions reject this field, so no
+    /// version starts on such a directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) recovering: bool,
+}
+
+/// A node's membership in its cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Membership {
+    /// The cluster id.
+    pub(crate) cluster: Uuid,
+    /// This node's replica of the system shard.
+    pub(crate) system_replica: ReplicaId,
+    /// The initial members of the cluster, if this node is one of them: the first Raft membership of the
+    /// system shard.
+    #[serde(rename = "founders")]
+    pub(crate) initial_members: Vec<NodeRecord>,
+}
+
+impl Identity {
+    /// Reads the identity of a data directory, or creates one.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, is damaged, or has a different format.
+    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<Self> {
+        if let Some(identity) = Self::read(dir)? {
+            return Ok(identity);
+        }
+        let identity = Identity::random(None);
+        identity.save(disk, dir)?;
+        Ok(identity)
+    }
+
+    /// Returns an identity with a new node id.
+    pub(crate) fn random(membership: Option<Membership>) -> Self {
+        // Use 63 bits, because the id appears in JSON and some JSON parsers support only signed integers.
+        let node = NodeId((Uuid::new_v4().as_u128() as u64) >> 1);
+        Identity { format: FORMAT, node, membership, recovering: false }
+    }
+
+    /// Deletes the identity, so that the next [`Identity::open`] creates a new one. Durable when it returns.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(crate) fn forget(disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+        let forgotten = disk.remove(&dir.join(FILE)).and_then(|()| disk.sync_dir(dir));
+        forgotten.with_context(|| format!("removing {}", dir.join(FILE).display()))
+    }
+
+    /// Reads the identity of a data directory; `None` for a new node.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read, is damaged, or has a different format.
+    pub fn read(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let path = dir.join(FILE);
+        let bytes = match std::fs::read(&path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+            read => read.with_context(|| format!("reading {}", path.display()))?,
+        };
+        let identity: Identity = serde_json::from_slice(&bytes)
+            .with_context(|| format!("{} is damaged: restore it, or replace this node", path.display()))?;
+        anyhow::ensure!(
+            identity.format == FORMAT,
+            "{} has format {}, this build reads {FORMAT}",
+            path.display(),
+            identity.format
+        );
+        Ok(Some(identity))
+    }
+
+    /// Replaces the file; durable when it returns.
+    ///
+    /// # Errors
+    /// Fails on an I/O error.
+    pub(crate) fn save(&self, disk: &Arc<dyn Disk>, dir: &Path) -> anyhow::Result<()> {
+        let bytes = serde_json::to_vec_pretty(self).context("encoding the identity")?;
+        replace_file(disk, dir, FILE, &bytes).with_context(|| format!("writing {}", dir.join(FILE).display()))
+    }
+}
+
+/// Atomically replaces a small file; durable when it returns.
+pub(crate) fn replace_file(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    name: &str,
+    bytes: &[u8],
+) -> odgm_storage::Result<()> {
+    let temporary = dir.join(format!("{name}.tmp"));
+    disk.remove(&temporary)?;
+    let file = disk.open(&temporary, OpenMode::CreateNew)?;
+    file.write_at(bytes, 0)?;
+    file.sync_all()?;
+    disk.rename(&temporary, &dir.join(name))?;
+    disk.sync_dir(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use odgm_storage::disk::RealDisk;
+
+    fn disk() -> Arc<dyn Disk> {
+        Arc::new(RealDisk)
+    }
+
+    #[test]
+    fn identity_is_persisted_and_never_created_twice() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut first = Identity::open(&disk(), dir.path()).unwrap();
+        first.membership = Some(Membership {
+            cluster: Uuid::from_u128(7),
+            system_replica: ReplicaId(3),
+            initial_members: Vec::new(),
+        });
+        first.save(&disk(), dir.path()).unwrap();
+        assert_eq!(Identity::open(&disk(), dir.path()).unwrap(), first);
+        let other = tempfile::tempdir().unwrap();
+        assert_ne!(Identity::open(&disk(), other.path()).unwrap().node, first.node);
+    }
+
+    #[test]
+    fn corrupt_identity_is_rejected_and_left_unchanged() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(FILE), b"{").unwrap();
+        let error = format!("{:#}", Identity::open(&disk(), dir.path()).unwrap_err());
+        assert!(error.contains("damaged"), "{error}");
+        assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), b"{");
+    }
+}

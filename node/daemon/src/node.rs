@@ -1,0 +1,398 @@
+//! A node: starts its components in order and stops them in reverse order. Each phase logs a line before it
+//! begins.
+//!
+//! [`Node::start`] opens the storage, the cluster session and the client session, and verifies that no other
+//! process runs with this node id. It then returns, and a background task waits until this node is a cluster
+//! member, starts the system shard, and starts the shards that the records assign to this node. A node that
+//! is waiting for its cluster is live but not ready.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context;
+use odgm_shard_server::replication::ShardState;
+use odgm_shard_server::runtime::{CoreRuntime, Runtime as _};
+use odgm_transport::Session;
+use odgm_transport::cores::Cores;
+use odgm_transport::link::{LinkOptions, Links, PeerId};
+use odgm_transport::zenoh::ZenohSession;
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use crate::access::Access;
+use crate::admin::{self, auto_join, configured_collections, meta};
+pub use crate::checks::Check;
+use crate::client_port::{ClientPort, LoadAccess, discovery};
+use crate::config::{NodeConfig, ReloadedAccess};
+use crate::consistency::{background, rebuild};
+pub use crate::context::Failure;
+use crate::context::NodeContext;
+use crate::context::readiness::Readiness;
+use crate::membership::identity::{Identity, Membership};
+use crate::membership::presence::Presence;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::membership::vote_promise::VotePromise;
+use crate::membership::{bootstrap, installation, names};
+use crate::monitor::{
+    activity, disk_probe, disk_space, full_followers, other_clusters, reclaim, storage_health, tick, watchdog,
+};
+use crate::node_snapshot::NodeSnapshot;
+use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
+use crate::stores::Stores;
+use crate::tasks::Tasks;
+use crate::{checks, message_handler, repartition, status};
+
+/// Minimum time for which a starting node searches for another process with its node id.
+const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
+
+/// How long a process that is about to exit waits for its sessions to close.
+const CLOSE_BEFORE_EXIT: Duration = Duration::from_secs(1);
+
+/// A running node.
+#[derive(Debug)]
+pub struct Node {
+    context: Arc<NodeContext>,
+    cluster: Arc<dyn Session>,
+    port: Arc<ClientPort>,
+    tasks: Tasks,
+}
+
+impl Node {
+    /// Opens the storage and both sessions, and starts joining the cluster. Returns before the node is ready.
+    ///
+    /// # Errors
+    /// Fails if the data directory is in use, damaged or a copy of a running node's directory, or if a port
+    /// is in use.
+    pub async fn start(config: NodeConfig) -> anyhow::Result<Node> {
+        let cores = Cores::start().context("failed to start the core threads")?;
+        config.zenoh_ports().iter().for_each(|port| port.log());
+        let secrets = config.read_secrets()?;
+        let count = secrets.all().count();
+        if count > 1 {
+            tracing::info!(
+                count,
+                "multiple cluster secrets configured: signing with the first, accepting all"
+            );
+        }
+        let access = Access::read(&config, &secrets)?;
+
+        tracing::info!(dir = %config.node.data_dir.display(), "opening the storage");
+        let opening = config.clone();
+        let stores = tokio::task::spawn_blocking(move || Stores::open(&opening))
+            .await
+            .context("opening the storage")??;
+        let stores = Arc::new(stores);
+        let identity = Identity::open(&stores.disk, &stores.dir)?;
+        if identity.membership.is_none() {
+            installation::note(&stores.disk, &stores.dir, &config.node.installation)?;
+        }
+        let node = identity.node;
+        let promise = VotePromise::open(&stores.disk, &stores.dir, config.raft.election.max.duration())?;
+
+        tracing::info!("opening the cluster session");
+        let options = match &access {
+            Some(access) => access.between_nodes(config.cluster_session())?,
+            None => config.cluster_session(),
+        };
+        let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster session")?;
+        tracing::info!(endpoints = nodes.locators().join(" "), "listening for other nodes");
+        let cluster: Arc<dyn Session> = nodes.clone();
+
+        tracing::info!(%node, "checking for other processes with this node id");
+        let epoch = new_epoch();
+        let mut presence = Presence::open(&cluster, &config.cluster.name, node, epoch, secrets.clone())?;
+        let listen = if config.cluster.peers.is_empty() { Duration::ZERO } else { DUPLICATE_SEARCH };
+        presence.admit(listen).await?;
+
+        tracing::info!("opening the client session");
+        let port = Arc::new(ClientPort::open(&config, access, nodes).await?);
+
+        let mut options =
+            LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
+        options.secrets = secrets;
+        let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
+        let context =
+            Arc::new(NodeContext::new(config, stores, identity, port.endpoint(), links, promise.earlier())?);
+        let tasks = Tasks::default();
+        tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
+        let is_announced = Arc::new(AtomicBool::new(false));
+        tasks.spawn(tick::run(context.clone(), is_announced.clone()));
+        spawn_monitors(&context, &tasks, presence);
+        tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
+        let dialing = discovery::dial_peers(context.clone(), port.clone());
+        tasks.spawn(context.stop.clone().run_until_cancelled_owned(dialing));
+        tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced));
+        Ok(Node { context, cluster, port, tasks })
+    }
+
+    /// Completes when the node is ready and every shard with a replica on this node is being served.
+    ///
+    /// # Errors
+    /// Fails if the node fails before it is ready.
+    pub async fn ready(&self) -> Result<(), Failure> {
+        let mut ticks = self.context.readiness.subscribe();
+        // The last tick may be a second old, so a new snapshot confirms it.
+        let is_ready = |readiness: Readiness| {
+            let node = (readiness == Readiness::Ready).then(|| NodeSnapshot::take(&self.context));
+            node.is_some_and(|node| node.is_served() && checks::reasons(&node).is_empty())
+        };
+        loop {
+            let readiness = *ticks.borrow_and_update();
+            if is_ready(readiness) {
+                return Ok(());
+            }
+            tokio::select! {
+                failure = self.failed() => return Err(failure),
+                Ok(()) = ticks.changed() => {}
+            }
+        }
+    }
+
+    /// Checks whether the node can serve requests. Never contacts a quorum.
+    ///
+    /// # Errors
+    /// Returns one line for each reason why the node is not ready.
+    pub fn readiness(&self) -> Result<(), Vec<String>> {
+        let reasons = checks::reasons(&NodeSnapshot::take(&self.context));
+        if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+    }
+
+    /// Returns the status of the node, its shards and its storage layers.
+    pub fn status(&self) -> serde_json::Value {
+        status::status(&self.context)
+    }
+
+    /// Reloads the `access` section from the result of `load`, along with the password and certificate files.
+    /// When users, roles or passwords change, clients are disconnected and log in again. The rest of the
+    /// configuration takes effect at the next start. Never completes; [`Node::status`] reports what could not
+    /// be applied.
+    pub async fn follow_access(&self, load: impl Fn() -> anyhow::Result<NodeConfig> + Send + Sync + 'static) {
+        let invalid = |error: anyhow::Error| ReloadedAccess::invalid(None, vec![format!("{error:#}")]);
+        self.reload_access(Arc::new(move || load().map_or_else(invalid, ReloadedAccess::valid))).await;
+    }
+
+    /// Like `follow_access`, but also applies the usable part of an invalid configuration.
+    pub async fn reload_access(&self, load: LoadAccess) {
+        self.port.follow(load, &self.context.access).await;
+    }
+
+    /// Returns an owned handle to the node's state, for the HTTP server.
+    pub fn probe(&self) -> Probe {
+        Probe { context: self.context.clone() }
+    }
+
+    /// Returns the shared state, and the users and roles in effect.
+    pub(crate) fn parts(&self) -> (Arc<NodeContext>, watch::Receiver<Option<Access>>) {
+        (self.context.clone(), self.port.access())
+    }
+
+    /// Returns the number of file descriptors that the HTTP port may use.
+    pub(crate) fn http_files(&self) -> u64 {
+        self.port.http_files()
+    }
+
+    /// Completes when the node has failed and must stop.
+    pub async fn failed(&self) -> Failure {
+        let mut failure = self.context.failure.subscribe();
+        let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
+        failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node has stopped".into()))
+    }
+
+    /// Whether the node failed only because it must rebuild its copy of the cluster records. If so, stop it
+    /// and start it again.
+    pub fn needs_restart(&self) -> bool {
+        let has_failed = matches!(*self.context.failure.borrow(), Some(Failure::Start(_)));
+        has_failed && self.context.volume.recovery().discard.contains(&SYSTEM_GROUP)
+    }
+
+    /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.
+    pub async fn stop(self) {
+        self.stop_within(Duration::MAX).await;
+    }
+
+    /// Like `stop`, for a process that is about to exit, which closes its sockets anyway. zenoh closes a
+    /// session only after its connection attempts have timed out, which takes seconds if other nodes have
+    /// stopped at the same time.
+    pub async fn stop_before_exit(self) {
+        self.stop_within(CLOSE_BEFORE_EXIT).await;
+    }
+
+    /// `closing` limits only the wait for the sessions.
+    async fn stop_within(self, closing: Duration) {
+        self.context.stores.storage.stop_waiting();
+        let failed = self.context.failure.borrow().is_some();
+        if !failed {
+            tracing::info!("transferring leadership to other nodes");
+            leadership::transfer_all_leadership(&self.context).await;
+        }
+
+        tracing::info!("closing the shards");
+        self.context.stop.cancel();
+        self.context.shards.close().await;
+        self.tasks.wait().await;
+        if let Some(system) = self.context.system() {
+            system.raft.close().await;
+        }
+        if !failed {
+            self.context.volume.flush::<CoreRuntime>().await;
+        }
+
+        tracing::info!("closing the log and the sessions");
+        let Node { context, cluster, port, .. } = self;
+        let client = context.client.clone();
+        let closed = tokio::task::spawn_blocking(move || {
+            if !failed && let Err(error) = context.stores.log.close() {
+                tracing::error!(%error, "failed to close the log cleanly");
+            }
+            context.links.close();
+        });
+        if let Err(error) = closed.await {
+            tracing::error!(%error, "shutdown task failed");
+        }
+        let close = |session: Arc<dyn Session>| {
+            if let Err(error) = session.close() {
+                tracing::debug!(%error, "failed to close a session");
+            }
+        };
+        let sessions = tokio::task::spawn_blocking(move || {
+            close(client);
+            port.close();
+            close(cluster);
+        });
+        if tokio::time::timeout(closing, sessions).await.is_err() {
+            tracing::info!("timed out closing the sessions; they will close when the process exits");
+        }
+    }
+}
+
+/// Exposes the state of a node, for example to its HTTP port.
+#[derive(Debug, Clone)]
+pub struct Probe {
+    context: Arc<NodeContext>,
+}
+
+impl Probe {
+    /// Returns the readiness checks and their failures; see [`Node::readiness`].
+    pub fn checks(&self) -> Vec<Check> {
+        checks::checks(&NodeSnapshot::take(&self.context))
+    }
+
+    /// See [`Node::status`].
+    pub fn status(&self) -> serde_json::Value {
+        status::status(&self.context)
+    }
+}
+
+/// Returns a unique number for this start of the node. Later starts have greater numbers, provided that the
+/// clock is correct. Like node ids, it has 63 bits.
+fn new_epoch() -> u64 {
+    const RANDOM: u64 = (1 << 20) - 1;
+    (CoreRuntime::wall_clock() >> 1) & !RANDOM | (Uuid::new_v4().as_u128() as u64) & RANDOM
+}
+
+/// Starts the monitoring tasks, which run whether or not the node is a member.
+fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
+    tasks.spawn(watchdog::watch(context.clone(), presence));
+    tasks.spawn(restore::watch(context.clone()));
+    tasks.spawn(storage_health::watch(context.clone()));
+    tasks.spawn(disk_space::watch(context.clone()));
+    tasks.spawn(reclaim::follow(context.clone()));
+    tasks.spawn(full_followers::follow(context.clone()));
+    tasks.spawn(disk_probe::watch(context.clone()));
+    tasks.spawn(activity::watch(context.clone()));
+    tasks.spawn(admin::health::serve(context.clone()));
+}
+
+/// The second half of startup: from cluster membership to running shards.
+async fn join_cluster(
+    context: Arc<NodeContext>,
+    port: Arc<ClientPort>,
+    tasks: Tasks,
+    is_announced: Arc<AtomicBool>,
+) {
+    let joining = context.stop.run_until_cancelled(start_system_shard(&context));
+    let (membership, system) = match joining.await {
+        None => return,
+        Some(Ok(joined)) => joined,
+        Some(Err(error)) => return context.fail(Failure::Start(format!("{error:#}"))),
+    };
+    let (following, stop) = (system.clone(), context.stop.clone());
+    tasks.spawn(async move { stop.run_until_cancelled(following.follow()).await });
+    tasks.spawn(reconfigure::follow(
+        context.clone(),
+        SYSTEM_GROUP,
+        system.raft.clone(),
+        context.stop.clone(),
+    ));
+    tasks.spawn(restore::watch_for_fork(context.clone(), system.raft.clone(), context.stop.clone()));
+    let (node, records) = (context.clone(), system.map());
+    tasks.spawn(
+        async move { node.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await },
+    );
+
+    tracing::info!("checking for other clusters with the same root on the client network");
+    let announced = other_clusters::announce(&context, membership.cluster).await;
+    tasks.spawn(other_clusters::follow(context.clone(), membership.cluster, announced));
+
+    tracing::info!("starting the shards and serving clients");
+    tasks.spawn(shards::follow(context.clone()));
+    tasks.spawn(repartition::follow(context.clone()));
+    tasks.spawn(repartition::driver::follow(context.clone()));
+    tasks.spawn(leader_balance::follow(context.clone()));
+    tasks.spawn(background::follow(context.clone()));
+    tasks.spawn(rebuild::follow(context.clone()));
+    tasks.spawn(configured_collections::create(context.clone()));
+    tasks.spawn(admin::serve(context.clone()));
+    tasks.spawn(auto_join::follow(context.clone()));
+    tasks.spawn(meta::serve(context.clone()));
+    is_announced.store(true, Ordering::Relaxed);
+    spawn_membership(&context, &tasks, membership, &system);
+}
+
+async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
+    tracing::info!("waiting until this node is a member of a cluster");
+    bootstrap::wait_for_membership(&context.config, &context.links, &context.stores, &context.enrolment)
+        .await?;
+    let membership = context
+        .enrolment
+        .membership()
+        .borrow()
+        .clone()
+        .context("membership is missing after it was granted")?;
+    context.links.set_cluster(membership.cluster);
+
+    tracing::info!(cluster = %membership.cluster, "starting the system shard");
+    let is_restored = restore::before_system_shard(context).await?;
+    let system =
+        SystemShard::start(context.stores.clone(), &context.factory, &membership, is_restored).await?;
+    context.system.get_or_init(|| system.clone());
+    Ok((membership, system))
+}
+
+/// Starts the tasks that keep the list of members and their names up to date.
+fn spawn_membership(
+    context: &Arc<NodeContext>,
+    tasks: &Tasks,
+    membership: Membership,
+    system: &Arc<SystemShard>,
+) {
+    let (links, stop, node) = (&context.links, &context.stop, context.node);
+    tasks.spawn(bootstrap::write_first_records(
+        system.clone(),
+        membership.initial_members.clone(),
+        stop.clone(),
+    ));
+    tasks.spawn(bootstrap::follow_new_members(
+        system.clone(),
+        links.clone(),
+        membership.cluster,
+        stop.clone(),
+    ));
+    let configured = context.config.node.clone();
+    tasks.spawn(names::follow(system.clone(), links.clone(), node, configured, stop.clone()));
+    let (links, stop) = (links.clone(), stop.clone());
+    tasks.spawn(async move {
+        stop.run_until_cancelled(bootstrap::notify_initial_members(&links, node, &membership)).await;
+    });
+}

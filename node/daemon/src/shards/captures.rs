@@ -1,0 +1,45 @@
+//! Subscribes to the keys that the collections of this node's replicas capture.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::cluster::capture::{self, Capture, CaptureSpec};
+use odgm_shard_server::shard::CapturingReplica;
+
+use super::start::WantedReplica;
+use crate::context::NodeContext;
+
+/// Makes the subscriptions match the running replicas and the wanted ones, before those start. Returns `false` if another pass is
+/// needed.
+pub(super) async fn subscribe(
+    context: &Arc<NodeContext>,
+    map: &ClusterMap,
+    wanted: &BTreeMap<GroupId, WantedReplica>,
+) -> bool {
+    let usable = |spec: &CaptureSpec| {
+        // The root may have changed since the capture was created.
+        let checked = capture::check_root(std::slice::from_ref(spec), &context.config.cluster.root);
+        checked.inspect_err(|error| tracing::error!(%error, "ignoring a capture")).ok()?;
+        Capture::new(spec).map(Arc::new)
+    };
+    let captures: BTreeMap<_, Vec<_>> = (map.collections.iter())
+        .map(|(name, collection)| (name, collection.record.capture.iter().filter_map(usable).collect()))
+        .collect();
+    // A replica that is moving away may still be serving.
+    let is_here = |group| wanted.contains_key(&group) || context.shards.get(group).is_some();
+    let replicas = map.placed().filter(|placed| is_here(placed.shard.group)).map(|placed| CapturingReplica {
+        group: placed.shard.group,
+        collection: placed.name.clone(),
+        partition: placed.partition,
+        partitions: placed.partitions,
+        captures: captures.get(placed.name).cloned().unwrap_or_default(),
+    });
+    let (replicas, context) = (replicas.collect::<Vec<_>>(), context.clone());
+    let routed = tokio::task::spawn_blocking(move || {
+        let routed = context.captures.route(&replicas);
+        routed.inspect_err(|error| tracing::warn!(%error, "failed to subscribe to captured keys")).is_ok()
+    });
+    routed.await.unwrap_or(false)
+}

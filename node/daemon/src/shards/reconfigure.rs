@@ -1,0 +1,127 @@
+//! Changes the membership of each Raft group that this node leads to match the cluster records, one step at a
+//! time. Transfers the leadership of groups that this node should not lead.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_server::cluster::membership::{MembershipStep, next_step};
+use odgm_shard_server::cluster::votes::can_take_over;
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::replication::{Role, ShardState, ShardStatus};
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_transport::link::PeerId;
+use tokio_util::sync::CancellationToken;
+
+use super::leadership;
+use crate::context::NodeContext;
+use crate::membership::system::SYSTEM_GROUP;
+
+/// Retry interval while a group's membership differs from the records.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+fn wanted(map: &ClusterMap, group: GroupId) -> Vec<ReplicaRecord> {
+    if group == SYSTEM_GROUP {
+        return map.system_replicas();
+    }
+    let shard = map.placed().map(|placed| placed.shard).find(|shard| shard.group == group);
+    shard.map_or_else(Vec::new, |shard| shard.replicas.clone())
+}
+
+fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {
+    members.iter().map(|(replica, node)| ReplicaRecord { replica: *replica, node: *node }).collect()
+}
+
+/// Reconciles one group with the records until `stop` is cancelled.
+pub(crate) async fn follow(
+    context: Arc<NodeContext>,
+    group: GroupId,
+    raft: Arc<RaftShard<CoreRuntime>>,
+    stop: CancellationToken,
+) {
+    let Some(system) = context.system() else { return };
+    let mut map = system.map();
+    let mut peers = context.links.watch();
+    let mut statuses = raft.status();
+    loop {
+        let status = statuses.borrow_and_update().clone();
+        let mut settled = true;
+        if status.role == Role::Serving {
+            let present = map.borrow_and_update().clone();
+            let wanted = wanted(&present, group);
+            let peers_now = context.links.peers();
+            let is_present = |node: &NodeId| *node == context.node || peers_now.contains_key(&PeerId(node.0));
+            let is_drained = |node: &NodeId| present.nodes.get(node).is_some_and(|node| node.record.drained);
+            let may_serve = |node: &NodeId| {
+                !is_drained(node) && is_present(node) && wanted.iter().any(|replica| replica.node == *node)
+            };
+            let may_lead_here = wanted.is_empty() || may_serve(&context.node);
+            settled = may_lead_here;
+            if may_lead_here || !leadership::transfer_leadership(&context, &raft, may_serve).await {
+                match step(&raft, &wanted, group, &status, is_present).await {
+                    Ok(complete) => settled &= complete,
+                    Err(error) => {
+                        settled = false;
+                        tracing::warn!(%group, %error, "failed to change group membership; retrying");
+                    }
+                }
+            }
+        }
+        let differs = |next: &ShardStatus| {
+            next.role != status.role || next.voters != status.voters || next.learners != status.learners
+        };
+        let status_changed = async { statuses.wait_for(differs).await.map(drop) };
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(RETRY_INTERVAL), if !settled => {}
+            // A node may have thousands of groups, so settled groups wait for a change instead of polling.
+            changed = map.changed() => if changed.is_err() { return },
+            changed = status_changed => if changed.is_err() { return },
+            changed = peers.changed() => {
+                if changed.is_err() { return }
+                leadership::campaign_if_leader_is_gone(&context, &raft).await;
+            }
+        }
+    }
+}
+
+/// Performs the next step. Returns `true` if the membership already matches the records.
+async fn step(
+    raft: &RaftShard<CoreRuntime>,
+    wanted: &[ReplicaRecord],
+    group: GroupId,
+    status: &ShardStatus,
+    is_present: impl Fn(&NodeId) -> bool,
+) -> odgm_shard_server::Result<bool> {
+    let (voters, learners) = (records(&status.voters), records(&status.learners));
+    match next_step(wanted, &voters, &learners) {
+        None => return Ok(true),
+        Some(MembershipStep::AddLearner(replica)) => {
+            tracing::info!(%group, replica = %replica.replica, node = %replica.node, "adding a replica");
+            raft.add_learner(replica.replica, replica.node).await?;
+        }
+        Some(MembershipStep::Voters(replicas)) => {
+            let present: BTreeSet<_> = voters.into_iter().collect();
+            let progress = raft.progress();
+            let has_caught_up = |replica: ReplicaId| {
+                replica == raft.replica()
+                    || progress.iter().any(|other| other.replica == replica && other.has_caught_up())
+            };
+            let is_ready = |voter: &ReplicaRecord| is_present(&voter.node) && has_caught_up(voter.replica);
+            if !can_take_over(&present, &replicas, is_ready) {
+                return Ok(false);
+            }
+            let add: BTreeSet<_> = replicas.difference(&present).map(|voter| voter.replica).collect();
+            let remove: BTreeSet<_> = present.difference(&replicas).map(|voter| voter.replica).collect();
+            tracing::info!(%group, ?add, ?remove, "changing the voters");
+            raft.change_membership(add, remove).await?;
+        }
+        Some(MembershipStep::RemoveLearner(replica)) => {
+            tracing::info!(%group, replica = %replica.replica, "removing a replica");
+            raft.remove_learner(replica.replica).await?;
+        }
+    }
+    Ok(false)
+}

@@ -1,0 +1,362 @@
+//! Recovery of a node whose data directory went back in time, and of replicas whose group has abandoned their history.
+//!
+//! `odgm_shard_server::replication::volume` detects both cases. This module handles them in the task that starts and
+//! stops replicas:
+//!
+//! | replica | after a restore |
+//! |---|---|
+//! | `raft`, and the system shard | does not count until it has caught up with a confirmed leader |
+//! | `mst`, `eventual` | sends its entries to another replica, is deleted, and is copied from that replica |
+//! | `none`, or the only replica | continues with its existing data |
+//!
+//! If revisions were rolled back, the collection gets a new incarnation.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::Context;
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard_server::replication::mst::MstShard;
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::replication::volume::{Salvage, VolumeHost};
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
+use tokio_util::sync::CancellationToken;
+
+use super::recovery;
+use crate::context::shards::RunningReplica;
+use crate::context::{Failure, NodeContext};
+use crate::membership::abandoned_records;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::message_handler::ask_system_shard;
+use crate::messages::NodeRequest;
+
+/// How long a starting node waits for the first comparison with the other nodes.
+const FIRST_COMPARISON: Duration = Duration::from_millis(300);
+/// How long after startup a restored `mst` or `eventual` replica waits for all other replicas. After that,
+/// one replica is enough.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(15);
+/// Interval at which a node whose system replica is recovering checks whether it was removed from the
+/// cluster.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl VolumeHost<CoreRuntime> for NodeContext {
+    fn writes(&self) -> u64 {
+        let metrics = self.stores.storage.metrics();
+        metrics.log.bytes_written.wrapping_add(metrics.data.bytes_written)
+    }
+
+    fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
+        NodeContext::raft(self, group)
+    }
+
+    fn mst(&self, group: GroupId) -> Option<Arc<MstShard<CoreRuntime>>> {
+        self.shards.get(group)?.replica.mst.clone()
+    }
+}
+
+/// Compares the data directory with what the other nodes have recorded about it, until the node stops.
+pub(crate) async fn watch(context: Arc<NodeContext>) {
+    context.stop.run_until_cancelled(context.volume.run(&*context)).await;
+}
+
+/// Queries the connected nodes before the first replica starts, and deletes forked replicas. Returns whether
+/// the system replica starts as restored.
+pub(crate) async fn before_system_shard(context: &NodeContext) -> anyhow::Result<bool> {
+    if !context.config.cluster.peers.is_empty() {
+        let asking = async {
+            // The links have just been opened and need a moment to discover the other nodes.
+            let _ = context.links.watch().wait_for(|peers| !peers.is_empty()).await.map(drop);
+            context.volume.compare_with_all().await;
+        };
+        // A later reply is still handled, but by then replicas without a log may have served from the copy.
+        let _ = tokio::time::timeout(FIRST_COMPARISON, asking).await;
+    }
+    context.volume.quarantine(std::future::ready(())).await;
+    for group in context.volume.recovery().discard {
+        discard(context, group).await?;
+    }
+    Ok(context.volume.is_restored(SYSTEM_GROUP))
+}
+
+/// Reports a Raft replica for deletion when its group turns out to have abandoned its history.
+pub(crate) async fn watch_for_fork(
+    context: Arc<NodeContext>,
+    raft: Arc<RaftShard<CoreRuntime>>,
+    stop: CancellationToken,
+) {
+    if stop.run_until_cancelled(context.volume.forked(&raft)).await.is_none() {
+        return;
+    }
+    tracing::error!(
+        group = %raft.group(), applied = raft.applied().map(|at| at.index),
+        "acknowledged writes were lost: the group continued without entries that this replica had \
+         committed, because another data directory was restored or lost writes; this replica will be \
+         deleted and rebuilt from the leader"
+    );
+    context.volume.set_forked(raft.group());
+}
+
+/// Prepares the restart in which the forked system replica is rebuilt.
+async fn abandon_records(context: &NodeContext) -> anyhow::Result<()> {
+    let (stores, records) = (context.stores.clone(), context.records());
+    tokio::task::spawn_blocking(move || abandoned_records::save(&stores.disk, &stores.dir, &records))
+        .await??;
+    save(context).await
+}
+
+/// Reports the replicas of collections that existed only in the abandoned records. Returns whether there were such records.
+async fn abandon_foreign_groups(context: &NodeContext) -> anyhow::Result<bool> {
+    if context.volume.recovery().incident.is_none() || context.was_removed.load(Ordering::Relaxed) {
+        return Ok(false);
+    }
+    let (stores, volume, records) = (context.stores.clone(), context.volume.clone(), context.records());
+    tokio::task::spawn_blocking(move || {
+        let Some(groups) = abandoned_records::foreign_groups(&stores.dir, &records)? else {
+            return Ok(false);
+        };
+        groups.into_iter().for_each(|group| volume.set_forked(group));
+        volume.save()?;
+        abandoned_records::remove(&stores.disk, &stores.dir).map(|()| true)
+    })
+    .await?
+}
+
+/// Handles detected restores and forks before replicas are started or stopped. Waits while the system replica
+/// recovers, since its records are stale. Returns `false` when the node stops.
+pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &SystemShard) -> bool {
+    let volume = &context.volume;
+    loop {
+        volume.quarantine(quarantine(context, system)).await;
+        let forked = volume.recovery().discard;
+        if forked.contains(&SYSTEM_GROUP) {
+            let reason = "the cluster has abandoned this node's copy of its records: the node must restart to rebuild it";
+            context.fail(match abandon_records(context).await {
+                Ok(()) => Failure::Start(reason.to_owned()),
+                Err(error) => Failure::Storage(format!("{error:#}")),
+            });
+            return false;
+        }
+        for group in forked {
+            if let Err(error) = discard(context, group).await {
+                tracing::warn!(%group, error = format!("{error:#}"), "failed to delete a forked replica, retrying");
+            }
+        }
+        if !volume.is_restored(SYSTEM_GROUP) {
+            match abandon_foreign_groups(context).await {
+                Ok(true) => continue,
+                Ok(false) => return true,
+                Err(error) => {
+                    context.fail(Failure::Storage(format!("{error:#}")));
+                    return false;
+                }
+            }
+        }
+        let members = context.enrolment.membership().borrow().clone().map(|known| known.initial_members);
+        let members = members.iter().flatten();
+        let founders =
+            members.map(|node| ReplicaRecord { replica: node.system_replica, node: node.id }).collect();
+        tokio::select! {
+            () = context.stop.cancelled() => return false,
+            () = recovery::rejoin(context, &system.raft, founders) => system.refresh(),
+            () = removed(context) => volume.set_rejoined(SYSTEM_GROUP),
+            () = volume.changed() => {}
+        }
+    }
+}
+
+async fn removed(context: &NodeContext) {
+    while !context.was_removed.load(Ordering::Relaxed) {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Withdraws the running replicas from their groups. Those that are closed restart as restored.
+async fn quarantine(context: &NodeContext, system: &SystemShard) {
+    system.raft.set_restored();
+    for (group, running) in context.shards.all() {
+        match &running.replica.raft {
+            // Too late to withdraw: the group may have relied on this replica, and may now need it for a
+            // majority.
+            Some(raft) if raft.has_caught_up() => {
+                recovery::report_loss(context, group);
+                context.volume.set_rejoined(group);
+            }
+            _ => close(context, &running).await,
+        }
+    }
+}
+
+async fn close(context: &NodeContext, running: &RunningReplica) {
+    running.close().await;
+    context.shards.remove(running.group);
+}
+
+async fn save(context: &NodeContext) -> anyhow::Result<()> {
+    let volume = context.volume.clone();
+    tokio::task::spawn_blocking(move || volume.save()).await?.context("saving the recovery state")
+}
+
+/// Deletes the forked replica of a group.
+async fn discard(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
+    if let Some(running) = context.shards.get(group) {
+        close(context, &running).await;
+    }
+    delete(context, group).await?;
+    context.volume.set_discarded(group);
+    Ok(())
+}
+
+async fn delete(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
+    // After a crash, the empty replica must not be mistaken for a complete one.
+    save(context).await?;
+    let stores = context.stores.clone();
+    tokio::task::spawn_blocking(move || {
+        for (_, replica) in stores.replicas()?.into_iter().filter(|(of, _)| *of == group) {
+            anyhow::ensure!(
+                stores.remove_replica(group, replica)?,
+                "the files of the replica are still open"
+            );
+        }
+        Ok(())
+    })
+    .await?
+}
+
+/// Recovers a restored replica that has no log, before it starts. Returns whether a Raft replica starts as restored.
+///
+/// # Errors
+/// Fails if the replica cannot start yet.
+pub(super) async fn before_start(
+    context: &NodeContext,
+    (group, replica): (GroupId, ReplicaId),
+    replication: Replication,
+    placement: &[ReplicaRecord],
+) -> anyhow::Result<bool> {
+    anyhow::ensure!(
+        !context.volume.recovery().discard.contains(&group),
+        "the forked replica is not deleted yet"
+    );
+    if !context.volume.is_restored(group) {
+        return Ok(false);
+    }
+    match replication {
+        Replication::Raft => return Ok(true),
+        Replication::None => recovery::report_loss(context, group),
+        Replication::Mst | Replication::Eventual => {
+            let rebuilt = rebuild(context, (group, replica), placement).await;
+            rebuilt.context("the data directory was restored, and the replica is not rebuilt yet")?;
+        }
+    }
+    context.volume.set_rejoined(group);
+    Ok(false)
+}
+
+/// Replaces a restored `mst` or `eventual` replica with a copy of another replica.
+async fn rebuild(
+    context: &NodeContext,
+    (group, replica): (GroupId, ReplicaId),
+    placement: &[ReplicaRecord],
+) -> anyhow::Result<()> {
+    let (volume, router) = (&context.volume, &context.factory.mst_router);
+    let others: Vec<_> = placement.iter().filter(|other| other.node != context.node).copied().collect();
+    let quorum = if context.now() < WAIT_FOR_ALL { others.len() } else { 1 };
+    let data = open_data(context, group, replica).await?;
+    match volume.salvage::<CoreRuntime>(router, (group, replica), data, &others, quorum).await? {
+        Salvage::Keep => recovery::report_loss(context, group),
+        Salvage::Discard { heir } => {
+            volume.set_renumbered(group);
+            delete(context, group).await?;
+            // A replica that leaves the placement gets no copy.
+            if others.len() < placement.len() {
+                let empty = open_data(context, group, replica).await?;
+                volume.refill::<CoreRuntime>(router, (group, replica), empty, heir).await?;
+            }
+            tracing::info!(%group, "rebuilt a restored replica from another replica");
+        }
+    }
+    Ok(())
+}
+
+async fn open_data(
+    context: &NodeContext,
+    group: GroupId,
+    replica: ReplicaId,
+) -> anyhow::Result<Arc<dyn ApplicationDataStorage>> {
+    let stores = context.stores.clone();
+    let parts = tokio::task::spawn_blocking(move || stores.replica(group, replica, Arc::new(|_| ())));
+    Ok(parts.await??.data.storage())
+}
+
+/// Starts the restore-related tasks of a Raft replica.
+pub(super) fn supervise(
+    context: &Arc<NodeContext>,
+    running: &RunningReplica,
+    restored_among: Option<Vec<ReplicaRecord>>,
+) {
+    let Some(raft) = running.replica.raft.clone() else { return };
+    let (context, stop) = (context.clone(), running.stop.clone());
+    let mut tasks = running.tasks.lock().unpoisoned();
+    tasks.push(tokio::spawn(watch_for_fork(context.clone(), raft.clone(), stop.clone())));
+    if let Some(placement) = restored_among {
+        tasks.push(tokio::spawn(async move {
+            stop.run_until_cancelled(recovery::rejoin(&context, &raft, placement)).await;
+        }));
+    }
+}
+
+/// Renews incarnations, and finishes the recovery once all replicas have rejoined. Returns `false` while work
+/// remains.
+pub(super) async fn after_reconcile(
+    context: &Arc<NodeContext>,
+    system: &SystemShard,
+    map: &ClusterMap,
+) -> bool {
+    let (volume, recovery) = (&context.volume, context.volume.recovery());
+    if recovery.is_complete() {
+        return true;
+    }
+    if !system.raft.has_caught_up() || map.counters.is_none() {
+        return context.was_removed.load(Ordering::Relaxed);
+    }
+    let here = map
+        .placed()
+        .map(|placed| placed.shard)
+        .filter(|shard| shard.replicas.iter().any(|one| one.node == context.node));
+    let placed: BTreeSet<GroupId> = here.map(|shard| shard.group).chain([SYSTEM_GROUP]).collect();
+    for group in recovery.rebuilding.difference(&placed).filter(|group| !recovery.discard.contains(group)) {
+        volume.set_rejoined(*group);
+    }
+    let mut pending = recovery.renew;
+    for (name, collection) in &map.collections {
+        let groups = || collection.record.shards.iter().map(|shard| shard.group);
+        let renumbered: Vec<GroupId> = groups().filter(|group| pending.remove(group)).collect();
+        let Some(&group) = renumbered.first() else { continue };
+        // A new incarnation restarts all partitions of the collection, and would interrupt their recovery.
+        if groups().any(|group| placed.contains(&group) && volume.is_restored(group)) {
+            continue;
+        }
+        let incarnation = collection.record.incarnation.clone();
+        match ask_system_shard(context, NodeRequest::RenewIncarnation { group, incarnation }).await {
+            Ok(()) => {
+                tracing::warn!(collection = %name, "revisions were rolled back: the collection has a new incarnation");
+                renumbered.into_iter().for_each(|group| volume.set_renewed(group));
+            }
+            Err(reason) => {
+                tracing::debug!(collection = %name, reason, "failed to renew the incarnation, retrying")
+            }
+        }
+    }
+    // The system shard and deleted collections have no incarnation.
+    pending.into_iter().for_each(|group| volume.set_renewed(group));
+    volume.finish_restore(placed.into_iter());
+    let is_complete = volume.recovery().is_complete();
+    if is_complete {
+        tracing::info!("recovery is complete: all replicas of this node have rejoined their groups");
+    }
+    is_complete
+}

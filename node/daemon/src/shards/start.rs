@@ -1,0 +1,135 @@
+//! Starts one replica: its storage, replication and client handlers.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Context;
+use odgm_shard_protocol::object::{CollectionName, GroupId, Partition};
+use odgm_shard_server::cluster::records::replica_incarnation;
+use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
+use odgm_shard_server::repartition::ChangeTracker;
+use odgm_shard_server::replication::ReplicaParts;
+use odgm_shard_server::replication::raft::ReplicaData;
+use odgm_shard_server::shard::{EventManager, Limits, ShardParts};
+use odgm_shard_server::state::Settings;
+use odgm_storage::unpoisoned::Unpoisoned;
+use tokio::sync::watch;
+use uuid::Uuid;
+
+use super::{reconfigure, recovery, restore};
+use crate::admin;
+use crate::context::NodeContext;
+use crate::context::shards::RunningReplica;
+
+/// A replica assigned to this node, with the settings of its collection.
+pub(super) struct WantedReplica {
+    pub(super) collection: CollectionName,
+    pub(super) partition: Partition,
+    pub(super) partitions: u32,
+    pub(super) incarnation: String,
+    pub(super) incarnation_bytes: [u8; 16],
+    pub(super) replication: Replication,
+    pub(super) settings: Settings,
+    pub(super) limits: Limits,
+    pub(super) tombstones: Duration,
+    pub(super) formats: u32,
+    pub(super) record: ReplicaRecord,
+    pub(super) shard: ShardRecord,
+}
+
+impl WantedReplica {
+    /// Returns the incarnation for the attachments of replies and events. If replicas number their changes
+    /// independently, each has its own incarnation. An in-memory replica restarts its numbering at every
+    /// start, under a new incarnation.
+    fn incarnation(&self, data: &ReplicaData) -> [u8; 16] {
+        match self.replication {
+            Replication::Raft => self.incarnation_bytes,
+            _ if matches!(data, ReplicaData::Exported(_)) => *Uuid::new_v4().as_bytes(),
+            Replication::Mst | Replication::Eventual | Replication::None => {
+                replica_incarnation(self.incarnation_bytes, self.record.replica)
+            }
+        }
+    }
+}
+
+pub(super) async fn start(
+    context: &Arc<NodeContext>,
+    group: GroupId,
+    mut wanted: WantedReplica,
+) -> anyhow::Result<Arc<RunningReplica>> {
+    let (id, placement) = ((group, wanted.record.replica), wanted.shard.replicas.clone());
+    let is_restored = restore::before_start(context, id, wanted.replication, &placement).await?;
+    if is_restored {
+        // The group may already exist, with different members.
+        wanted.shard.founders.clear();
+    }
+    let events = EventManager::new(wanted.settings.history.is_some());
+    let inbox = context.captures.inbox(group, &wanted.collection);
+    let tracker = Arc::<ChangeTracker>::default();
+    let (stores, sink) = (context.stores.clone(), tracker.sink(inbox.sink(events.sink())));
+    let replica = wanted.record.replica;
+    let opening =
+        move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
+    let (parts, incomplete) =
+        tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
+    let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
+    let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
+    let changed = incomplete.then(|| context.factory.incomplete());
+    let factory = changed.as_ref().unwrap_or(&context.factory);
+    let opening = odgm_shard_server::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
+    let replica = opening.await.context("starting the replica")?;
+    let settings = watch::Sender::new(wanted.settings.clone());
+    let limits = watch::Sender::new(wanted.limits.clone());
+    let object = odgm_shard_server::start::object_shard(ShardParts {
+        root: context.config.cluster.root.clone(),
+        collection: wanted.collection.clone(),
+        partition: wanted.partition,
+        partitions: wanted.partitions,
+        incarnation,
+        settings: settings.subscribe(),
+        limits: limits.subscribe(),
+        budget: context.budget.clone(),
+        election_timeout: context.config.raft_options().election_max,
+        state: replica.state.clone(),
+        session: context.client.clone(),
+        events,
+    })
+    .context("serving the shard")?;
+    object.allow_formats(wanted.formats);
+    let stop = context.stop.child_token();
+    let running = Arc::new(RunningReplica {
+        group,
+        collection: wanted.collection,
+        partition: wanted.partition,
+        incarnation: wanted.incarnation,
+        record: wanted.record,
+        replica,
+        data,
+        compacted: tokio::sync::Mutex::default(),
+        snapshotted: tokio::sync::Mutex::default(),
+        object,
+        settings,
+        limits,
+        tracker,
+        sending: Mutex::default(),
+        stop: stop.clone(),
+        tasks: Mutex::default(),
+    });
+    let mut tasks = vec![tokio::spawn(admin::shards::serve(context.clone(), running.clone(), stop.clone()))];
+    tasks.push(tokio::spawn(odgm_shard_server::start::capture(&running.object, inbox, stop.clone())));
+    if let Some(raft) = running.replica.raft.clone() {
+        if incomplete {
+            let incarnation = running.incarnation.clone();
+            tasks.push(tokio::spawn(recovery::recover(
+                context.clone(),
+                raft.clone(),
+                incarnation,
+                stop.clone(),
+            )));
+        }
+        tasks.push(tokio::spawn(reconfigure::follow(context.clone(), group, raft, stop)));
+    }
+    running.tasks.lock().unpoisoned().extend(tasks);
+    restore::supervise(context, &running, is_restored.then_some(placement));
+    Ok(running)
+}

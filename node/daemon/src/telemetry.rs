@@ -1,0 +1,120 @@
+//! Logging to stderr and Prometheus metrics, set up once per process. A failure here does not stop a node.
+
+mod catalog;
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use tokio_util::sync::CancellationToken;
+use tracing_subscriber::EnvFilter;
+
+pub use self::catalog::CATALOG;
+
+/// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
+/// warnings concern expected conditions that the libraries handle, such as a lost vote.
+const NODE_FILTER: &str =
+    "error,odgm=info,odgm_node=info,odgm_shard=info,odgm_storage=info,odgm_transport=info";
+/// Commands log nothing: they print their results and errors.
+const COMMAND_FILTER: &str = "off";
+/// Upper bounds of the latency histogram buckets, in seconds.
+const BUCKETS: &[f64] =
+    &[0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Human-readable text.
+    #[default]
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// The kind of program that is logging.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Program {
+    /// A node.
+    Node,
+    /// A command-line command.
+    Command,
+}
+
+/// Sends logs to stderr, filtered by `RUST_LOG`. Subsequent calls have no effect.
+pub fn log_to_stderr(program: Program, format: LogFormat) {
+    let fallback = match program {
+        Program::Node => NODE_FILTER,
+        Program::Command => COMMAND_FILTER,
+    };
+    let given = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|given| !given.is_empty());
+    let filter = EnvFilter::new(given.as_deref().unwrap_or(fallback));
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // Otherwise the subscriber reports its own errors on stderr and panics if stderr is closed, which a node
+    // must survive.
+    let subscriber = subscriber.log_internal_errors(false);
+    // Keep any subscriber that the embedding program has installed.
+    let _ = match format {
+        LogFormat::Text => subscriber.with_ansi(std::io::stderr().is_terminal()).try_init(),
+        LogFormat::Json => subscriber.json().flatten_event(true).try_init(),
+    };
+}
+
+/// The metrics of this process, rendered on demand.
+#[derive(Clone)]
+pub struct Metrics {
+    handle: Option<PrometheusHandle>,
+}
+
+impl std::fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Metrics").field("installed", &self.handle.is_some()).finish()
+    }
+}
+
+impl Metrics {
+    /// Starts collecting the metrics of this process. If the embedding program has already installed a
+    /// recorder, that recorder is kept and this instance renders nothing.
+    pub fn install() -> Self {
+        let builder = match PrometheusBuilder::new().set_buckets(BUCKETS) {
+            Ok(builder) => builder,
+            Err(_) => PrometheusBuilder::new(),
+        };
+        let handle = builder.install_recorder().ok().inspect(|_| describe());
+        // Alerts on the increase of a counter need its initial value.
+        metrics::counter!(odgm_shard_server::containment::PANICS).increment(0);
+        Metrics { handle }
+    }
+
+    /// Renders the metrics in the Prometheus text format.
+    pub fn render(&self) -> String {
+        let text = self.handle.as_ref().map(PrometheusHandle::render).unwrap_or_default();
+        // The library's counters are integers, so this one is kept in a gauge.
+        text.replace("# TYPE odgm_storage_seconds_total gauge", "# TYPE odgm_storage_seconds_total counter")
+    }
+
+    /// Prevents unscraped histograms from growing. Runs until stopped.
+    pub async fn upkeep(self, stop: CancellationToken) {
+        let Some(handle) = self.handle else { return };
+        let mut ticks = tokio::time::interval(Duration::from_secs(5));
+        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+            handle.run_upkeep();
+        }
+    }
+}
+
+/// Renders the metrics that `set` sets on this thread, and forgets them.
+pub(crate) fn render_once(set: impl FnOnce()) -> String {
+    let recorder = PrometheusBuilder::new().build_recorder();
+    metrics::with_local_recorder(&recorder, || {
+        describe();
+        set();
+    });
+    recorder.handle().render()
+}
+
+/// The exporter finds a help text by the name alone, whatever the type of the metric.
+fn describe() {
+    for (name, help) in CATALOG {
+        metrics::describe_gauge!(*name, format!("{help}."));
+    }
+}

@@ -1,0 +1,150 @@
+//! One attempt of a request: as a query of its own, or as part of a batch.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
+use odgm_shard_protocol::protocol::reply::{Answer, decode};
+use odgm_shard_protocol::protocol::{Body, Code, Effect, Plane, Refusal, batch};
+use odgm_transport::Session;
+use odgm_transport::session::{Call, Reply, Sample};
+
+use super::batcher::{Destination, Outcome, Turn};
+use super::{GridClient, Result};
+
+/// A larger request gains nothing from a batch, and would delay the others.
+const MAX_BATCHED_BYTES: usize = 16 << 10;
+
+/// The outcome of one attempt.
+pub(super) enum Attempt {
+    Answered(Box<Sample>),
+    Refused(Refusal),
+    /// The object belongs to another partition, to which the request is sent next.
+    Misdirected,
+    Nothing,
+}
+
+/// The target of a request that names one key and does not wait.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) plane: Plane,
+    pub(super) collection: &'a CollectionName,
+    pub(super) partition: Partition,
+    pub(super) key: &'a ObjectKey,
+}
+
+impl Attempt {
+    /// Adds a reply to a request with these parameters.
+    fn with(self, reply: Reply, parameters: &str) -> Self {
+        match (decode(reply), self) {
+            (Answer::Sample(sample), _) => Attempt::Answered(Box::new(sample)),
+            (Answer::Refused(refused), earlier) if !refused.answers(parameters) => {
+                tracing::debug!(%refused, "ignoring a refusal meant for another request");
+                earlier
+            }
+            (Answer::Refused(refused), Attempt::Refused(worst)) if weight(&worst) >= weight(&refused) => {
+                Attempt::Refused(worst)
+            }
+            (Answer::Refused(refused), _) => Attempt::Refused(refused),
+            (Answer::End(_) | Answer::Foreign(_), earlier) => earlier,
+        }
+    }
+}
+
+/// Sends a query, and waits for its first successful reply or for all refusals.
+pub(super) async fn attempt(session: &dyn Session, call: Call) -> Result<Attempt> {
+    let parameters = call.parameters.clone();
+    let (mut replies, mut attempt) = (session.call(call)?, Attempt::Nothing);
+    while !matches!(attempt, Attempt::Answered(_))
+        && let Some(reply) = replies.next().await
+    {
+        attempt = attempt.with(reply, &parameters);
+    }
+    Ok(attempt)
+}
+
+impl GridClient {
+    /// Makes an attempt by the fastest way: together with concurrent requests, and straight to the serving node.
+    pub(super) async fn fast_attempt(&self, call: Call, target: Target<'_>) -> Result<Attempt> {
+        let Target { plane, collection, partition, key } = target;
+        let bytes: usize = [&call.payload, &call.attachment].into_iter().flatten().map(Bytes::len).sum();
+        let whole = || self.options.keys.partition(plane, collection, partition);
+        let pattern = self.permissions.batch_pattern(whole, &call.key).filter(|_| bytes <= MAX_BATCHED_BYTES);
+        let Some(pattern) = pattern else { return self.direct_attempt(collection, partition, call).await };
+        let destination = Destination { plane, collection: collection.clone(), partition, pattern };
+        let request = || {
+            let Call { parameters, payload, encoding, attachment, .. } = call.clone();
+            batch::Request { key: key.clone(), parameters, body: Body { payload, encoding, attachment } }
+        };
+        let send = || {
+            let (client, destination, timeout) = (self.clone(), destination.clone(), call.timeout);
+            move |requests| client.send_batch(destination, requests, timeout)
+        };
+        let (sending, position) = match self.batcher.submit(&destination, request, send) {
+            Turn::Alone(_in_flight) => return self.direct_attempt(collection, partition, call).await,
+            Turn::Batched(sending, position) => (sending, position),
+        };
+        let Ok(outcome) = tokio::time::timeout(call.timeout, sending).await else {
+            return Ok(Attempt::Nothing);
+        };
+        match &*outcome {
+            Outcome::Answered(replies) => Ok(match replies.get(position).cloned().flatten() {
+                Some(reply) => Attempt::Nothing
+                    .with(reply.map(|sample| Sample { key: call.key, ..sample }), &call.parameters),
+                None => Attempt::Nothing,
+            }),
+            Outcome::Refused(refused) => Ok(Attempt::Refused(refused.clone())),
+            Outcome::Unsupported => attempt(&*self.session, call).await,
+            Outcome::Unknown => Ok(Attempt::Nothing),
+        }
+    }
+
+    async fn send_batch(self, to: Destination, requests: Vec<batch::Request>, timeout: Duration) -> Outcome {
+        let keys = &self.options.keys;
+        let key = match &to.pattern {
+            None => Ok(keys.partition(to.plane, &to.collection, to.partition)),
+            Some(pattern) => keys.matching(to.plane, &to.collection, to.partition, pattern),
+        };
+        let Ok(key) = key else { return Outcome::Unsupported };
+        let id = Some(Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes()));
+        let (parameters, payload) = (batch::PARAMETER.to_owned(), Some(batch::encode(&requests)));
+        let call = Call { parameters, payload, attachment: id.clone(), ..Call::new(key, timeout) };
+        match self.direct_attempt(&to.collection, to.partition, call).await {
+            Ok(Attempt::Answered(reply)) if reply.attachment == id => {
+                let replies = batch::decode_results(&reply).filter(|replies| replies.len() == requests.len());
+                replies.map_or(Outcome::Unknown, Outcome::Answered)
+            }
+            Ok(Attempt::Refused(refused)) if refused.code.is_failure() => Outcome::Refused(refused),
+            // The query was not sent, and each caller learns why from its own.
+            Ok(Attempt::Refused(_)) | Err(_) => Outcome::Unsupported,
+            Ok(_) => Outcome::Unknown,
+        }
+    }
+
+    /// Sends a query to the node that serves a partition, if the client has a connection to it.
+    async fn direct_attempt(
+        &self,
+        collection: &CollectionName,
+        partition: Partition,
+        call: Call,
+    ) -> Result<Attempt> {
+        let Some(route) = self.route(collection, partition) else {
+            return attempt(&*self.session, call).await;
+        };
+        let outcome = attempt(route.session(), call).await.unwrap_or(Attempt::Nothing);
+        if matches!(outcome, Attempt::Nothing) {
+            route.suspend();
+        }
+        Ok(outcome)
+    }
+}
+
+/// Ranks refusals: one from the state machine ranks highest, then one with an unknown outcome.
+fn weight(refused: &Refusal) -> u8 {
+    match refused.code {
+        Code::NotLeader => 0,
+        Code::Busy | Code::NoCollection | Code::ReadOnly | Code::Quota => 1,
+        code if code.applied() == Effect::Unknown => 2,
+        _ => 3,
+    }
+}

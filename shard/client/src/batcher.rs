@@ -1,0 +1,199 @@
+//! Gathers concurrent requests for one partition into batches.
+//!
+//! A request is sent at once, as an ordinary query, unless several are already in flight for its partition. Further
+//! requests wait until they are as many as those in flight, and are then sent together. The callers drive their batch
+//! themselves, so there is no background task, and a batch is abandoned with its last caller.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Shared, WeakShared};
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::batch::Request;
+use odgm_shard_protocol::protocol::{Plane, Refusal};
+use odgm_storage_base::unpoisoned::Unpoisoned;
+use odgm_transport::session::Reply;
+use tokio::sync::Notify;
+
+/// Maximum time for which a request waits for others.
+const MAX_DELAY: Duration = Duration::from_millis(10);
+/// Number of requests and of bytes at which a batch is sent.
+const BATCH_REQUESTS: usize = 256;
+const BATCH_BYTES: usize = 256 << 10;
+/// How long requests are sent one by one after a batch was not served.
+const SUSPENSION: Duration = Duration::from_secs(5);
+
+/// The requests that may share a batch.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct Destination {
+    pub(super) plane: Plane,
+    pub(super) collection: CollectionName,
+    pub(super) partition: Partition,
+    /// The objects that the login may use, if it may not use all.
+    pub(super) pattern: Option<String>,
+}
+
+/// The outcome of a batch.
+#[derive(Debug)]
+pub(super) enum Outcome {
+    /// One reply, if any, per request.
+    Answered(Vec<Option<Reply>>),
+    /// No request ran, for a reason that applies to each.
+    Refused(Refusal),
+    /// No request ran, but each may succeed on its own. The node may run an older version.
+    Unsupported,
+    /// The requests may have run.
+    Unknown,
+}
+
+type Sending = BoxFuture<'static, Arc<Outcome>>;
+
+/// How a request is sent.
+pub(super) enum Turn {
+    /// The caller sends it, and keeps the guard until the reply.
+    Alone(InFlight),
+    /// It has this position in a batch.
+    Batched(Shared<Sending>, usize),
+}
+
+/// The batches of a client and its clones.
+#[derive(Debug, Default)]
+pub(super) struct Batcher(Mutex<HashMap<Destination, Arc<Lane>>>);
+
+#[derive(Default)]
+struct Lane(Mutex<LaneState>);
+
+#[derive(Default)]
+struct LaneState {
+    /// The number of requests in flight.
+    in_flight: usize,
+    /// The batch that accepts further requests.
+    open: Option<OpenBatch>,
+    suspended_until: Option<Instant>,
+}
+
+struct OpenBatch {
+    gathered: Arc<Gathered>,
+    /// Dead once all callers have left.
+    sending: Option<WeakShared<Sending>>,
+    requests: usize,
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Gathered {
+    requests: Mutex<Vec<Request>>,
+    is_due: Notify,
+}
+
+/// Counts requests as in flight until it is dropped.
+pub(super) struct InFlight {
+    lane: Arc<Lane>,
+    requests: usize,
+}
+
+impl Batcher {
+    /// Decides how to send a request. `request` is called only if it joins a batch, and `send` only if it opens one.
+    pub(super) fn submit<
+        F: Future<Output = Outcome> + Send + 'static,
+        S: FnOnce(Vec<Request>) -> F + Send + 'static,
+    >(
+        &self,
+        destination: &Destination,
+        request: impl FnOnce() -> Request,
+        send: impl FnOnce() -> S,
+    ) -> Turn {
+        let lane = self.lane(destination);
+        let mut state = lane.lock();
+        let joined = state.open.take().and_then(|open| Some((open.sending.as_ref()?.upgrade()?, open)));
+        let (sending, mut open) = match joined {
+            Some(joined) => joined,
+            None if state.in_flight <= 1 || state.suspended_until.is_some_and(|end| Instant::now() < end) => {
+                state.in_flight += 1;
+                return Turn::Alone(InFlight { lane: lane.clone(), requests: 1 });
+            }
+            None => {
+                let gathered = Arc::<Gathered>::default();
+                let sending = lane.clone().send(gathered.clone(), send()).boxed().shared();
+                let open = OpenBatch { gathered, sending: sending.downgrade(), requests: 0, bytes: 0 };
+                (sending, open)
+            }
+        };
+        let (request, position) = (request(), open.requests);
+        open.requests += 1;
+        open.bytes += [&request.body.payload, &request.body.attachment]
+            .into_iter()
+            .flatten()
+            .map(|it| it.len())
+            .sum::<usize>();
+        open.gathered.requests.lock().unpoisoned().push(request);
+        if open.requests >= BATCH_REQUESTS || open.bytes >= BATCH_BYTES {
+            open.gathered.is_due.notify_one();
+        } else {
+            state.open = Some(open);
+            state.send_if_due();
+        }
+        Turn::Batched(sending, position)
+    }
+
+    fn lane(&self, destination: &Destination) -> Arc<Lane> {
+        let mut lanes = self.0.lock().unpoisoned();
+        match lanes.get(destination) {
+            Some(lane) => lane.clone(),
+            None => lanes.entry(destination.clone()).or_default().clone(),
+        }
+    }
+}
+
+impl Lane {
+    fn lock(&self) -> MutexGuard<'_, LaneState> {
+        self.0.lock().unpoisoned()
+    }
+
+    async fn send<F: Future<Output = Outcome>>(
+        self: Arc<Self>,
+        gathered: Arc<Gathered>,
+        send: impl FnOnce(Vec<Request>) -> F,
+    ) -> Arc<Outcome> {
+        let _ = tokio::time::timeout(MAX_DELAY, gathered.is_due.notified()).await;
+        let requests = {
+            let mut state = self.lock();
+            state.open.take_if(|open| Arc::ptr_eq(&open.gathered, &gathered));
+            let requests = std::mem::take(&mut *gathered.requests.lock().unpoisoned());
+            state.in_flight += requests.len();
+            requests
+        };
+        let _in_flight = InFlight { lane: self.clone(), requests: requests.len() };
+        let outcome = send(requests).await;
+        // A router may also drop batches, because its access rules cover only the keys of objects.
+        if matches!(outcome, Outcome::Unsupported | Outcome::Unknown) {
+            self.lock().suspended_until = Some(Instant::now() + SUSPENSION);
+        }
+        Arc::new(outcome)
+    }
+}
+
+impl LaneState {
+    fn send_if_due(&self) {
+        if let Some(open) = self.open.as_ref().filter(|open| open.requests >= self.in_flight) {
+            open.gathered.is_due.notify_one();
+        }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let mut state = self.lane.lock();
+        state.in_flight -= self.requests;
+        state.send_if_due();
+    }
+}
+
+impl fmt::Debug for Lane {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Lane").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,318 @@
+//! A convenience API for collections. Keys are strings such as `alice/email`, and options are builder
+//! methods.
+
+use std::fmt;
+use std::future::IntoFuture;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use odgm_shard_protocol::model::Condition;
+use odgm_shard_protocol::object::id::NameError;
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::parameters::duration_text;
+use odgm_transport::login::Login;
+use odgm_transport::options::SessionOptions;
+use odgm_transport::zenoh::ZenohSession;
+
+use super::routes::Routes;
+use super::{
+    Acknowledged, ClientError, ClientOptions, Consistency, Edit, Found, GridClient, Lister, Put, Result,
+    Selected, Watch,
+};
+
+/// Number of keys per page of a list.
+const PAGE: usize = 1000;
+
+impl GridClient {
+    /// Connects to a node, for example `localhost:7447`. With several endpoints, separated by commas, the client
+    /// uses the first that responds and moves to another when it loses the connection. A busy client also
+    /// connects to all of them, and sends reads and commands straight to the serving node. Close the
+    /// [session](GridClient::session) before the program exits.
+    ///
+    /// # Errors
+    /// Fails if no endpoint responds within 5 s.
+    pub async fn connect(endpoints: &str) -> Result<Self> {
+        GridClient::connect_as(endpoints, &Login::default()).await
+    }
+
+    /// Connects with credentials, for nodes that use access control or TLS.
+    ///
+    /// # Errors
+    /// Fails if no endpoint responds within 5 s, or immediately if a certificate or the login is
+    /// rejected.
+    pub async fn connect_as(endpoints: &str, login: &Login) -> Result<Self> {
+        let complete = |endpoint: &str| {
+            odgm_transport::endpoint::complete(endpoint.trim())
+                .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))
+        };
+        let endpoints: Vec<String> = endpoints.split(',').map(complete).collect::<Result<_>>()?;
+        let options = |endpoints: &[String]| SessionOptions::client(endpoints.to_vec()).login(login);
+        let session = ZenohSession::open(&options(&endpoints), "client").await?;
+        let routes =
+            (endpoints.len() > 1).then(|| Routes::new(&session, endpoints.chunks(1).map(options).collect()));
+        let mut client = GridClient::new(session, ClientOptions::default());
+        client.routes = routes;
+        Ok(client)
+    }
+
+    /// Returns a handle to the named collection. Sends no request. The handle can be moved into a task.
+    ///
+    /// # Errors
+    /// Fails if the name is invalid.
+    pub fn collection(&self, name: &str) -> Result<Collection<'static>> {
+        let name = CollectionName::parse(name).map_err(invalid)?;
+        Ok(Collection { client: Arc::new(self.clone()), name, lifetime: PhantomData })
+    }
+}
+
+/// A client's handle to a collection.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # async fn example() -> crate::Result<()> {
+/// let grid = crate::GridClient::connect("localhost:7447").await?;
+/// let users = grid.collection("users")?;
+/// users.put("alice/email", "alice@example.org").await?;
+/// users.put("alice/session", "4711").ttl(Duration::from_secs(60)).if_absent().await?;
+/// if let Some(email) = users.get("alice/email").await? {
+///     println!("{} at revision {}", String::from_utf8_lossy(&email.value), email.revision);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Collection<'a> {
+    pub(super) client: Arc<GridClient>,
+    pub(super) name: CollectionName,
+    /// Nothing is borrowed; the parameter remains for programs that name it.
+    lifetime: PhantomData<&'a ()>,
+}
+
+impl<'a> Collection<'a> {
+    /// Returns the name of the collection.
+    pub fn name(&self) -> &CollectionName {
+        &self.name
+    }
+
+    /// Returns the value of a key, or `None` if the key has no value.
+    ///
+    /// # Errors
+    /// As [`GridClient::find`].
+    pub async fn get(&self, key: &str) -> Result<Option<Found>> {
+        self.client.find(&self.name, &parse(key)?, Consistency::Strongest).await
+    }
+
+    /// Sets a value when awaited.
+    pub fn put(&self, key: &str, value: impl Into<Bytes>) -> Change<'a, Put> {
+        self.change(key, Put::value(value))
+    }
+
+    /// Deletes an object with its entries, or a single entry, when awaited. Deleting an absent key succeeds.
+    pub fn delete(&self, key: &str) -> Change<'a, Delete> {
+        self.change(key, Delete {})
+    }
+
+    /// Adds to a decimal integer when awaited; the reply contains the new value. An absent value counts as 0.
+    pub fn increment(&self, key: &str, by: i64) -> Change<'a, Increment> {
+        self.change(key, Increment { by })
+    }
+
+    /// Sets a new time to live when awaited. With `None`, the key never expires.
+    pub fn touch(&self, key: &str, ttl: Option<Duration>) -> Change<'a, Touch> {
+        let ttl = ttl.map_or_else(|| "none".to_owned(), duration_text);
+        self.change(key, Touch { ttl })
+    }
+
+    /// Applies a JSON merge patch (RFC 7396) when awaited, atomically. An absent value is created.
+    pub fn merge(&self, key: &str, patch: impl Into<Bytes>) -> Change<'a, Merge> {
+        self.change(key, Merge { patch: patch.into(), ttl: None })
+    }
+
+    /// Lists the objects and entries that match a zenoh pattern such as `**` or `alice/*`, with their values,
+    /// page by page.
+    pub fn list(&self, pattern: &str) -> Lister<'a> {
+        self.client.list(Selected {
+            collection: self.name.clone(),
+            pattern: pattern.to_owned(),
+            partition: None,
+            values: true,
+            consistency: Consistency::Strongest,
+            page: PAGE,
+            find: None,
+        })
+    }
+
+    /// Watches future changes of the keys that match a pattern.
+    ///
+    /// # Errors
+    /// As [`GridClient::watch`].
+    pub fn watch(&self, pattern: &str) -> Result<Watch> {
+        self.client.watch(&self.name, pattern)
+    }
+
+    fn change<W>(&self, key: &str, what: W) -> Change<'a, W> {
+        Change { collection: self.clone(), key: parse(key), what, condition: Condition::None, rid: None }
+    }
+}
+
+/// A change that is sent when it is awaited.
+#[must_use = "a change does nothing unless awaited"]
+pub struct Change<'a, W> {
+    collection: Collection<'a>,
+    key: Result<ObjectKey>,
+    what: W,
+    condition: Condition,
+    rid: Option<String>,
+}
+
+impl<W: fmt::Debug> fmt::Debug for Change<'_, W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} of {:?} in {}", self.what, self.key, self.collection.name)
+    }
+}
+
+/// The operation of [`Collection::delete`].
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct Delete {}
+
+/// The operation of [`Collection::increment`].
+#[derive(Debug, Clone, Copy)]
+pub struct Increment {
+    by: i64,
+}
+
+/// The operation of [`Collection::touch`].
+#[derive(Debug, Clone)]
+pub struct Touch {
+    ttl: String,
+}
+
+/// The operation of [`Collection::merge`].
+#[derive(Debug, Clone)]
+pub struct Merge {
+    patch: Bytes,
+    ttl: Option<String>,
+}
+
+impl<W> Change<'_, W> {
+    /// Applies the change only if the object has this revision; otherwise it fails with `CONFLICT`.
+    pub fn if_revision(self, revision: u64) -> Self {
+        self.only_if(Condition::Revision(revision))
+    }
+
+    /// Applies the change only if the object has this first revision, that is, if it was not deleted and
+    /// created again; otherwise it fails with `CONFLICT`.
+    pub fn if_created(self, created_revision: u64) -> Self {
+        self.only_if(Condition::Created(created_revision))
+    }
+
+    /// Applies the change only if the key has no value; otherwise it fails with `EXISTS`. Not for a delete or
+    /// a touch.
+    pub fn if_absent(self) -> Self {
+        self.only_if(Condition::Absent)
+    }
+
+    /// Applies the change only if the key has a value; otherwise it fails with `NOT_FOUND`.
+    pub fn if_present(self) -> Self {
+        self.only_if(Condition::Present)
+    }
+
+    fn only_if(mut self, condition: Condition) -> Self {
+        if std::mem::replace(&mut self.condition, condition) != Condition::None {
+            self.key = Err(ClientError::Invalid("a change accepts only one condition".to_owned()));
+        }
+        self
+    }
+
+    /// Sets the request id, 1 to 64 bytes. Another change with the same id within a minute has no effect and
+    /// receives this change's reply, so a program that is unsure whether it sent a request can safely send it
+    /// again. By default an id is generated.
+    pub fn rid(mut self, rid: impl Into<String>) -> Self {
+        self.rid = Some(rid.into());
+        self
+    }
+}
+
+impl Change<'_, Put> {
+    /// Makes the key expire after `ttl`.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.what.ttl = Some(duration_text(ttl));
+        self
+    }
+
+    /// Sets the zenoh encoding of the value, such as `application/json`.
+    pub fn encoding(mut self, encoding: impl Into<String>) -> Self {
+        self.what.encoding = encoding.into();
+        self
+    }
+
+    /// Sets an attachment, which is stored with the value.
+    pub fn attachment(mut self, attachment: impl Into<Bytes>) -> Self {
+        self.what.attachment = Some(attachment.into());
+        self
+    }
+}
+
+impl Change<'_, Merge> {
+    /// Makes the key expire after `ttl`. By default its deadline is unchanged.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.what.ttl = Some(duration_text(ttl));
+        self
+    }
+}
+
+impl From<Put> for Edit {
+    fn from(put: Put) -> Self {
+        Edit::Put(put)
+    }
+}
+
+impl From<Delete> for Edit {
+    fn from(_: Delete) -> Self {
+        Edit::Delete
+    }
+}
+
+impl From<Increment> for Edit {
+    fn from(increment: Increment) -> Self {
+        Edit::Increment(increment.by)
+    }
+}
+
+impl From<Touch> for Edit {
+    fn from(touch: Touch) -> Self {
+        Edit::Touch(touch.ttl)
+    }
+}
+
+impl From<Merge> for Edit {
+    fn from(Merge { patch, ttl }: Merge) -> Self {
+        Edit::Merge { patch, ttl }
+    }
+}
+
+impl<'a, W: Into<Edit> + Send + 'a> IntoFuture for Change<'a, W> {
+    type Output = Result<Acknowledged>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        async move {
+            let Collection { client, name, .. } = &self.collection;
+            client.edit(name, &self.key?, self.what.into(), self.condition, self.rid.as_deref()).await
+        }
+        .boxed()
+    }
+}
+
+fn parse(key: &str) -> Result<ObjectKey> {
+    key.parse().map_err(invalid)
+}
+
+pub(super) fn invalid(refused: NameError) -> ClientError {
+    ClientError::Invalid(refused.to_string())
+}

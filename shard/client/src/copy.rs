@@ -1,0 +1,50 @@
+//! Copies collections in bulk. Backup, restore, import, export and mirror are all built on the types here:
+//! [`Reader`] reads one consistent view of a partition, [`Follower`] reads the changes after it, and [`Loader`]
+//! writes to all partitions of a collection.
+//!
+//! They use bounded memory, adapt the size of their requests to the link, and wait out elections, restarts and
+//! limits on the write rate.
+
+mod batch;
+mod follow;
+mod loader;
+mod pace;
+mod reader;
+
+use std::time::Duration;
+
+pub use self::follow::{Changes, Follower};
+pub use self::loader::Loader;
+pub use self::reader::Reader;
+use odgm_shard_protocol::object::Value;
+
+use super::{Found, Listed};
+pub use odgm_shard_protocol::protocol::bulk::Write;
+pub use odgm_shard_protocol::protocol::tally::Tally;
+
+/// The options of a [`Reader`] or [`Loader`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CopyOptions {
+    /// How long a partition may be unavailable before the copy fails. Default 2 minutes.
+    pub max_outage: Duration,
+    /// Whether the requests belong to the restore of the collection, which is closed to all others.
+    pub restoring: bool,
+    /// Whether a [`Loader`] adds its writes to the history; the default. Without it they cost about a third
+    /// less, but the earlier history is discarded, so watches and mirrors have to list again.
+    pub history: bool,
+}
+
+impl Default for CopyOptions {
+    fn default() -> Self {
+        CopyOptions { max_outage: Duration::from_secs(120), restoring: false, history: true }
+    }
+}
+
+impl From<Listed> for Write {
+    fn from(Listed { key, found }: Listed) -> Self {
+        let Found { value: payload, encoding, attachment, expires_unix_ms, .. } = found;
+        let attachment = (!attachment.is_empty()).then_some(attachment);
+        Write { key, value: Some(Value { payload, encoding, attachment }), expiry_ms: expires_unix_ms }
+    }
+}

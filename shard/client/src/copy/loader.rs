@@ -1,0 +1,232 @@
+//! Writes many keys in few transactions, with one in flight per partition.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime};
+
+use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
+use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_shard_protocol::protocol::{Body, Code, Plane, bulk, pack};
+use tokio::sync::Semaphore;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::batch::Batch;
+use super::pace::Pace;
+use super::{CopyOptions, Write};
+use crate::write::Request;
+use crate::{ClientError, GridClient, Result, wire};
+
+/// Number of keys and of bytes at which a transaction is sent.
+const BATCH_KEYS: usize = 2048;
+const BATCH_BYTES: usize = 1 << 20;
+/// Maximum total size of the unsent writes of all partitions, apart from single large objects.
+const BUFFERED_BYTES: usize = 32 << 20;
+/// Size above which the writes of one object are split over several transactions.
+const OBJECT_BYTES: usize = 24 << 20;
+/// Maximum number of transactions in flight. More would only wait on the nodes, and time out there.
+const IN_FLIGHT: usize = 32;
+/// Delay before a refused transaction is sent again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Writes to a collection in bulk. The writes of each partition are applied in the order of the calls. Nothing
+/// is certain to be stored before [`Loader::flush`] returns. After an error, create a new loader.
+#[derive(Debug)]
+pub struct Loader {
+    target: Arc<Target>,
+    lanes: Vec<Lane>,
+    batch_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Target {
+    client: GridClient,
+    collection: CollectionName,
+    options: CopyOptions,
+    /// The number of lanes.
+    partitions: u32,
+    stored: AtomicU64,
+    in_flight: Semaphore,
+}
+
+/// The writes of one partition.
+#[derive(Debug)]
+struct Lane {
+    partition: Partition,
+    batch: Batch,
+    pace: Pace,
+    /// The transaction in flight, which returns its number of writes and its duration.
+    sending: Option<AbortOnDropHandle<Result<(usize, Duration)>>>,
+}
+
+impl Loader {
+    /// Creates a loader.
+    ///
+    /// # Errors
+    /// As [`GridClient::meta`].
+    pub async fn new(client: &GridClient, collection: &CollectionName, options: CopyOptions) -> Result<Self> {
+        let partitions = client.meta(collection).await?.partitions.max(1);
+        let lane = |partition| Lane {
+            partition,
+            batch: Batch::default(),
+            pace: Pace::up_to(BATCH_KEYS),
+            sending: None,
+        };
+        let target = Target {
+            client: client.clone(),
+            collection: collection.clone(),
+            options,
+            partitions,
+            stored: 0.into(),
+            in_flight: Semaphore::new(IN_FLIGHT),
+        };
+        Ok(Loader {
+            target: Arc::new(target),
+            lanes: (0..partitions).map(Partition).map(lane).collect(),
+            batch_bytes: BATCH_BYTES.min(BUFFERED_BYTES / partitions as usize),
+        })
+    }
+
+    /// Returns the number of writes that are acknowledged.
+    pub fn stored(&self) -> u64 {
+        self.target.stored.load(Ordering::Relaxed)
+    }
+
+    /// Adds writes, whose `expiry_ms` is Unix time. The consecutive writes of one object in a call are applied
+    /// atomically, unless they exceed 24 MiB or 14,000 keys, or one follows the delete of the object. A key that
+    /// has expired by the time it is sent is deleted. Waits while the partition is behind.
+    ///
+    /// # Errors
+    /// Fails if this or an earlier write is refused, for example by a quota, or if a partition is unavailable
+    /// for [`CopyOptions::max_outage`].
+    pub async fn write(&mut self, writes: impl IntoIterator<Item = Write>) -> Result<()> {
+        let (partitions, mut object) = (self.lanes.len() as u32, None);
+        for write in writes {
+            let lane = &mut self.lanes[partition_of(&write.key.object, partitions).0 as usize];
+            let is_next_object = object.replace(write.key.object.clone()).as_ref() != Some(&write.key.object);
+            let (keys, bytes) = (lane.batch.len(), lane.batch.bytes());
+            let is_full = keys >= lane.pace.keys() || bytes >= self.batch_bytes;
+            let overflows = keys >= bulk::MAX_WRITES || bytes + write.size() > OBJECT_BYTES + BATCH_BYTES;
+            if (is_next_object && is_full) || overflows || !lane.batch.accepts(&write) {
+                lane.send(&self.target).await?;
+            }
+            lane.batch.add(write);
+        }
+        Ok(())
+    }
+
+    /// Waits until all writes are acknowledged.
+    ///
+    /// # Errors
+    /// As [`Loader::write`].
+    pub async fn flush(&mut self) -> Result<()> {
+        for lane in &mut self.lanes {
+            lane.send(&self.target).await?;
+        }
+        for lane in &mut self.lanes {
+            lane.finish().await?;
+        }
+        Ok(())
+    }
+}
+
+impl Lane {
+    /// Waits for the transaction in flight, and sends the next.
+    async fn send(&mut self, target: &Arc<Target>) -> Result<()> {
+        self.finish().await?;
+        if self.batch.len() > 0 {
+            let (target, partition, batch) =
+                (target.clone(), self.partition, std::mem::take(&mut self.batch));
+            self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
+                let _permit = target.in_flight.acquire().await;
+                let started = Instant::now();
+                target.store_anywhere(partition, &batch).await?;
+                target.stored.fetch_add(batch.len() as u64, Ordering::Relaxed);
+                Ok((batch.len(), started.elapsed()))
+            })));
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        let Some(sending) = &mut self.sending else { return Ok(()) };
+        let sent = sending.await;
+        self.sending = None;
+        let (keys, took) =
+            sent.map_err(|error| ClientError::Invalid(format!("the write was aborted: {error}")))??;
+        self.pace.record(keys, took);
+        Ok(())
+    }
+}
+
+impl Target {
+    /// Stores the batch of a lane. After a repartition, its writes belong to other partitions.
+    async fn store_anywhere(&self, lane: Partition, batch: &Batch) -> Result<()> {
+        let started = Instant::now();
+        'layouts: loop {
+            let partitions = self.client.known_partitions(&self.collection).unwrap_or(self.partitions);
+            let split = (partitions != self.partitions).then(|| batch.split(partitions));
+            let whole = split.is_none().then_some((&lane, batch));
+            for (partition, part) in split.iter().flatten().chain(whole) {
+                match self.store(*partition, part).await {
+                    Err(error) if error.is_misdirected() && started.elapsed() < self.options.max_outage => {
+                        tokio::time::sleep(RETRY_DELAY).await;
+                        continue 'layouts;
+                    }
+                    stored => stored?,
+                }
+            }
+            return Ok(());
+        }
+    }
+
+    /// Sends a batch until it is acknowledged.
+    async fn store(&self, partition: Partition, batch: &Batch) -> Result<()> {
+        let options = self.client.options();
+        // A transfer over a slow link must be able to finish within one attempt.
+        let attempt = options.attempt + odgm_transport::link::longest_way(batch.bytes());
+        let client = self.client.with_timeouts(options.deadline.max(attempt), attempt);
+        let key = options.keys.partition(Plane::Command, &self.collection, partition);
+        let (mut outage_since, mut unanswered) = (Instant::now(), None);
+        loop {
+            // While the outcome is unknown, the same request is repeated so that it cannot run again later.
+            let (rid, payload) = unanswered.take().unwrap_or_else(|| {
+                let now = SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis);
+                (wire::generated_rid(), bulk::encode(&batch.writes_at(now)))
+            });
+            let mut parameters = vec![("op", "txn".to_owned()), ("pack", "1".to_owned())];
+            parameters.extend(self.options.restoring.then(|| ("restoring", "1".to_owned())));
+            parameters.extend((!self.options.history).then(|| ("history", "none".to_owned())));
+            let body =
+                Body { payload: Some(payload.clone()), encoding: pack::ENCODING.into(), attachment: None };
+            let request = Request { parameters, body, wait: Duration::ZERO };
+            match client.send(&self.collection, key.clone(), request, &rid).await {
+                Ok(_) => return Ok(()),
+                Err(error) if error.is_misdirected() => return Err(error),
+                // The fact `limit` marks a limit on the write rate, which only slows the copy down.
+                Err(ClientError::Refused(refused))
+                    if refused.code == Code::Busy && refused.facts.contains_key("limit") =>
+                {
+                    outage_since = Instant::now();
+                }
+                Err(ClientError::Unknown { last, .. })
+                    if outage_since.elapsed() >= self.options.max_outage =>
+                {
+                    return Err(ClientError::Unknown { waited: outage_since.elapsed(), last, rid: None });
+                }
+                Err(ClientError::Unknown { .. }) => unanswered = Some((rid, payload)),
+                Err(ClientError::Refused(refused))
+                    if matches!(refused.code, Code::Busy | Code::NotLeader)
+                        && outage_since.elapsed() < self.options.max_outage => {}
+                Err(ClientError::Refused(mut refused))
+                    if refused.message.starts_with("unknown parameter") =>
+                {
+                    refused.message =
+                        "a node runs a version that cannot write in bulk; upgrade it".to_owned();
+                    return Err(ClientError::Refused(refused));
+                }
+                Err(error) => return Err(error),
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Reads a partition page by page, from one view that its serving replica holds.
+
+use std::time::Instant;
+
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::tally::Tally;
+use odgm_shard_protocol::protocol::{Code, End};
+
+use super::CopyOptions;
+use super::pace::Pace;
+use crate::page::Pages;
+use crate::{ClientError, Consistency, GridClient, Listed, Page, Result, Selected};
+
+/// Maximum number of keys per page. The node also ends a page after 4 MiB.
+const MAX_KEYS: usize = 16_384;
+
+/// Reads all keys of a partition in key order: objects by id, each with its own value before its entries.
+#[derive(Debug)]
+pub struct Reader {
+    pages: Pages,
+    partition: Partition,
+    options: CopyOptions,
+    pace: Pace,
+    view: Option<String>,
+    cursor: Option<String>,
+    is_finished: bool,
+}
+
+impl Reader {
+    /// Creates a reader of the keys that match a pattern, such as `**`. Sends no request.
+    pub fn new(
+        client: &GridClient,
+        collection: &CollectionName,
+        partition: Partition,
+        pattern: &str,
+        options: CopyOptions,
+    ) -> Self {
+        let selected = Selected {
+            collection: collection.clone(),
+            pattern: pattern.to_owned(),
+            partition: Some(partition),
+            values: true,
+            consistency: Consistency::Strongest,
+            page: MAX_KEYS,
+            find: None,
+        };
+        let (pages, pace) = (Pages::new(client.clone(), selected), Pace::up_to(MAX_KEYS));
+        Reader { pages, partition, options, pace, view: None, cursor: None, is_finished: false }
+    }
+
+    /// Returns the next page, or `None` at the end. The first page may be empty. An object may span pages.
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// `COMPACTED` if the view was lost, because another replica is serving or no page was requested for two
+    /// minutes. Call [`Reader::restart`] for a consistent copy; otherwise the next call continues after the
+    /// last key in a new view. Other errors are those of [`Lister::next_page`](crate::Lister::next_page).
+    pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        let partition = self.partition;
+        let page = |(objects, end): (_, End)| Page {
+            partition,
+            revision: end.revision,
+            incarnation: end.incarnation,
+            objects,
+        };
+        Ok(self.fetch("pack").await?.map(page))
+    }
+
+    /// Like [`Reader::next_page`], but the node sends only the tally of the keys. Each page has its own view.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`](crate::Lister::next_page).
+    pub async fn next_tally(&mut self) -> Result<Option<Tally>> {
+        let Some((_, end)) = self.fetch("tally").await? else { return Ok(None) };
+        Ok(Some(*end.tally.ok_or_else(|| ClientError::Malformed("END lacks the tally".to_owned()))?))
+    }
+
+    /// `form` is the parameter that selects the form of the page.
+    async fn fetch(&mut self, form: &str) -> Result<Option<(Vec<Listed>, End)>> {
+        let first_attempt = Instant::now();
+        if self.cursor.is_none() && !self.is_finished {
+            // With the number of partitions known, a reply from a replaced partition is recognized. A failure
+            // recurs below.
+            drop(self.pages.client.partitions(&self.pages.selected.collection).await);
+        }
+        while !self.is_finished {
+            let mut parameters = vec![(form, "1")];
+            parameters.extend((form == "pack").then(|| ("view", self.view.as_deref().unwrap_or("new"))));
+            parameters.extend(self.options.restoring.then_some(("restoring", "1")));
+            let (started, keys) = (Instant::now(), self.pace.keys());
+            match self.pages.fetch(self.partition, self.cursor.as_deref(), keys, &parameters).await {
+                Ok((objects, end)) => {
+                    let count = end.tally.as_ref().map_or(objects.len(), |tally| tally.keys as usize);
+                    self.pace.record(count, started.elapsed());
+                    (self.is_finished, self.cursor, self.view) =
+                        (end.next.is_none(), end.next.clone(), end.view.clone());
+                    return Ok(Some((objects, end)));
+                }
+                Err(ClientError::Unknown { last, .. })
+                    if first_attempt.elapsed() >= self.options.max_outage =>
+                {
+                    return Err(ClientError::Unknown { waited: first_attempt.elapsed(), last, rid: None });
+                }
+                Err(ClientError::Unknown { .. }) => self.pace.record(keys, started.elapsed()),
+                Err(ClientError::Refused(mut refused)) => {
+                    if refused.code == Code::Compacted {
+                        self.view = None;
+                    } else if refused.message.starts_with("unknown parameter") {
+                        refused.message =
+                            "a node runs a version that cannot copy partitions; upgrade it".to_owned();
+                    }
+                    return Err(ClientError::Refused(refused));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Starts again at the first key, in a new view.
+    pub fn restart(&mut self) {
+        (self.view, self.cursor, self.is_finished) = (None, None, false);
+    }
+}

@@ -1,0 +1,72 @@
+//! Client errors.
+
+use odgm_shard_protocol::protocol::{Code, Refusal};
+
+/// The result of a client call.
+pub type Result<T, E = ClientError> = std::result::Result<T, E>;
+
+/// An error from a client operation.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ClientError {
+    /// The grid refused the request; no change was applied.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// No decisive reply arrived before the deadline. A change may have been applied; to find out, retry with
+    /// the same request id within `limits.rid_window` of the first attempt.
+    #[error("{}", unknown(waited, last.as_ref(), rid.as_deref()))]
+    Unknown {
+        /// The time spent waiting.
+        waited: std::time::Duration,
+        /// The last refusal, if any.
+        last: Option<Refusal>,
+        /// The request id of the change.
+        rid: Option<String>,
+    },
+    /// The request is invalid; nothing was sent.
+    #[error("{0}")]
+    Invalid(String),
+    /// A reply could not be decoded.
+    #[error("malformed reply: {0}")]
+    Malformed(String),
+    /// Events arrived faster than they were consumed, and some were lost.
+    #[error("events were lost: they arrived faster than they were consumed")]
+    Lagged,
+    /// The session failed.
+    #[error(transparent)]
+    Transport(#[from] odgm_transport::Error),
+}
+
+impl ClientError {
+    /// Returns whether the last reply was `WRONG_PARTITION`.
+    pub(super) fn is_misdirected(&self) -> bool {
+        matches!(self, ClientError::Refused(last) | ClientError::Unknown { last: Some(last), .. } if last.code == Code::WrongPartition)
+    }
+
+    /// Returns the error code if the grid refused the request.
+    pub fn code(&self) -> Option<Code> {
+        match self {
+            ClientError::Refused(refused) => Some(refused.code),
+            _ => None,
+        }
+    }
+}
+
+pub(super) fn invalid(refusal: Refusal) -> ClientError {
+    ClientError::Invalid(refusal.message)
+}
+
+fn unknown(waited: &std::time::Duration, last: Option<&Refusal>, rid: Option<&str>) -> String {
+    let mut text = format!("no decisive answer within {waited:?}");
+    match last {
+        Some(last) => text.push_str(&format!("; last refusal: {last}")),
+        None => text.push_str(": no node is currently serving the request, or the nodes use another root"),
+    }
+    if let Some(rid) = rid {
+        text.push_str(&format!(
+            "; the outcome is unknown: retry with rid {rid} within a minute of the first attempt \
+             (limits.rid_window); after that, read the key before retrying"
+        ));
+    }
+    text
+}

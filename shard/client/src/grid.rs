@@ -1,0 +1,155 @@
+//! The client and the state that its clones share. Each kind of request is in its own module.
+
+use std::collections::HashMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
+use odgm_storage_base::unpoisoned::Unpoisoned;
+use odgm_transport::session::Call;
+use odgm_transport::{KeyExpr, Session};
+
+use super::batcher::Batcher;
+use super::buffer::SharedBuffer;
+use super::permissions::{Permissions, Roles};
+use super::routes::{Route, Routes};
+use super::turns::Turns;
+use super::{ClientError, ClientOptions, CollectionMeta, Result, wire};
+
+/// How long nodes remember a request id, until a node reports its own value: the default of
+/// `limits.rid_window`.
+const RID_WINDOW_MS: u64 = 60_000;
+
+/// The cached metadata, with the time at which it was fetched.
+type Known = HashMap<CollectionName, (Instant, Arc<CollectionMeta>)>;
+
+/// A client over one session. Calls run concurrently. A clone is cheap, and shares the session and the cached metadata.
+#[derive(Debug, Clone)]
+pub struct GridClient {
+    pub(super) session: Arc<dyn Session>,
+    pub(super) options: Arc<ClientOptions>,
+    known: Arc<Mutex<Known>>,
+    /// How long the nodes remember a request id, as last reported.
+    pub(super) rid_window_ms: Arc<AtomicU64>,
+    pub(super) permissions: Arc<Permissions>,
+    /// Held while the metadata is fetched because a request got no reply.
+    pub(super) refreshing: Arc<tokio::sync::Mutex<()>>,
+    /// See [`GridClient::with_buffer`].
+    pub(super) buffer_bytes: usize,
+    /// See [`GridClient::with_shared_buffer`].
+    pub(super) shared: Option<Arc<(SharedBuffer, Turns)>>,
+    pub(super) batcher: Arc<Batcher>,
+    /// `None` unless the client was given several endpoints.
+    pub(super) routes: Option<Arc<Routes>>,
+}
+
+impl GridClient {
+    /// Creates a client that uses `session`.
+    pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
+        let permissions = Permissions::new(session.clone(), options.keys.clone());
+        let rid_window_ms = Arc::new(AtomicU64::new(RID_WINDOW_MS));
+        let (options, known, refreshing) = (Arc::new(options), Arc::default(), Arc::default());
+        GridClient {
+            session,
+            options,
+            known,
+            rid_window_ms,
+            permissions,
+            refreshing,
+            buffer_bytes: usize::MAX,
+            shared: None,
+            batcher: Arc::default(),
+            routes: None,
+        }
+    }
+
+    /// Limits the values that one page or one watch holds in memory to about `bytes`. A larger page is requested
+    /// again with fewer keys, and a watch drops further events as if its queue were full.
+    #[must_use]
+    pub fn with_buffer(self, bytes: usize) -> Self {
+        GridClient { buffer_bytes: bytes, ..self }
+    }
+
+    /// Makes all watches of this client and its clones take [`Turns`] when they catch up, and count the changes that
+    /// they have not returned yet against `buffer`.
+    #[must_use]
+    pub fn with_shared_buffer(self, buffer: SharedBuffer) -> Self {
+        GridClient { shared: Some(Arc::new((buffer, Turns::default()))), ..self }
+    }
+
+    /// Lowers the `limit` of a call whose replies exceeded the buffer after `fitting` keys.
+    pub(super) fn shorten(&self, call: &mut Call, fitting: usize) -> Result<()> {
+        let mut pairs = parameters::pairs(&call.parameters).map_err(ClientError::Refused)?;
+        let Some(limit) = pairs.get_mut("limit") else {
+            let message = format!("the reply has more than {} bytes: add a limit", self.buffer_bytes);
+            return Err(ClientError::Refused(Refusal::new(Code::TooLarge, message)));
+        };
+        *limit = fitting.to_string();
+        call.parameters = parameters::join(pairs.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        Ok(())
+    }
+
+    /// Returns the roles of this client's login, according to the connected node. Returns `None` if the node
+    /// does not reply, because it has no access control or runs an earlier version.
+    pub async fn roles(&self) -> Option<Roles> {
+        self.permissions.fetch(self.options.attempt).await.map(|roles| (*roles).clone())
+    }
+
+    /// Returns the session.
+    pub fn session(&self) -> &Arc<dyn Session> {
+        &self.session
+    }
+
+    /// Returns the options.
+    pub fn options(&self) -> &ClientOptions {
+        &self.options
+    }
+
+    pub(crate) fn forget(&self, collection: &CollectionName) {
+        self.lock().remove(collection);
+    }
+
+    pub(super) fn remember(&self, collection: &CollectionName, meta: CollectionMeta) -> Arc<CollectionMeta> {
+        let meta = Arc::new(meta);
+        self.lock().insert(collection.clone(), (Instant::now(), meta.clone()));
+        meta
+    }
+
+    /// Returns the cached number of partitions.
+    pub(super) fn known_partitions(&self, collection: &CollectionName) -> Option<u32> {
+        self.lock().get(collection).map(|(_, meta)| meta.partitions.max(1))
+    }
+
+    /// Returns the connection to the node that serves a partition, and keeps the routes up to date.
+    pub(super) fn route(&self, collection: &CollectionName, partition: Partition) -> Option<Arc<Route>> {
+        let routes = self.routes.as_ref()?;
+        if routes.is_update_due(collection) {
+            let (client, routes, collection) = (self.clone(), routes.clone(), collection.clone());
+            tokio::spawn(async move {
+                let call = client.meta_call(&collection, client.options.attempt);
+                routes.update(&call).await;
+                let reply = client.session.call(call).ok()?.next().await?.ok()?;
+                Some(client.remember(&collection, wire::json(&reply).ok()?))
+            });
+        }
+        let meta = self.lock().get(collection)?.1.clone();
+        routes.to(meta.shards.get(partition.0 as usize)?.serving.as_ref()?)
+    }
+
+    pub(super) fn meta_call(&self, collection: &CollectionName, timeout: Duration) -> Call {
+        Call::new(self.options.keys.meta(collection), timeout)
+    }
+
+    pub(super) fn lock(&self) -> std::sync::MutexGuard<'_, Known> {
+        // The map is consistent between calls, so poisoning can be ignored.
+        self.known.lock().unpoisoned()
+    }
+
+    pub(super) fn call(&self, key: KeyExpr<'static>, given: &[(&str, &str)]) -> Call {
+        let mut call = Call::new(key, self.options.attempt);
+        call.parameters = parameters::join(given.iter().map(|(name, value)| (*name, (*value).to_owned())));
+        call
+    }
+}

@@ -1,0 +1,68 @@
+//! A client for the grid. It does nothing that a plain zenoh client could not, but saves its user from
+//! implementing the protocol's retry rules.
+//!
+//! Every change is an acknowledged command with a request id. A request that gets no reply, or a reply that
+//! means "not now" or "unknown", is retried with the same id until the deadline. Its outcome is then
+//! [`ClientError::Unknown`], never "absent" or "failed". Nodes forget a request id after `limits.rid_window`
+//! and would then run the command again, so retries stop well before that. The client learns about the
+//! cluster only through `@meta`. It requires a tokio runtime with the time driver enabled.
+//!
+//! Concurrent calls for one partition are gathered into batches; a lone call is never delayed. A busy client that
+//! was given several endpoints also connects to each of them, and sends a request to the node that serves it.
+
+mod admin;
+mod ask;
+mod attempt;
+mod batcher;
+mod buffer;
+mod cache;
+mod catch_up;
+mod claim;
+mod collection;
+pub mod copy;
+mod error;
+mod grid;
+mod list;
+mod listed;
+mod lock;
+mod lookup;
+mod meta;
+mod options;
+mod ordered;
+mod page;
+mod permissions;
+mod raw;
+mod raw_wait;
+mod read;
+mod replay;
+mod resume;
+mod routes;
+#[cfg(test)]
+mod tests;
+mod track;
+mod turns;
+mod watch;
+mod wire;
+mod write;
+
+pub use buffer::{Reserved, SharedBuffer};
+pub use cache::Cache;
+pub use catch_up::Place;
+pub use claim::{Claim, PendingClaim};
+pub use collection::{Change, Collection, Delete, Increment, Merge, Touch};
+pub use error::{ClientError, Result};
+pub use grid::GridClient;
+pub use list::{Lister, Totals};
+pub use lock::{Lock, PendingLock};
+pub use meta::{CollectionMeta, ShardMeta};
+pub use odgm_shard_protocol::model::{Comparison, Condition, Number, Operator};
+pub use options::ClientOptions;
+pub use page::{Find, Listed, Page, Selected};
+pub use permissions::{Role, Roles};
+pub use raw::RawRequest;
+pub use read::{Consistency, Found};
+pub use resume::Resumed;
+pub use track::Seen;
+pub use turns::{Turn, Turns};
+pub use watch::{Event, Watch};
+pub use write::{Acknowledged, Edit, Put, PutCondition};

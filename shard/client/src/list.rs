@@ -1,0 +1,311 @@
+//! Lists, with filters and aggregates that the nodes evaluate.
+
+use std::marker::PhantomData;
+use std::ops::Range;
+
+use odgm_shard_protocol::model::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
+use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
+use odgm_shard_protocol::protocol::{Code, cursor};
+
+use super::ordered::Ordered;
+use super::page::{Find, Page, Pages, Selected};
+use super::{ClientError, GridClient, Result};
+
+/// A list in progress. Call its builder methods before the first page is fetched.
+///
+/// ```no_run
+/// # use crate::{Collection, Operator, Result};
+/// # async fn example(robots: Collection<'_>) -> Result<()> {
+/// let mut low = robots.list("*").filter("/battery", Operator::Lt, 20).filter("/status", Operator::Eq, "idle");
+/// while let Some(page) = low.next_page().await? {
+///     page.objects.iter().for_each(|robot| println!("{}", robot.key));
+/// }
+/// let totals = robots.list("*").sum("/load").min("/battery").totals().await?;
+/// println!("{} robots carry {:?}", totals.count, totals.sum);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Lister<'a> {
+    /// Nothing is borrowed; the parameter remains for programs that name it.
+    lifetime: PhantomData<&'a ()>,
+    pages: Pages,
+    /// The problem with an argument of a builder method.
+    invalid: Option<String>,
+    /// `None` until the first page is requested.
+    progress: Option<Progress>,
+    /// The number of partitions that `progress` refers to.
+    partitions: u32,
+    returned: Vec<Returned>,
+}
+
+#[derive(Debug)]
+enum Progress {
+    /// The remaining partitions, and the cursor in the first of them.
+    InTurn(Range<u32>, Option<String>),
+    /// Whether no page was returned yet, and the merge of the partitions.
+    Ordered(bool, Ordered),
+}
+
+/// The part of a list that was returned before the collection was repartitioned.
+#[derive(Debug)]
+struct Returned {
+    partitions: u32,
+    /// The partition in progress, and its last returned key.
+    position: (Partition, Option<ObjectKey>),
+}
+
+impl Returned {
+    fn contains(&self, key: &ObjectKey) -> bool {
+        let (partition, last) = &self.position;
+        (partition_of(&key.object, self.partitions), Some(key)) <= (*partition, last.as_ref())
+    }
+}
+
+/// The aggregates of a list. Each is `None` unless it was requested.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Totals {
+    /// The number of keys, including those without a number to aggregate.
+    pub count: u64,
+    /// The sum, which is exact for integers. Also `None` if it overflowed a float.
+    pub sum: Option<Number>,
+    /// The smallest number. Also `None` if there is no number.
+    pub min: Option<Number>,
+    /// The largest number. Also `None` if there is no number.
+    pub max: Option<Number>,
+}
+
+impl GridClient {
+    /// Lists the selected keys. No request is sent until the first page is fetched.
+    pub fn list(&self, selected: Selected) -> Lister<'static> {
+        Lister {
+            lifetime: PhantomData,
+            pages: Pages::new(self.clone(), selected),
+            invalid: None,
+            progress: None,
+            partitions: 0,
+            returned: Vec::new(),
+        }
+    }
+
+    /// Returns the number of selected keys.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`].
+    pub async fn count(&self, selected: Selected) -> Result<u64> {
+        Ok(self.list(selected).totals().await?.count)
+    }
+}
+
+impl Lister<'_> {
+    /// Keeps only the keys whose JSON value has a field at `pointer` that compares to `value` in this way.
+    /// All conditions must hold; up to 16 are allowed. The node uses an index if one fits.
+    #[must_use]
+    pub fn filter(mut self, pointer: &str, operator: Operator, value: impl Into<serde_json::Value>) -> Self {
+        match Comparison::new(pointer, operator, &value.into().to_string()) {
+            Ok(condition) => return self.matching(condition),
+            Err(problem) => self.invalid = Some(format!("invalid condition on {pointer:?}: {problem}")),
+        }
+        self
+    }
+
+    /// Like [`Lister::filter`], for a condition that was parsed from text such as `/battery < 20`.
+    #[must_use]
+    pub fn matching(mut self, condition: Comparison) -> Self {
+        match std::mem::take(&mut self.pages.filter).and(condition) {
+            Ok(filter) => self.pages.filter = filter,
+            Err(problem) => self.invalid = Some(problem),
+        }
+        self
+    }
+
+    /// Keeps only the objects that an index finds, and lists them in index order.
+    #[must_use]
+    pub fn index(mut self, find: Find) -> Self {
+        self.pages.selected.find = Some(find);
+        self
+    }
+
+    /// Requests the sum of the numbers at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn sum(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.sum)
+    }
+
+    /// Requests the smallest number at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn min(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.min)
+    }
+
+    /// Requests the largest number at a JSON pointer from [`Lister::totals`].
+    #[must_use]
+    pub fn max(self, pointer: &str) -> Self {
+        self.aggregate(pointer, |aggregates| &mut aggregates.max)
+    }
+
+    fn aggregate(mut self, pointer: &str, field: fn(&mut Aggregates) -> &mut Option<Pointer>) -> Self {
+        match Pointer::parse(pointer) {
+            Some(pointer) => *field(&mut self.pages.aggregates) = Some(pointer),
+            None => self.invalid = Some(format!("invalid pointer {pointer:?}: expected {}", Pointer::SYNTAX)),
+        }
+        self
+    }
+
+    /// Returns the next page, or `None` at the end. A page may be empty. Cancel-safe.
+    ///
+    /// The partitions are listed in turn, each in key order. An index query is instead ordered by indexed
+    /// value across all partitions, so its pages are short: each ends where another partition continues. If the
+    /// collection is repartitioned meanwhile, the list continues with the keys that it has not returned.
+    ///
+    /// # Errors
+    /// Fails if an argument of a builder method was invalid, if the grid refuses the request, or with
+    /// [`ClientError::Unknown`] if no complete page arrives in time.
+    pub async fn next_page(&mut self) -> Result<Option<Page>> {
+        loop {
+            match self.advance().await {
+                Err(error) if error.is_misdirected() && self.has_other_layout().await? => {
+                    self.start_again(error).await?
+                }
+                page => return page,
+            }
+        }
+    }
+
+    async fn advance(&mut self) -> Result<Option<Page>> {
+        loop {
+            match &mut self.progress {
+                None => {
+                    let partitions = self.partitions().await?;
+                    self.partitions = partitions.end;
+                    self.progress = Some(match self.pages.selected.find {
+                        Some(_) if self.pages.selected.partition.is_none() && partitions.len() > 1 => {
+                            Progress::Ordered(true, Ordered::new(partitions.end, None))
+                        }
+                        _ => Progress::InTurn(partitions, None),
+                    });
+                }
+                Some(Progress::Ordered(is_unstarted, ordered)) => {
+                    match ordered.next_page(&self.pages).await {
+                        Err(ClientError::Refused(refused))
+                            if *is_unstarted
+                                && refused.code == Code::InvalidParameter
+                                && refused.message.contains("\"indexed\"") =>
+                        {
+                            tracing::warn!(
+                                "a node runs an earlier version; listing each partition in its own index order"
+                            );
+                            self.progress = Some(Progress::InTurn(0..self.partitions, None));
+                        }
+                        page => return page.inspect(|_| *is_unstarted = false),
+                    }
+                }
+                Some(Progress::InTurn(partitions, _)) if partitions.start == partitions.end => {
+                    return Ok(None);
+                }
+                Some(Progress::InTurn(partitions, cursor)) => {
+                    let (partition, limit) = (Partition(partitions.start), self.pages.selected.page);
+                    let (mut objects, end) =
+                        self.pages.fetch(partition, cursor.as_deref(), limit, &[]).await?;
+                    self.pages.check_layout(&end, self.partitions)?;
+                    partitions.start += u32::from(end.next.is_none());
+                    *cursor = end.next;
+                    objects.retain(|listed| {
+                        !self.returned.iter().any(|returned| returned.contains(&listed.key))
+                    });
+                    return Ok(Some(Page {
+                        partition,
+                        revision: end.revision,
+                        incarnation: end.incarnation,
+                        objects,
+                    }));
+                }
+            }
+        }
+    }
+
+    async fn has_other_layout(&self) -> Result<bool> {
+        Ok(self.pages.selected.partition.is_none() && self.partitions().await?.end != self.partitions)
+    }
+
+    /// Continues in the new partitions of the collection, without the keys that were returned.
+    async fn start_again(&mut self, cause: ClientError) -> Result<()> {
+        let partitions = self.partitions().await?.end;
+        self.progress = Some(match (&self.progress, &self.pages.selected.find) {
+            (Some(Progress::Ordered(_, ordered)), _) => {
+                Progress::Ordered(false, Ordered::new(partitions, ordered.cursor()))
+            }
+            (Some(Progress::InTurn(_, cursor)), Some(_)) => {
+                Progress::Ordered(false, Ordered::new(partitions, cursor.clone()))
+            }
+            (Some(Progress::InTurn(remaining, cursor)), None) => {
+                let position = (Partition(remaining.start), cursor.as_deref().and_then(cursor::decode));
+                self.returned.push(Returned { partitions: self.partitions, position });
+                Progress::InTurn(0..partitions, None)
+            }
+            (None, _) => return Err(cause),
+        });
+        self.partitions = partitions;
+        Ok(())
+    }
+
+    /// Counts and aggregates the whole list on the nodes, without transferring any key. A partition that
+    /// takes more than half of the client's deadline is evaluated in several views.
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`].
+    pub async fn totals(&self) -> Result<Totals> {
+        let mut partitions = self.partitions().await?;
+        loop {
+            let before = partitions.clone();
+            match self.totals_of(partitions).await {
+                Err(error) if error.is_misdirected() => {
+                    partitions = Some(self.partitions().await?).filter(|now| *now != before).ok_or(error)?;
+                }
+                totals => return totals,
+            }
+        }
+    }
+
+    async fn totals_of(&self, partitions: Range<u32>) -> Result<Totals> {
+        let unlimited = u64::MAX.to_string();
+        let mut parameters = vec![("count", "1")];
+        // A limit allows the node to reply with a cursor instead of timing out.
+        parameters.extend(self.pages.evaluates().then_some(("limit", unlimited.as_str())));
+        let (mut count, mut totals, mut has_overflowed) = (0, Accumulator::default(), false);
+        for partition in partitions.clone().map(Partition) {
+            let mut cursor = None;
+            loop {
+                let (_, end) = self.pages.request(partition, cursor.as_deref(), &parameters).await?;
+                self.pages.check_layout(&end, partitions.end)?;
+                count += end.count;
+                has_overflowed |= end.sum == Some(None);
+                totals.add([end.sum, end.min, end.max].map(Option::flatten));
+                cursor = end.next;
+                if cursor.is_none() {
+                    break;
+                }
+            }
+        }
+        let [sum, min, max] = totals.result();
+        Ok(Totals {
+            count,
+            sum: sum.filter(|_| self.pages.aggregates.sum.is_some() && !has_overflowed),
+            min,
+            max,
+        })
+    }
+
+    /// Checks the arguments, and returns the partitions to list.
+    async fn partitions(&self) -> Result<Range<u32>> {
+        if let Some(problem) = &self.invalid {
+            return Err(ClientError::Invalid(problem.clone()));
+        }
+        let Pages { client, selected, .. } = &self.pages;
+        Ok(match selected.partition {
+            Some(Partition(partition)) => partition..partition.saturating_add(1),
+            None => 0..client.meta(&selected.collection).await?.partitions,
+        })
+    }
+}

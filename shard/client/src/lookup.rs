@@ -1,0 +1,67 @@
+//! Fetches and caches the metadata of collections, to find the partition of an object.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
+use serde::Deserialize;
+
+use super::ask::{Question, Repeats};
+use super::{CollectionMeta, GridClient, Result, wire};
+
+/// The fields of `@meta` that do not describe the collection.
+#[derive(Deserialize)]
+struct Remembers {
+    /// How long request ids are remembered. Nodes of the first version do not report it.
+    rid_window_ms: Option<u64>,
+}
+
+impl GridClient {
+    /// Fetches the metadata of a collection from the nodes, bypassing the cache.
+    ///
+    /// # Errors
+    /// `NO_COLLECTION` if the collection does not exist.
+    pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
+        Ok(self.remember(collection, self.ask_meta(collection).await?))
+    }
+
+    /// Returns the partition of an object. Queries `@meta` once per collection.
+    ///
+    /// # Errors
+    /// As [`GridClient::meta`].
+    pub async fn partition(&self, collection: &CollectionName, object: &ObjectId) -> Result<Partition> {
+        Ok(partition_of(object, self.partitions(collection).await?))
+    }
+
+    /// Returns the number of partitions, at least 1. Queries `@meta` once per collection.
+    pub(super) async fn partitions(&self, collection: &CollectionName) -> Result<u32> {
+        self.recent_partitions(collection, Duration::MAX).await
+    }
+
+    /// Returns the number of partitions as of at most `max_age` ago. A request that names no object cannot
+    /// learn from its reply that there are more partitions now.
+    pub(super) async fn recent_partitions(
+        &self,
+        collection: &CollectionName,
+        max_age: Duration,
+    ) -> Result<u32> {
+        let known = self.lock().get(collection).filter(|(fetched, _)| fetched.elapsed() <= max_age).cloned();
+        let meta = match known {
+            Some((_, meta)) => meta,
+            None => self.meta(collection).await?,
+        };
+        Ok(meta.partitions.max(1))
+    }
+
+    async fn ask_meta(&self, collection: &CollectionName) -> Result<CollectionMeta> {
+        let call = self.meta_call(collection, self.options.attempt);
+        let repeats = Repeats::Harmless;
+        let question = Question { call, collection: None, rid: None, changes: false, repeats };
+        let answer = self.ask(&question).await?;
+        if let Some(window) = wire::json::<Remembers>(&answer)?.rid_window_ms {
+            self.rid_window_ms.store(window, Ordering::Relaxed);
+        }
+        wire::json(&answer)
+    }
+}

@@ -1,0 +1,412 @@
+//! The state of a watch in one partition: which events it returns, and which request it needs next. Sends
+//! nothing and reads no clock.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{ObjectKey, Partition};
+use odgm_shard_protocol::protocol::parameters::hex_16;
+use odgm_shard_protocol::protocol::{End, Refusal};
+use tokio::time::Instant;
+
+use super::Event;
+use super::catch_up::{Place, Reply, Request};
+use super::listed::{KnownKeys, PageRevisions, Version};
+use super::page::Listed;
+
+/// Number of changes in the first page of a replay, and of keys in each page of a list.
+pub(super) const PAGE: usize = 1000;
+/// Target size of a replay page, estimated from the previous page: large enough to amortize the request, and
+/// small enough to hold several pages in memory.
+const PAGE_BYTES: usize = 8 << 20;
+/// Minimum and maximum number of changes per page.
+const PAGES: RangeInclusive<usize> = 16..=20_000;
+/// Size of a change, excluding its value.
+const CHANGE_BYTES: usize = 256;
+/// Minimum time between the replays that gaps cause. A watch of some keys sees a gap before most events.
+const GAP_PAUSE: Duration = Duration::from_millis(50);
+
+/// The source of a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Seen {
+    /// Received live, as it was published.
+    Live,
+    /// Replayed from the history.
+    Replayed,
+    /// Taken from a list of the current values; earlier changes are unknown.
+    Listed,
+}
+
+/// Changes that are ready to be returned.
+pub(super) type Ready = VecDeque<(Seen, Event)>;
+
+/// Where a watch starts, which also decides how it recovers if changes are no longer retained.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Start {
+    /// At a revision. Recovers by a list.
+    Revision(u64),
+    /// With the current values. Recovers by a list, and returns its differences.
+    Values,
+    /// At the current revision. Reports the loss and never lists, so it needs no permission to read.
+    Now,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The position is unknown. The next event or a [`Request::Position`] sets it.
+    Unplaced,
+    /// A list is in progress, and continues after this cursor.
+    Listing(Option<String>),
+    /// The list is complete, and the replay of later changes is next.
+    Listed,
+    /// Events are returned in revision order, and gaps are replayed.
+    Following,
+}
+
+/// The state of a watch in one partition.
+#[derive(Debug)]
+pub(super) struct Track {
+    partition: Partition,
+    pub(super) phase: Phase,
+    pub(super) place: Place,
+    /// The changes before this revision are no longer retained, and their loss was reported.
+    lost_until: u64,
+    /// Whether the watch began without a position, and has returned nothing yet. The position that arrives later
+    /// may be past events that are still on their way.
+    pub(super) began_unplaced: bool,
+    /// Events that follow a gap, with their arrival times.
+    pending: VecDeque<(Instant, Event)>,
+    pending_bytes: usize,
+    capacity: Capacity,
+    listed: PageRevisions,
+    keys: Option<KnownKeys>,
+    /// The continuity of the object, if the watch covers only one.
+    object: Option<Continuity>,
+    /// Maximum number of changes in the next page of a replay.
+    page: usize,
+    /// When the last request was sent.
+    asked: Instant,
+    /// The revision at which the last replay started.
+    asked_from: u64,
+    /// When the next request is needed.
+    pub(super) due: Instant,
+    /// All changes that were acknowledged before this time are ready or returned.
+    pub(super) synced: Option<Instant>,
+}
+
+/// What a track may hold in memory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Capacity {
+    /// The number of events that follow a gap. A replay returns those that do not fit.
+    pub(super) events: usize,
+    /// The size of those events, and of a page.
+    pub(super) bytes: usize,
+}
+
+/// Proves without a replay that a gap contains no change of the only watched object.
+#[derive(Debug, Default)]
+struct Continuity {
+    /// The first revision and the version of the object in its last event.
+    last: (u64, u64),
+    /// A revision at which no object was being deleted in steps. The delete events of such an object mix
+    /// with the events of its successor.
+    settled: u64,
+}
+
+impl Continuity {
+    fn is_next(&self, event: &Event) -> bool {
+        let (created, version) = (event.found.created_revision, event.found.version);
+        !event.deleted && version > 1 && self.last == (created, version - 1) && created <= self.settled
+    }
+}
+
+impl Track {
+    pub(super) fn new(
+        partition: Partition,
+        start: Start,
+        is_one_object: bool,
+        capacity: Capacity,
+        now: Instant,
+    ) -> Self {
+        let (phase, next) = match start {
+            Start::Revision(revision) => (Phase::Following, revision),
+            Start::Values => (Phase::Listing(None), 0),
+            Start::Now => (Phase::Unplaced, 0),
+        };
+        Track {
+            partition,
+            phase,
+            place: Place { next, incarnation: None },
+            lost_until: 0,
+            began_unplaced: false,
+            pending: VecDeque::new(),
+            pending_bytes: 0,
+            capacity,
+            listed: PageRevisions::default(),
+            keys: (start == Start::Values).then(KnownKeys::default),
+            object: is_one_object.then(Continuity::default),
+            page: if capacity.bytes < PAGE_BYTES { *PAGES.start() } else { PAGE },
+            asked: now,
+            asked_from: 0,
+            due: now,
+            synced: None,
+        }
+    }
+
+    /// Returns the request to send now. Unless something happens, the next one is due after `interval`.
+    pub(super) fn request(&mut self, now: Instant, interval: Duration) -> Request {
+        (self.asked, self.due) = (now, now + interval);
+        match &self.phase {
+            Phase::Unplaced => Request::Position,
+            Phase::Listing(cursor) => Request::List(cursor.clone()),
+            Phase::Listed | Phase::Following => {
+                let next = self.place.next.max(self.lost_until);
+                self.asked_from = next;
+                Request::Replay(Place { next, incarnation: self.place.incarnation.clone() }, self.page)
+            }
+        }
+    }
+
+    /// Returns when the next request is needed.
+    pub(super) fn next_request(&self) -> Instant {
+        let has_gap = !self.pending.is_empty() && self.synced.is_some();
+        if has_gap { self.due.min(self.asked + GAP_PAUSE) } else { self.due }
+    }
+
+    /// Takes a live event.
+    pub(super) fn receive(&mut self, event: Event, now: Instant, ready: &mut Ready) {
+        if self.began_unplaced && event.found.revision < self.place.next {
+            self.phase = Phase::Unplaced;
+        }
+        self.pending_bytes += weight(&event);
+        self.pending.push_back((now, event));
+        self.drain(ready);
+        while self.pending.len() > self.capacity.events.max(1) || self.pending_bytes > self.capacity.bytes {
+            self.take_pending();
+            self.due = self.due.min(self.asked + GAP_PAUSE);
+        }
+    }
+
+    fn take_pending(&mut self) -> Option<Event> {
+        let (_, event) = self.pending.pop_front()?;
+        self.pending_bytes -= weight(&event);
+        Some(event)
+    }
+
+    /// Returns the pending events up to the first gap.
+    fn drain(&mut self, ready: &mut Ready) {
+        while let Some((_, event)) = self.pending.front() {
+            let (revision, incarnation) = (event.found.revision, event.found.incarnation);
+            match self.phase {
+                Phase::Listing(_) | Phase::Listed => return,
+                Phase::Unplaced => {
+                    self.follow(revision, format!("{:032x}", u128::from_be_bytes(incarnation)))
+                }
+                Phase::Following
+                    if self.place.incarnation.as_deref().and_then(hex_16) != Some(incarnation) =>
+                {
+                    return;
+                }
+                Phase::Following if revision <= self.place.next.max(self.lost_until) => {}
+                Phase::Following if self.object.as_ref().is_some_and(|object| object.is_next(event)) => {}
+                Phase::Following => return,
+            }
+            let Some(event) = self.take_pending() else { return };
+            self.accept(Seen::Live, event, ready);
+        }
+    }
+
+    fn follow(&mut self, next: u64, incarnation: String) {
+        (self.phase, self.place) = (Phase::Following, Place { next, incarnation: Some(incarnation) });
+    }
+
+    /// Returns a change that follows no gap, unless it was already returned.
+    fn accept(&mut self, seen: Seen, event: Event, ready: &mut Ready) {
+        if event.found.revision < self.place.next {
+            return;
+        }
+        (self.place.next, self.began_unplaced) = (event.found.revision + 1, false);
+        if let Some(object) = &mut self.object {
+            object.last = (event.found.created_revision, event.found.version);
+        }
+        if !self.listed.cover(&event) {
+            self.emit(seen, event, ready);
+        }
+    }
+
+    fn emit(&mut self, seen: Seen, event: Event, ready: &mut Ready) {
+        if self.keys.as_mut().is_none_or(|keys| keys.note(&event)) {
+            ready.push_back((seen, event));
+        }
+    }
+
+    /// Takes the reply to the last request.
+    pub(super) fn replied(&mut self, reply: Reply, end: End, ready: &mut Ready) {
+        match reply {
+            Reply::Position if self.phase == Phase::Unplaced => {
+                self.follow(end.revision + 1, end.incarnation);
+                self.synced = Some(self.asked);
+            }
+            // An event has set the position, and more may be lost since.
+            Reply::Position => self.due = self.asked,
+            Reply::List(keys) => self.take_page(keys, end, ready),
+            Reply::Replay(events) => {
+                let bytes = events.iter().map(|event| weight(event) - CHANGE_BYTES).sum();
+                self.page = next_page(events.len(), bytes, self.capacity.bytes);
+                events.into_iter().for_each(|event| self.accept(Seen::Replayed, event, ready));
+                let next = end.next.and_then(|next| next.parse().ok()).unwrap_or(end.revision + 1);
+                self.follow(next.max(self.place.next), end.incarnation);
+                if next <= end.revision {
+                    self.due = self.asked;
+                    return;
+                }
+                // The replay covers everything that was published before it was requested.
+                while self.pending.front().is_some_and(|(arrived, _)| *arrived < self.asked) {
+                    self.take_pending();
+                }
+                (self.synced, self.listed) = (Some(self.asked), PageRevisions::default());
+                if let Some(object) = self.object.as_mut().filter(|_| end.deleting == Some(false)) {
+                    object.settled = end.revision;
+                }
+                self.drain(ready);
+            }
+        }
+    }
+
+    fn take_page(&mut self, keys: Vec<Listed>, end: End, ready: &mut Ready) {
+        match &self.place.incarnation {
+            None => self.place = Place { next: end.revision + 1, incarnation: Some(end.incarnation) },
+            Some(first) if *first != end.incarnation => return self.list(),
+            Some(_) => {}
+        }
+        let (partition, last) = (self.partition, keys.last().map(|listed| listed.key.clone()));
+        self.listed.push(last.filter(|_| end.next.is_some()), end.revision);
+        // An object without a value produces no event.
+        for Listed { key, found } in keys.into_iter().filter(|listed| listed.found.has_value()) {
+            self.emit(Seen::Listed, Event { partition, key, deleted: false, found }, ready);
+        }
+        if end.next.is_none() {
+            self.delete_unlisted(end.revision, ready);
+        }
+        self.phase = end.next.map_or(Phase::Listed, |cursor| Phase::Listing(Some(cursor)));
+        self.due = self.asked;
+    }
+
+    /// Returns a delete for each known key that the list since [`Track::list`] lacks.
+    fn delete_unlisted(&mut self, revision: u64, ready: &mut Ready) {
+        if let Some(keys) = &mut self.keys {
+            ready.extend(keys.end_list(self.partition, revision).map(|event| (Seen::Listed, event)));
+        }
+    }
+
+    /// Removes and returns the keys that the watch has returned, so that other partitions can take them over.
+    pub(super) fn take_known(&mut self) -> BTreeMap<ObjectKey, Version> {
+        self.keys.take().map(KnownKeys::into_all).unwrap_or_default()
+    }
+
+    pub(super) fn add_known(&mut self, key: ObjectKey, version: Version) {
+        self.keys.iter_mut().for_each(|keys| keys.add(key.clone(), version));
+    }
+
+    /// Starts again with a list.
+    pub(super) fn list(&mut self) {
+        self.restart(Phase::Listing(None));
+        (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
+        self.keys.iter_mut().for_each(KnownKeys::start_list);
+    }
+
+    /// Starts again at the next event or the current revision.
+    pub(super) fn unplace(&mut self, ready: &mut Ready) {
+        self.restart(Phase::Unplaced);
+        self.drain(ready);
+    }
+
+    fn restart(&mut self, phase: Phase) {
+        (self.phase, self.place) = (phase, Place { next: 0, incarnation: None });
+        (self.lost_until, self.listed, self.synced) = (0, PageRevisions::default(), None);
+        self.object = self.object.take().map(|_| Continuity::default());
+        self.due = self.asked + GAP_PAUSE;
+    }
+
+    /// Continues without the changes that a `COMPACTED` refusal denies. Returns `false` if all of them have
+    /// arrived as events in the meantime.
+    pub(super) fn skip(&mut self, refusal: &Refusal, ready: &mut Ready) -> bool {
+        let oldest = refusal.facts.get("oldest").and_then(serde_json::Value::as_u64);
+        let incarnation = refusal.facts.get("incarnation").and_then(serde_json::Value::as_str);
+        let is_same =
+            |incarnation: &&str| self.place.incarnation.as_deref().is_none_or(|own| own == *incarnation);
+        let Some((oldest, incarnation)) =
+            oldest.filter(|oldest| *oldest > self.asked_from).zip(incarnation.filter(is_same))
+        else {
+            // The retained changes of another replica, or of a restored one, may already have been returned.
+            self.unplace(ready);
+            return true;
+        };
+        let is_lost = oldest > self.place.next;
+        self.follow(self.place.next, incarnation.to_owned());
+        (self.lost_until, self.due) = (oldest, self.asked + GAP_PAUSE);
+        self.drain(ready);
+        is_lost
+    }
+}
+
+/// Returns the number of changes to request in the next page, based on the sizes in the previous one.
+fn next_page(changes: usize, bytes: usize, capacity: usize) -> usize {
+    let mean = bytes / changes.max(1) + CHANGE_BYTES;
+    match capacity {
+        PAGE_BYTES.. => (PAGE_BYTES / mean).clamp(*PAGES.start(), *PAGES.end()),
+        // The node sends all that was requested, also what is dropped here because it does not fit.
+        _ if changes == 0 => *PAGES.start(),
+        _ => (capacity / mean).max(1),
+    }
+}
+
+fn weight(event: &Event) -> usize {
+    event.found.value.len() + event.found.attachment.len() + CHANGE_BYTES
+}
+
+#[cfg(test)]
+mod tests {
+    use odgm_shard_protocol::object::CollectionName;
+    use odgm_shard_protocol::protocol::ShardAddress;
+
+    use super::*;
+    use crate::Found;
+
+    #[test]
+    fn a_late_position_does_not_hide_the_events_before_it() {
+        let (now, mut ready) = (Instant::now(), Ready::new());
+        let capacity = Capacity { events: 9, bytes: usize::MAX };
+        let mut track = Track::new(Partition(0), Start::Now, false, capacity, now);
+        track.began_unplaced = true;
+        let collection = CollectionName::parse("a").unwrap();
+        let shard = ShardAddress { collection, partition: Partition(0), partitions: 1 };
+        track.replied(Reply::Position, End::new(&shard, [1; 16], 2, 0, None), &mut ready);
+        for revision in [1, 2, 1, 3] {
+            let found = Found {
+                value: Default::default(),
+                encoding: String::new(),
+                attachment: Default::default(),
+                revision,
+                created_revision: 1,
+                version: revision,
+                expires_unix_ms: 0,
+                incarnation: [1; 16],
+                timestamp: None,
+            };
+            let event = Event { partition: Partition(0), key: "o".parse().unwrap(), deleted: false, found };
+            track.receive(event, now, &mut ready);
+        }
+        assert!(ready.iter().map(|(_, event)| event.found.revision).eq([1, 2, 3]));
+    }
+
+    #[test]
+    fn page_holds_as_many_changes_as_fit_and_at_least_one() {
+        assert_eq!(next_page(0, 0, usize::MAX), 20_000, "nothing is known");
+        assert_eq!(next_page(1000, 1000 * 768, usize::MAX), 8192);
+        assert_eq!(next_page(1, 0, usize::MAX), 20_000);
+        assert_eq!(next_page(2, 16 << 20, usize::MAX), 16);
+        assert_eq!([0, 1, 1 << 10].map(|changes| next_page(changes, 768 << 10, 64 << 10)), [16, 1, 64]);
+    }
+}

@@ -1,0 +1,186 @@
+//! A live stream of committed changes. Each is delivered once, in order within its partition.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use odgm_shard_protocol::model::{Change, ChangeKind};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition, Value};
+use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, pack};
+use odgm_transport::KeyExpr;
+use odgm_transport::session::{Declaration, Sample, Timestamp};
+use tokio::sync::mpsc;
+
+use super::error::invalid;
+use super::permissions::{Action, Permissions};
+use super::{ClientError, Found, GridClient, Result, wire};
+
+/// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
+pub(super) const QUEUE: usize = 65_536;
+
+/// A committed change of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// The partition.
+    pub partition: Partition,
+    /// The key.
+    pub key: ObjectKey,
+    /// Whether the change is a delete rather than a put.
+    pub deleted: bool,
+    /// The value of a put, and the metadata of the change.
+    pub found: Found,
+}
+
+/// A subscription.
+#[derive(Debug)]
+pub struct Watch {
+    keys: Keys,
+    events: mpsc::Receiver<Sample>,
+    /// The size of the samples in `events`.
+    queued_bytes: Arc<AtomicUsize>,
+    lost: Arc<AtomicBool>,
+    /// The revision and the commit time of the last event of each partition and incarnation.
+    seen: HashMap<(Partition, [u8; 16]), (u64, Option<u64>)>,
+    /// The first event after a partition went back in time. It is returned after the error that reports this.
+    held: Option<Event>,
+    /// The subscribed key, until it is known that the login may subscribe to it.
+    unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
+    _subscription: Box<dyn Declaration>,
+}
+
+impl GridClient {
+    /// Watches the keys that match `pattern`: the object and entry chunks in zenoh's syntax, such as `**`.
+    ///
+    /// # Errors
+    /// Fails if the pattern is invalid or the session fails.
+    pub fn watch(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
+        let key = self
+            .options
+            .keys
+            .matching(Plane::Event, collection, PartitionChunk::Any, pattern)
+            .map_err(invalid)?;
+        let (sender, events) = mpsc::channel(QUEUE);
+        let lost = Arc::new(AtomicBool::new(false));
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let (overflow, queued, buffer_bytes) = (lost.clone(), queued_bytes.clone(), self.buffer_bytes);
+        let subscription = self.session.subscribe(
+            &key,
+            Arc::new(move |sample: Sample| {
+                let bytes = weight(&sample);
+                let is_full = queued.fetch_add(bytes, Ordering::Relaxed) > buffer_bytes;
+                if is_full || sender.try_send(sample).is_err() {
+                    queued.fetch_sub(bytes, Ordering::Relaxed);
+                    overflow.store(true, Ordering::Release);
+                }
+            }),
+        )?;
+        Ok(Watch {
+            keys: self.options.keys.clone(),
+            events,
+            queued_bytes,
+            lost,
+            seen: HashMap::new(),
+            held: None,
+            unchecked: Some((self.permissions.clone(), key)),
+            _subscription: subscription,
+        })
+    }
+}
+
+impl Watch {
+    /// Returns the next change, or `None` when the session is closed. Cancel-safe. Events that a partition's
+    /// new server republishes are dropped.
+    ///
+    /// # Errors
+    /// [`ClientError::Lagged`] once after events were dropped locally. `COMPACTED` once if the watch is ahead
+    /// of a partition whose data was restored from an earlier copy; list that partition again. The watch
+    /// continues after both. `FORBIDDEN` if no role of the login covers the pattern.
+    pub async fn next(&mut self) -> Result<Option<Event>> {
+        if let Some(event) = self.held.take() {
+            return Ok(Some(event));
+        }
+        if self.events.is_empty() {
+            self.check_permission().await?;
+        }
+        loop {
+            if self.events.is_empty() && self.lost.swap(false, Ordering::AcqRel) {
+                return Err(ClientError::Lagged);
+            }
+            let Some(sample) = self.events.recv().await else { return Ok(None) };
+            self.queued_bytes.fetch_sub(weight(&sample), Ordering::Relaxed);
+            let (partition, key) = wire::key(&self.keys, Plane::Event, &sample)?;
+            let deleted = sample.payload.is_none();
+            let found = Found::read(sample)?;
+            let seen = self.seen.entry((partition, found.incarnation)).or_default();
+            let (revision, time) = (found.revision, found.timestamp.map(|at| at.time));
+            let event = Event { partition, key, deleted, found };
+            if revision > seen.0 {
+                *seen = (revision, time);
+                return Ok(Some(event));
+            }
+            // A republished event keeps its original commit time, so a later time means a different change.
+            if time > seen.1 {
+                let message =
+                    format!("partition {partition} went back from revision {} to {revision}", seen.0);
+                (*seen, self.held) = ((revision, time), Some(event));
+                let refusal = Refusal::new(Code::Compacted, message).with("partition", partition.0);
+                return Err(ClientError::Refused(refusal));
+            }
+        }
+    }
+
+    /// Fails if no role of the login covers the pattern.
+    pub(super) async fn check_permission(&mut self) -> Result<()> {
+        if let Some((permissions, key)) = &self.unchecked
+            && let Some(forbidden) = permissions.refusal(Action::Subscribe, key).await
+        {
+            return Err(ClientError::Refused(forbidden));
+        }
+        self.unchecked = None;
+        Ok(())
+    }
+
+    /// Returns the partition that went back in time, after [`Watch::next`] has returned `COMPACTED`.
+    pub(super) fn went_back(&self) -> Option<Partition> {
+        self.held.as_ref().map(|event| event.partition)
+    }
+
+    /// Clears the position in a partition that is being listed again.
+    pub(super) fn reset(&mut self, partition: Partition) {
+        self.seen.retain(|(of, _), _| *of != partition);
+    }
+}
+
+/// Returns the memory that a queued sample uses.
+fn weight(sample: &Sample) -> usize {
+    sample.size() + sample.key.len() + size_of::<Sample>()
+}
+
+/// Decodes the events of a pack.
+pub(super) fn unpack(keys: &Keys, plane: Plane, sample: &Sample) -> Result<impl Iterator<Item = Event>> {
+    let (partition, _) = wire::key(keys, plane, sample)?;
+    let incarnation = wire::attachment(sample)?.incarnation;
+    let clock = sample.timestamp.map(|timestamp| timestamp.clock);
+    let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));
+    let changes = sample.payload.as_ref().and_then(pack::decode).ok_or_else(malformed)?;
+    Ok(changes.into_iter().map(move |change| {
+        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
+        let deleted = kind == ChangeKind::Delete;
+        let value = match kind {
+            ChangeKind::Put(value) => value,
+            ChangeKind::Delete => Value::default(),
+        };
+        let found = Found {
+            value: value.payload,
+            encoding: value.encoding,
+            attachment: value.attachment.unwrap_or_default(),
+            revision,
+            created_revision,
+            version,
+            expires_unix_ms,
+            incarnation,
+            timestamp: clock.map(|clock| Timestamp { time, clock }),
+        };
+        Event { partition, key, deleted, found }
+    }))
+}

@@ -1,0 +1,34 @@
+//! The plain types of the state machine: commands, their outcomes, changes, and the selections of reads.
+
+mod aggregate;
+pub mod change;
+mod claim;
+pub mod command;
+mod fields;
+mod filter;
+mod gate;
+pub mod handoff;
+mod index_query;
+pub mod outcome;
+pub mod patch;
+mod record;
+pub mod selection;
+pub mod settings;
+pub mod usage;
+
+pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
+pub use change::{Change, ChangeKind};
+pub use claim::{CLAIM_ENTRY, MAX_WAITERS, claim_key};
+pub use command::{
+    Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,
+    StepDone, TxnDone, Upkeep,
+};
+pub use fields::Pointer;
+pub use filter::{Comparison, Filter, Operator};
+pub use gate::{Gate, Mode};
+pub use handoff::Handoff;
+pub use index_query::{IndexQuery, MAX_INDEXED_BYTES, scalar};
+pub use record::Record;
+pub use selection::Selection;
+pub use settings::{IndexSource, IndexSpec, Retain, Settings};
+pub use usage::{Exceeded, Held, Resource, Share, Usage};

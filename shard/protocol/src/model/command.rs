@@ -1,0 +1,321 @@
+//! Commands, which are the only way to change state.
+//!
+//! Commands are stored in the log, so variants are only ever appended.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
+use crate::model::{Gate, Handoff, Settings, Share};
+use crate::object::{ObjectId, ObjectKey, Value};
+
+/// The precondition of a command on one key.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub enum Condition {
+    /// No precondition.
+    #[default]
+    None,
+    /// The object has this revision.
+    Revision(u64),
+    /// The key has no value.
+    Absent,
+    /// The key has a value.
+    Present,
+    /// The object has this first revision; 0 means that it does not exist.
+    Created(u64),
+}
+
+/// One check of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Check {
+    /// The key to check.
+    pub key: ObjectKey,
+    /// The required condition.
+    pub kind: CheckKind,
+}
+
+/// What a transaction's check compares.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CheckKind {
+    /// The object's revision.
+    Revision(u64),
+    /// The key has no value (for an object: it does not exist).
+    Absent,
+    /// The key has a value (for an object: it exists).
+    Present,
+    /// The key's payload.
+    Value(Bytes),
+    /// The object's first revision.
+    Created(u64),
+}
+
+/// A change of one key: a step of a transaction, or a command of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Sets a value.
+    Put {
+        /// The key.
+        key: ObjectKey,
+        /// The value.
+        value: Value,
+        /// The time to live, in milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Deletes an object with its entries, or one entry.
+    Delete {
+        /// The key.
+        key: ObjectKey,
+    },
+    /// Adds to a decimal integer.
+    Increment {
+        /// The key.
+        key: ObjectKey,
+        /// The amount to add.
+        by: i64,
+    },
+    /// Sets or clears the time to live of a value.
+    Touch {
+        /// The key.
+        key: ObjectKey,
+        /// The time to live from now, in milliseconds; `None` means no expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// Applies a JSON merge patch (RFC 7396) to a value. An absent value is created.
+    Merge {
+        /// The key.
+        key: ObjectKey,
+        /// The patch, as UTF-8.
+        patch: Bytes,
+        /// A new time to live, in milliseconds; `None` keeps the deadline.
+        ttl_ms: Option<u64>,
+        /// The maximum size of the resulting payload. Part of the command, because nodes may be configured
+        /// differently.
+        max_bytes: u64,
+    },
+}
+
+/// A request for a lock: an object that exists while the lock is held.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockRequest {
+    /// The lock.
+    pub object: ObjectId,
+    /// Identifies the caller across repeats: its request id. It becomes the attachment of the lock's value.
+    pub ticket: Bytes,
+    /// The payload of the lock's value, such as the holder's name.
+    pub payload: Bytes,
+    /// The encoding of the payload.
+    pub encoding: String,
+    /// The time to live from the grant, in milliseconds.
+    pub ttl_ms: u64,
+    /// How long the caller waits, in milliseconds. Its place in the queue lasts `ttl_ms` longer. With 0, the
+    /// caller is not queued, and gives up its place if it has one.
+    pub wait_ms: u64,
+}
+
+/// What a command does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Operation {
+    /// Sets a value; without `ttl_ms` it never expires.
+    Put {
+        /// The key.
+        key: ObjectKey,
+        /// The value.
+        value: Value,
+        /// The time to live, in milliseconds.
+        ttl_ms: Option<u64>,
+        /// The precondition.
+        condition: Condition,
+    },
+    /// Deletes an object with its entries, or one entry. Succeeds if the key is absent.
+    Delete {
+        /// The key.
+        key: ObjectKey,
+        /// The required revision of the object.
+        if_revision: Option<u64>,
+    },
+    /// Adds to a decimal integer stored as text. An absent key counts as 0.
+    Increment {
+        /// The key.
+        key: ObjectKey,
+        /// The amount to add.
+        by: i64,
+    },
+    /// An atomic transaction over objects of the partition. The parser ensures that no key appears twice in a
+    /// branch.
+    Txn {
+        /// If all checks hold, `then` runs; if not, `otherwise` runs.
+        checks: Vec<Check>,
+        /// The steps to run if all checks hold.
+        then: Vec<Step>,
+        /// The steps to run if a check fails.
+        otherwise: Vec<Step>,
+    },
+    /// Sets or clears the time to live of a value. Equivalent to a put of the unchanged value.
+    Touch {
+        /// The key.
+        key: ObjectKey,
+        /// The time to live from now, in milliseconds; `None` means no expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// Maintenance proposed by the serving replica. Clients cannot request it.
+    Upkeep(Upkeep),
+    /// Runs a step if a condition holds. Build it with [`Operation::conditional`].
+    Conditional {
+        /// The change.
+        step: Step,
+        /// The precondition, on the key of the step.
+        condition: Condition,
+    },
+    /// Grants a lock, or queues the caller.
+    Lock(LockRequest),
+    /// Sets the entry [`CLAIM_ENTRY`](crate::model::CLAIM_ENTRY) of the oldest object that has a value but no such entry.
+    Claim {
+        /// The value of the entry, such as the worker's name.
+        worker: Value,
+        /// The time to live of the entry, in milliseconds.
+        ttl_ms: u64,
+    },
+    /// Puts and deletes of distinct keys, applied atomically, whose changes are not added to the history. A history has
+    /// no gaps, so its earlier changes are discarded. The outcome has no results for the steps.
+    Load(Vec<Step>),
+}
+
+/// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
+/// position. It is evaluated there: anything that is not due by log time, or has changed since, is left
+/// alone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Upkeep {
+    /// Delete expired keys.
+    Expire(Vec<Due>),
+    /// Remove a bounded part of the history that is no longer retained.
+    Sweep,
+    /// Changes up to this revision were published.
+    Published(u64),
+    /// The settings of the collection changed.
+    Configure(Settings),
+    /// Add the next objects to an index that is being built, or remove them from one that is being dropped.
+    IndexStep,
+    /// From now on, records that are written together share a row. Requires that all nodes read
+    /// [`COMBINED_ROWS`](odgm_shard_server::cluster::program::COMBINED_ROWS).
+    CombineRows,
+    /// From now on, a command that would exceed this share is rejected, and a large object is deleted in
+    /// steps. Requires that all nodes read [`BOUNDED_COMMANDS`](odgm_shard_server::cluster::program::BOUNDED_COMMANDS).
+    Limit(Share),
+    /// Remove the next entries of deleted objects.
+    RemoveEntries,
+    /// Sets the gate, unless the partition has a newer one.
+    Gate(Gate),
+    /// Stores a handoff from an old partition. No quota applies.
+    Adopt(Box<Handoff>),
+}
+
+/// A command as submitted by a client.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command {
+    /// The request id. A retry gets the outcome of the first attempt.
+    pub rid: Option<Bytes>,
+    /// The operation to run.
+    pub operation: Operation,
+}
+
+/// Commands that are replicated and applied together, in order: the payload of one log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// The proposal time, NTP64; 0 means unknown. Log time is the greatest such time so far.
+    pub time: u64,
+    /// How long outcomes are remembered by request id, in milliseconds.
+    pub rid_window_ms: u64,
+    /// The commands.
+    pub commands: Vec<Command>,
+}
+
+/// A key that has expired or will expire.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Due {
+    /// The key.
+    pub key: ObjectKey,
+    /// The deadline, in Unix milliseconds.
+    pub expires_unix_ms: u64,
+}
+
+impl Step {
+    /// Returns the key that the step changes.
+    pub fn key(&self) -> &ObjectKey {
+        match self {
+            Step::Put { key, .. }
+            | Step::Delete { key }
+            | Step::Increment { key, .. }
+            | Step::Touch { key, .. }
+            | Step::Merge { key, .. } => key,
+        }
+    }
+
+    /// Returns whether the step writes an existing value again, so that its cost is not bounded by its size.
+    pub fn rewrites(&self) -> bool {
+        matches!(self, Step::Touch { .. } | Step::Merge { .. })
+    }
+}
+
+impl Operation {
+    /// Returns the operation that runs `step` if `condition` holds, in the oldest format that can express it.
+    pub fn conditional(step: Step, condition: Condition) -> Self {
+        match (step, condition) {
+            (Step::Put { key, value, ttl_ms }, condition) => Operation::Put { key, value, ttl_ms, condition },
+            (Step::Delete { key }, Condition::None) => Operation::Delete { key, if_revision: None },
+            (Step::Delete { key }, Condition::Revision(revision)) => {
+                Operation::Delete { key, if_revision: Some(revision) }
+            }
+            (Step::Increment { key, by }, Condition::None) => Operation::Increment { key, by },
+            (Step::Touch { key, ttl_ms }, Condition::None) => Operation::Touch { key, ttl_ms },
+            (step, condition) => Operation::Conditional { step, condition },
+        }
+    }
+
+    /// Returns whether the operation may set a value.
+    pub fn may_add(&self) -> bool {
+        match self {
+            Operation::Put { .. }
+            | Operation::Increment { .. }
+            | Operation::Touch { .. }
+            | Operation::Lock(_)
+            | Operation::Claim { .. }
+            | Operation::Upkeep(Upkeep::Adopt(_)) => true,
+            Operation::Delete { .. } | Operation::Upkeep(_) => false,
+            Operation::Txn { .. } | Operation::Conditional { .. } | Operation::Load(_) => {
+                self.steps().any(|step| !matches!(step, Step::Delete { .. }))
+            }
+        }
+    }
+
+    /// Returns whether only nodes that read
+    /// [`APPLICATION_COMMANDS`](odgm_shard_server::cluster::program::APPLICATION_COMMANDS) can apply the operation.
+    pub fn is_application_command(&self) -> bool {
+        match self {
+            Operation::Conditional { .. }
+            | Operation::Lock(_)
+            | Operation::Claim { .. }
+            | Operation::Load(_) => true,
+            Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
+            Operation::Txn { checks, .. } => {
+                checks.iter().any(|check| matches!(check.kind, CheckKind::Created(_)))
+                    || self.steps().any(Step::rewrites)
+            }
+            Operation::Delete { .. }
+            | Operation::Increment { .. }
+            | Operation::Touch { .. }
+            | Operation::Upkeep(_) => false,
+        }
+    }
+
+    /// Returns the [`Step`] values in the operation: those of both branches of a transaction, or that of a
+    /// conditional command.
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        let (first, second): (&[Step], &[Step]) = match self {
+            Operation::Txn { then, otherwise, .. } => (then, otherwise),
+            Operation::Load(steps) => (steps, &[]),
+            Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
+            _ => (&[], &[]),
+        };
+        first.iter().chain(second)
+    }
+}

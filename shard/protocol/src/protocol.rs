@@ -1,0 +1,36 @@
+//! Everything visible to other processes: keys, parameters, requests, replies and refusals, with both
+//! encoding and decoding.
+//!
+//! Servers and clients share this code: servers parse requests and encode replies; clients build requests and
+//! decode replies. Parsing never panics on any input.
+
+pub mod attachment;
+pub mod batch;
+pub mod bulk;
+pub mod command;
+pub mod cursor;
+pub mod encode;
+mod encode_read;
+pub mod end;
+pub mod keys;
+pub mod limits;
+pub mod pack;
+pub mod parameters;
+pub mod refusal;
+pub mod reply;
+pub mod request;
+mod serialized;
+pub mod tally;
+mod txn;
+mod wildcards;
+
+pub use attachment::Attachment;
+pub use encode::{Encoded, encode_command};
+pub use keys::{CommandTarget, DataQuery, Keys, PartitionChunk, Plane, ShardAddress, partition_clock};
+pub use refusal::{Code, Effect, Refusal};
+pub use reply::{Answer, End, ReplyEncoder};
+pub use request::{
+    Body, CacheRequest, CommandRequest, Consistency, Find, MAX_RID_BYTES, ReadParameters, ReadRequest,
+    ReplayRequest,
+};
+pub use txn::check_transaction;

@@ -1,0 +1,279 @@
+//! Replies and events: samples with their attachment and commit time, and END records.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use odgm_transport::session::{ErrorReply, Reply, Sample, Timestamp};
+
+use super::attachment::Attachment;
+pub use super::end::End;
+use super::keys::{CommandTarget, Keys, Plane, ShardAddress, partition_clock};
+use super::refusal::{JSON, Refusal};
+use super::{pack, txn};
+use crate::model::{Change, ChangeKind, Done, Outcome, Record, StepDone, TxnDone};
+use crate::object::{ObjectId, ObjectKey, Value};
+
+/// Encodes the replies and events of one incarnation of a shard.
+#[derive(Debug, Clone)]
+pub struct ReplyEncoder {
+    keys: Keys,
+    shard: ShardAddress,
+    incarnation: [u8; 16],
+    clock: [u8; 16],
+    object_numbers: bool,
+    /// How far log time is ahead of the wall clock, in milliseconds.
+    ahead_ms: Arc<AtomicU64>,
+}
+
+impl ReplyEncoder {
+    /// Creates an encoder for an incarnation of a shard, or of a replica that numbers its changes
+    /// independently.
+    pub fn new(keys: Keys, shard: ShardAddress, incarnation: [u8; 16]) -> Self {
+        let clock = partition_clock(incarnation, shard.partition);
+        ReplyEncoder { keys, shard, incarnation, clock, object_numbers: true, ahead_ms: Arc::default() }
+    }
+
+    /// Omits the first revision and the version of objects, for a replica that numbers its changes
+    /// independently.
+    #[must_use]
+    pub fn without_object_numbers(self) -> Self {
+        ReplyEncoder { object_numbers: false, ..self }
+    }
+
+    /// Sets how far log time is ahead of the wall clock after the wall clock was set back. Deadlines are
+    /// reported to clients in wall-clock time.
+    pub fn set_ahead(&self, ms: u64) {
+        self.ahead_ms.store(ms, Ordering::Relaxed);
+    }
+
+    fn by_wall_clock(&self, expires_unix_ms: u64) -> u64 {
+        match expires_unix_ms {
+            0 => 0,
+            deadline => deadline.saturating_sub(self.ahead_ms.load(Ordering::Relaxed)).max(1),
+        }
+    }
+
+    /// Returns the key builder for replies and events.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// Returns the shard address.
+    pub fn shard(&self) -> &ShardAddress {
+        &self.shard
+    }
+
+    /// Returns the incarnation.
+    pub fn incarnation(&self) -> [u8; 16] {
+        self.incarnation
+    }
+
+    /// Returns the clock id used in timestamps.
+    pub fn clock(&self) -> [u8; 16] {
+        self.clock
+    }
+
+    fn sample(&self, plane: Plane, key: &ObjectKey, time: u64) -> Sample {
+        Sample {
+            key: self.keys.object(plane, &self.shard.collection, self.shard.partition, key),
+            payload: Some(Bytes::new()),
+            encoding: String::new(),
+            attachment: None,
+            timestamp: Some(Timestamp { time, clock: self.clock }),
+        }
+    }
+
+    fn attachment(&self, numbers: [u64; 4], user: Option<Bytes>) -> Option<Bytes> {
+        let [revision, mut created_revision, mut version, expires_unix_ms] = numbers;
+        if !self.object_numbers {
+            (created_revision, version) = (0, 0);
+        }
+        let (incarnation, expires_unix_ms) = (self.incarnation, self.by_wall_clock(expires_unix_ms));
+        let user = user.unwrap_or_default();
+        let attachment =
+            Attachment { revision, created_revision, version, expires_unix_ms, incarnation, user };
+        Some(attachment.encode())
+    }
+
+    /// Encodes the reply to a read: the stored value with its encoding.
+    pub fn record(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
+        let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
+        let numbers = [revision, created_revision, version, expires_unix_ms];
+        Sample {
+            payload: Some(value.payload),
+            encoding: value.encoding,
+            attachment: self.attachment(numbers, value.attachment),
+            ..self.sample(plane, key, time)
+        }
+    }
+
+    /// Encodes the reply to a keys-only read.
+    pub fn record_key(&self, plane: Plane, key: &ObjectKey, record: Record) -> Sample {
+        Sample { payload: Some(Bytes::new()), ..self.record(plane, key, record) }
+    }
+
+    /// Encodes the event for a committed change.
+    pub fn event(&self, change: Change) -> Sample {
+        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
+        let numbers = [revision, created_revision, version, expires_unix_ms];
+        let sample = self.sample(Plane::Event, &key, time);
+        match kind {
+            ChangeKind::Put(value) => Sample {
+                payload: Some(value.payload),
+                encoding: value.encoding,
+                attachment: self.attachment(numbers, value.attachment),
+                ..sample
+            },
+            ChangeKind::Delete => {
+                Sample { payload: None, attachment: self.attachment(numbers, None), ..sample }
+            }
+        }
+    }
+
+    /// Encodes one reply for one or more changes. The reply carries the key, revision and time of the last
+    /// change.
+    pub fn pack(&self, changes: Vec<Change>) -> Sample {
+        self.pack_on(Plane::Event, changes)
+    }
+
+    /// Like [`ReplyEncoder::pack`], on any plane.
+    pub fn pack_on(&self, plane: Plane, mut changes: Vec<Change>) -> Sample {
+        if !self.object_numbers {
+            changes.iter_mut().for_each(|change| (change.created_revision, change.version) = (0, 0));
+        }
+        for change in &mut changes {
+            change.expires_unix_ms = self.by_wall_clock(change.expires_unix_ms);
+        }
+        let last = changes.last().expect("a pack has at least one change");
+        Sample {
+            payload: Some(pack::encode(&changes)),
+            encoding: pack::ENCODING.to_owned(),
+            attachment: self.attachment([last.revision, 0, 0, 0], None),
+            ..self.sample(plane, &last.key, last.time)
+        }
+    }
+
+    /// Encodes the reply to a command.
+    ///
+    /// # Errors
+    /// Returns the refusal if the state machine rejected the command.
+    pub fn outcome(&self, target: &CommandTarget, outcome: Outcome) -> Result<Sample, Refusal> {
+        match (outcome, target) {
+            (Outcome::Refused(refusal), _) => Err(refusal.into()),
+            (Outcome::Done(done), CommandTarget::Key(key)) => Ok(self.done(key, done)),
+            (Outcome::Txn(done), CommandTarget::Partition) => Ok(self.txn_done(&done)),
+            (Outcome::Claimed(claimed), CommandTarget::Partition) => Ok(self.claimed(&claimed)),
+            (Outcome::Done(_), CommandTarget::Partition)
+            | (Outcome::Txn(_) | Outcome::Claimed(_), CommandTarget::Key(_)) => {
+                Err(Refusal::new(super::Code::Internal, "internal error"))
+            }
+        }
+    }
+
+    fn done(&self, key: &ObjectKey, done: Done) -> Sample {
+        let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
+        let encoding = if done.value.is_some() { "text/plain".to_owned() } else { String::new() };
+        Sample {
+            payload: Some(done.value.unwrap_or_default()),
+            encoding,
+            attachment: self.attachment(numbers, None),
+            ..self.sample(Plane::Command, key, done.time)
+        }
+    }
+
+    fn txn_done(&self, done: &TxnDone) -> Sample {
+        self.partition_reply(txn::encode_done(done), [done.revision, 0, 0, 0], done.time)
+    }
+
+    /// The reply names the object but omits its value, because the caller may have no permission to read.
+    fn claimed(&self, StepDone { object, done }: &StepDone) -> Sample {
+        let payload = serde_json::json!({"object": object.as_str(), "revision": done.revision});
+        let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
+        self.partition_reply(payload.to_string().into(), numbers, done.time)
+    }
+
+    fn partition_reply(&self, json: Bytes, numbers: [u64; 4], time: u64) -> Sample {
+        let ShardAddress { collection, partition, .. } = &self.shard;
+        Sample {
+            key: self.keys.partition(Plane::Command, collection, *partition),
+            payload: Some(json),
+            encoding: JSON.to_owned(),
+            attachment: self.attachment(numbers, None),
+            timestamp: Some(Timestamp { time, clock: self.clock }),
+        }
+    }
+
+    /// Encodes the END record that terminates a list of this partition. `next` is the cursor of the next page
+    /// or, for a replay, the next `from`.
+    pub fn end(&self, revision: u64, count: u64, next: Option<String>) -> ErrorReply {
+        End::new(&self.shard, self.incarnation, revision, count, next).encode()
+    }
+}
+
+/// A reply as decoded by a client.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Answer {
+    /// A key's value or the outcome of a command.
+    Sample(Sample),
+    /// A partition's list is complete.
+    End(End),
+    /// The request was refused.
+    Refused(Refusal),
+    /// An error reply that does not come from odgm, such as zenoh's timeout error.
+    Foreign(ErrorReply),
+}
+
+/// Decodes a reply.
+pub fn decode(reply: Reply) -> Answer {
+    let error = match reply {
+        Ok(sample) => return Answer::Sample(sample),
+        Err(error) => error,
+    };
+    if let Some(end) = End::decode(&error) {
+        return Answer::End(end);
+    }
+    match Refusal::decode(&error) {
+        Some(refusal) => Answer::Refused(refusal),
+        None => Answer::Foreign(error),
+    }
+}
+
+/// Decodes a stored value and its metadata from the reply to a read; returns `None` if the reply has no odgm
+/// attachment.
+pub fn decode_record(sample: &Sample) -> Option<Record> {
+    let attachment = Attachment::decode(sample.attachment.as_ref()?)?;
+    Some(Record {
+        value: Value {
+            payload: sample.payload.clone().unwrap_or_default(),
+            encoding: sample.encoding.clone(),
+            attachment: (!attachment.user.is_empty()).then_some(attachment.user),
+        },
+        revision: attachment.revision,
+        created_revision: attachment.created_revision,
+        version: attachment.version,
+        expires_unix_ms: attachment.expires_unix_ms,
+        time: sample.timestamp.map_or(0, |timestamp| timestamp.time),
+    })
+}
+
+/// Decodes the result of a successful command; returns `None` if the reply has no odgm attachment.
+pub fn decode_done(sample: &Sample) -> Option<Done> {
+    let record = decode_record(sample)?;
+    let value = Some(record.value.payload).filter(|payload| !payload.is_empty());
+    let Record { revision, created_revision, version, expires_unix_ms, time, .. } = record;
+    Some(Done { revision, created_revision, version, expires_unix_ms, time, value })
+}
+
+/// Decodes the result of a transaction.
+pub fn decode_txn(sample: &Sample) -> Option<TxnDone> {
+    let time = sample.timestamp.map_or(0, |timestamp| timestamp.time);
+    txn::decode_done(sample.payload.as_deref()?, time)
+}
+
+/// Decodes the result of a claim.
+pub fn decode_claimed(sample: &Sample) -> Option<StepDone> {
+    let reply: serde_json::Value = serde_json::from_slice(sample.payload.as_deref()?).ok()?;
+    let object = ObjectId::parse(reply["object"].as_str()?).ok()?;
+    Some(StepDone { object, done: Done { value: None, ..decode_done(sample)? } })
+}

@@ -1,0 +1,73 @@
+//! The transactions that begin and end the restore of a collection from a backup.
+
+use odgm_shard_protocol::object::CollectionName;
+
+use super::collection::CollectionUpdate;
+use super::description::CollectionDescription;
+use super::error::Refused;
+use super::moves::PlacementLimits;
+use super::program::APPLICATION_COMMANDS;
+use super::records::{self, RestoreRecord};
+use super::{ClusterMap, CollectionRecord, formats, transaction};
+use crate::state::Operation;
+
+/// Closes a collection to clients, and creates it first if it does not exist. Its captures start with
+/// [`finish`].
+///
+/// # Errors
+/// Fails if the collection cannot be created or has captures, or if a node would not close its shards.
+pub fn begin(
+    map: &ClusterMap,
+    description: &CollectionDescription,
+    source: &str,
+    incarnation: [u8; 16],
+    replicas_per_node: usize,
+) -> Result<Operation, Refused> {
+    let older = formats::without(map, APPLICATION_COMMANDS);
+    if !older.is_empty() {
+        let nodes = older.join(", ");
+        return Err(Refused::NotNow(format!("a restore requires a newer version on {nodes}; upgrade first")));
+    }
+    let name = description.spec.validate()?;
+    let restore = Some(RestoreRecord { source: source.to_owned(), complete: false });
+    let Some(existing) = map.collections.get(&name) else {
+        // A capture that is taken must fail now, not after the data was copied.
+        transaction::create_described(map, description, incarnation, replicas_per_node)?;
+        return transaction::create(
+            map,
+            &description.spec.clone().into(),
+            incarnation,
+            replicas_per_node,
+            restore,
+        );
+    };
+    if !existing.record.capture.is_empty() {
+        return Err(Refused::Exists(format!("collection {name}, which captures keys,")));
+    }
+    if existing.record.repartitioning().is_some() {
+        return Err(Refused::Exists(format!("collection {name}, which is being repartitioned,")));
+    }
+    Ok(records::replace(&name, existing.revision, &CollectionRecord { restore, ..existing.record.clone() }))
+}
+
+/// Opens a collection to clients, and updates it in the same step. With a `source`, records that the restore
+/// from it is complete; without one, abandons the restore.
+///
+/// # Errors
+/// Fails if the collection is not being restored from that source, or if the update is invalid.
+pub fn finish(
+    map: &ClusterMap,
+    name: &CollectionName,
+    source: Option<&str>,
+    update: CollectionUpdate,
+    limits: &PlacementLimits<'_>,
+) -> Result<Operation, Refused> {
+    let mut map = map.clone();
+    let is_ours = |restore: &RestoreRecord| source.is_none_or(|source| source == restore.source);
+    let collection =
+        map.collections.get_mut(name).filter(|it| it.record.restore.as_ref().is_some_and(is_ours));
+    let collection = collection.ok_or_else(|| Refused::NotFound(format!("restore of collection {name}")))?;
+    collection.record.restore =
+        source.map(|source| RestoreRecord { source: source.to_owned(), complete: true });
+    transaction::update_collection(&map, name, update, limits)
+}

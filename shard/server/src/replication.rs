@@ -1,0 +1,146 @@
+//! Replication decides when a command is applied. Each kind is one module; [`ShardFactory`] is the only place
+//! that dispatches on the kind.
+
+pub mod basic;
+mod disk_budget;
+mod disk_policy;
+mod factory;
+mod log_clock;
+pub mod mst;
+pub(crate) mod queue;
+pub mod raft;
+mod rid_window;
+pub mod timeline;
+pub mod volume;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use odgm_transport::timer::BoxFuture;
+use tokio::sync::watch;
+
+use crate::Result;
+use crate::state::{Change, Command, ObjectView, Outcome, Position};
+
+pub use disk_budget::{Allowance, Room};
+pub use disk_policy::{DiskFacts, DiskPolicy, DiskReport, Reclaim};
+pub use factory::{Opened, ReplicaParts, ShardFactory};
+pub use log_clock::{ClockStep, LogTime};
+pub use queue::WriteOptions;
+
+/// The role of this replica in its shard, as far as it knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// This replica is serving: it may accept commands and answer linearizable reads.
+    Serving,
+    /// Another replica is serving.
+    Following,
+    /// No replica is known to be serving.
+    Leaderless,
+    /// This replica has stopped, on request or because of a failure.
+    Stopped,
+}
+
+/// The status of a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardStatus {
+    /// The role of this replica.
+    pub role: Role,
+    /// The serving node.
+    pub serving: Option<NodeId>,
+    /// The current term; 0 for kinds without one.
+    pub term: u64,
+    /// The voting replicas, with their nodes.
+    pub voters: Vec<(ReplicaId, NodeId)>,
+    /// The learners, with their nodes.
+    pub learners: Vec<(ReplicaId, NodeId)>,
+    /// The last entry applied locally.
+    pub applied: Option<Position>,
+    /// The last entry in the local log.
+    pub last_log_index: Option<u64>,
+    /// The last entry purged from the local log.
+    pub purged_log_index: Option<u64>,
+    /// The last snapshot's index.
+    pub snapshot_index: Option<u64>,
+    /// The failure that stopped the replica.
+    pub failure: Option<String>,
+}
+
+impl ShardStatus {
+    /// Returns the initial status, before anything is known.
+    pub(crate) fn unknown() -> Self {
+        ShardStatus {
+            role: Role::Leaderless,
+            serving: None,
+            term: 0,
+            voters: Vec::new(),
+            learners: Vec::new(),
+            applied: None,
+            last_log_index: None,
+            purged_log_index: None,
+            snapshot_index: None,
+            failure: None,
+        }
+    }
+}
+
+/// The features that a kind of replication supports beyond writes and local reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Capabilities {
+    /// Whether reads can see every write previously acknowledged by any replica.
+    pub linearizable: bool,
+    /// Whether each object's first revision and version are the same on every replica.
+    pub object_numbers: bool,
+    /// The replicas that perform maintenance.
+    pub maintained_by: MaintainedBy,
+}
+
+/// The replicas that perform a shard's maintenance: expiry, history, indexes and settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MaintainedBy {
+    /// The serving replica, on behalf of all: its commands are applied on every replica.
+    ServingReplica,
+    /// Each replica maintains its own settings, history and indexes, because each has its own order of
+    /// changes. Only the serving replica deletes expired keys, because that change applies to all replicas.
+    EachReplica,
+}
+
+/// Receives the changes of each applied batch, in order, on every replica, after they become visible. It is
+/// called on the apply path and must not block.
+pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
+
+/// One replica of a shard, of any kind.
+pub trait ShardState: Send + Sync + Debug {
+    /// Proposes a command. Completes when the command is as durable as the kind guarantees and has been
+    /// applied locally. Dropping the future does not cancel the command.
+    ///
+    /// # Errors
+    /// [`crate::Error::Unsupported`], [`crate::Error::NotLeader`] and [`crate::Error::Busy`]: no effect.
+    /// [`crate::Error::Unavailable`] and [`crate::Error::Timeout`]: outcome unknown; retry with the same `rid`.
+    fn write(&self, command: Command) -> BoxFuture<'static, Result<Outcome>>;
+
+    /// Completes once any subsequent view contains every write acknowledged by any replica before this call
+    /// began. For kinds without linearizable reads, this covers only writes acknowledged by this replica.
+    fn read_barrier(&self) -> BoxFuture<'static, Result<()>>;
+
+    /// Returns the capabilities of this kind of replication.
+    fn capabilities(&self) -> Capabilities;
+
+    /// Returns a view of this replica's current state.
+    fn view(&self) -> ObjectView;
+
+    /// Returns the current log time, by which keys expire on this replica.
+    fn log_time(&self) -> LogTime;
+
+    /// Returns a receiver for changes of the role and log bounds.
+    fn status(&self) -> watch::Receiver<ShardStatus>;
+
+    /// Returns the timing of the recent log entries, if this kind has a replicated log.
+    fn timeline(&self) -> Option<&timeline::Timeline> {
+        None
+    }
+
+    /// Stops serving and waits until all tasks of the shard have finished.
+    fn close(&self) -> BoxFuture<'static, ()>;
+}

@@ -1,0 +1,189 @@
+//! State shared by the tasks of a divergent replica: its table, placement and status.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_storage::unpoisoned::Unpoisoned;
+use tokio::sync::{Notify, watch};
+
+use super::options::{ExchangePolicy, MstOptions};
+use super::router::{MstRouter, Route};
+use super::table::MstTable;
+use super::traffic::Traffic;
+use crate::cluster::ReplicaRecord;
+use crate::replication::log_clock::{LogClock, WallSteps};
+use crate::replication::{ChangeSink, Role, ShardStatus};
+use crate::runtime::Runtime;
+use crate::state::Position;
+use crate::{Error, Result};
+
+/// A summary of a divergent replica's contents. Replicas with the same `root` hold the same data.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Digest {
+    /// The root fingerprint as 32 hex digits; equal on replicas with the same data.
+    pub root: String,
+    /// The number of keys and tombstones.
+    pub items: u64,
+    /// The number of changes that this replica has applied.
+    pub revision: u64,
+    /// The number of tombstones.
+    pub tombstones: u64,
+    /// The traffic of the exchanges that this replica has initiated since startup.
+    pub traffic: Traffic,
+}
+
+/// State shared by the tasks.
+pub(super) struct MstContext {
+    pub(super) group: GroupId,
+    pub(super) me: ReplicaId,
+    pub(super) options: MstOptions,
+    pub(super) policy: Mutex<ExchangePolicy>,
+    pub(super) table: Mutex<MstTable>,
+    pub(super) sink: ChangeSink,
+    pub(super) router: Arc<MstRouter>,
+    pub(super) placement: Mutex<Vec<ReplicaRecord>>,
+    /// The clock that times this replica's changes.
+    pub(super) clock: LogClock,
+    pub(super) steps: Mutex<WallSteps>,
+    /// Set when the wall clock has stepped and some deadlines still need to be adjusted.
+    pub(super) moves_deadlines: AtomicBool,
+    pub(super) status: watch::Sender<ShardStatus>,
+    /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
+    pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
+    /// Set when entries were sent to other replicas since the last check.
+    pub(super) has_sent: AtomicBool,
+    pub(super) wake: Notify,
+    /// Set when the placement has changed and the table has not been notified yet.
+    pub(super) placement_changed: AtomicBool,
+    /// The digest as of the last table change, cached so that reading it does not wait for a batch.
+    pub(super) digest: Mutex<Digest>,
+    /// The highest known floor, as of the same change.
+    pub(super) retired: AtomicU64,
+}
+
+impl MstContext {
+    /// Returns the wall-clock time, and notifies the table of elapsed time and clock steps.
+    pub(super) fn now<R: Runtime>(&self, table: &mut MstTable) -> Result<u64> {
+        let (wall, uptime) = R::clocks();
+        let mut steps = self.steps.lock().unpoisoned();
+        let stepped = steps.observe(wall, uptime);
+        self.moves_deadlines.fetch_or(stepped != 0, Ordering::SeqCst);
+        drop(steps);
+        if stepped != 0 {
+            table.clock_stepped(stepped, wall)?;
+        }
+        table.advance_clock(self.clock.read(wall, uptime));
+        Ok(wall)
+    }
+
+    /// Tells the table whether there is enough free disk space for the values in a peer's message.
+    pub(super) fn check_free_space(&self, table: &mut MstTable, sender: ReplicaId, message: &[u8]) {
+        let has_space = self.router.room().take(message.len() as u64);
+        table.set_has_space(has_space);
+        if !has_space {
+            self.pending_exchanges.lock().unpoisoned().insert(sender);
+        }
+    }
+
+    pub(super) fn others(&self) -> Vec<ReplicaRecord> {
+        self.placement
+            .lock()
+            .unpoisoned()
+            .iter()
+            .filter(|record| record.replica != self.me)
+            .copied()
+            .collect()
+    }
+
+    pub(super) fn policy(&self) -> ExchangePolicy {
+        *self.policy.lock().unpoisoned()
+    }
+
+    pub(super) fn is_placed(&self) -> bool {
+        self.placement.lock().unpoisoned().iter().any(|record| record.replica == self.me)
+    }
+
+    pub(super) fn route(&self, target: ReplicaId) -> Route {
+        Route { group: self.group, target, sender: self.me }
+    }
+
+    /// Updates the role. The first reachable replica of the placement serves, with preference for those that
+    /// have free disk space. During a network partition, one replica serves on each side.
+    pub(super) fn update_role(&self) {
+        let placement = self.placement.lock().unpoisoned().clone();
+        let reachable = placement.iter().filter(|record| self.router.sees(record.node));
+        let serving = reachable.min_by_key(|record| self.router.is_avoided(record.node));
+        let role = match serving {
+            Some(record) if record.replica == self.me => Role::Serving,
+            Some(_) => Role::Following,
+            None => Role::Leaderless,
+        };
+        let serving = serving.map(|record| record.node);
+        let voters: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
+        self.status.send_if_modified(|status| {
+            let changed = status.role != Role::Stopped
+                && (status.role, status.serving, &status.voters) != (role, serving, &voters);
+            if changed {
+                // An empty shard also has a valid state.
+                let applied = status.applied.or(Some(Position { term: 0, index: 0 }));
+                *status = ShardStatus { role, serving, voters, applied, ..status.clone() };
+            }
+            changed
+        });
+    }
+
+    /// Stops the replica after a failure of the data layer.
+    pub(super) fn fail(&self, error: &Error) {
+        tracing::error!(group = %self.group, %error, "replica storage failed; stopping the replica");
+        self.status.send_modify(|status| {
+            (status.role, status.serving) = (Role::Stopped, None);
+            status.failure.get_or_insert_with(|| error.to_string());
+        });
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.status.borrow().role == Role::Stopped
+    }
+
+    /// Sends entries to every other replica without waiting for a response.
+    pub(super) fn send_to_others(&self, messages: &[Bytes]) {
+        if messages.is_empty() {
+            return;
+        }
+        self.has_sent.store(true, Ordering::SeqCst);
+        for other in self.others() {
+            let lost = messages
+                .iter()
+                .any(|message| self.router.send(other.node, self.route(other.replica), message).is_err());
+            if lost {
+                self.pending_exchanges.lock().unpoisoned().insert(other.replica);
+            }
+        }
+    }
+
+    pub(super) fn count_traffic(&self, traffic: Traffic) {
+        self.digest.lock().unpoisoned().traffic += traffic;
+    }
+
+    /// Updates the cached digest of the table.
+    pub(super) fn update_digest(&self, table: &MstTable) {
+        self.retired.store(table.retired(), Ordering::Relaxed);
+        let root = table.root();
+        let mut digest = self.digest.lock().unpoisoned();
+        *digest = Digest {
+            root: format!("{:032x}", root.sum),
+            items: root.count,
+            revision: table.revision(),
+            tombstones: table.tombstones(),
+            traffic: digest.traffic,
+        };
+    }
+}
+
+/// Returns whether an error leaves the table unusable.
+pub(super) fn is_fatal(error: &Error) -> bool {
+    matches!(error, Error::Storage(_) | Error::Internal(_))
+}

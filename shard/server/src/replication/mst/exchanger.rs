@@ -1,0 +1,310 @@
+//! The exchanger task of a replica: initiates exchanges with replicas that have higher ids, and runs the
+//! table's periodic maintenance.
+//!
+//! It starts an exchange every interval, and immediately when a replica becomes reachable. Replicas that do
+//! not exchange every interval do so once they stop sending entries, because a message may have been lost
+//! without a visible link failure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use odgm_shard_protocol::object::ReplicaId;
+use odgm_storage::unpoisoned::Unpoisoned;
+use openraft_rt::Instant as _;
+use tokio_util::sync::CancellationToken;
+
+use super::context::{MstContext, is_fatal};
+use super::exchange::Exchange;
+use super::message;
+use super::options::ExchangePolicy;
+use super::table::Written;
+use super::traffic::Traffic;
+use crate::Result;
+use crate::cluster::ReplicaRecord;
+use crate::runtime::{Runtime, ntp64};
+
+/// Timeout of one exchange request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of intervals after which replicas exchange even though entries are still being sent.
+const MAX_INTERVALS_SENDING: u32 = 10;
+
+/// Number of intervals to pause after an exchange in which a replica was out of disk space, because every
+/// exchange resends all missing values.
+const OUT_OF_SPACE_PAUSE_INTERVALS: u32 = 10;
+
+/// Tracks entries that were sent but not yet confirmed by an exchange; they are not acknowledged
+/// individually.
+#[derive(Debug, Default)]
+struct Unconfirmed {
+    /// Intervals since the first unconfirmed entry was sent.
+    intervals: u32,
+}
+
+impl Unconfirmed {
+    /// Called once per interval; returns whether an exchange is due. `more` is set if entries were sent since
+    /// the last call.
+    fn is_due(&mut self, more: bool) -> bool {
+        if more || self.intervals > 0 {
+            self.intervals += 1;
+        }
+        let due = self.intervals > 0 && (!more || self.intervals > MAX_INTERVALS_SENDING);
+        if due {
+            self.intervals = 0;
+        }
+        due
+    }
+}
+
+/// The exchanger's state for one peer.
+#[derive(Debug, Clone, Copy, Default)]
+struct Peer {
+    reachable: bool,
+    /// Whether the peer has tombstones, whose removal requires agreement.
+    has_tombstones: bool,
+    /// Intervals until the next exchange may begin.
+    pause: u32,
+}
+
+/// The result of an exchange.
+struct Ended {
+    /// Whether the peer has tombstones.
+    has_tombstones: bool,
+    /// Whether either side skipped a value for lack of disk space.
+    is_partial: bool,
+}
+
+/// Runs exchanges with the other replicas until `stop` is cancelled.
+pub(super) async fn run<R: Runtime>(
+    context: Arc<MstContext>,
+    lost: Arc<AtomicBool>,
+    stop: CancellationToken,
+) {
+    let mut peers = context.router.links().watch();
+    let mut known: BTreeMap<ReplicaId, Peer> = BTreeMap::new();
+    let mut unconfirmed = Unconfirmed::default();
+    let mut next = R::Instant::now();
+    while !context.has_failed() {
+        peers.borrow_and_update();
+        context.update_role();
+        let is_due = R::Instant::now() >= next;
+        if is_due {
+            next = R::Instant::now() + context.options.interval;
+            let is_unconfirmed = unconfirmed.is_due(context.has_sent.swap(false, Ordering::SeqCst))
+                && context.policy() != ExchangePolicy::EachInterval;
+            // The sender of a message dropped by a full queue is unknown, so exchange with all peers.
+            if lost.swap(false, Ordering::SeqCst) || is_unconfirmed {
+                context
+                    .pending_exchanges
+                    .lock()
+                    .unpoisoned()
+                    .extend(context.others().iter().map(|other| other.replica));
+            }
+            if let Err(error) = maintain::<R>(&context).await {
+                context.fail(&error);
+                break;
+            }
+        }
+        let (mut partners, mut asked) = (Vec::new(), Vec::new());
+        if context.is_placed() {
+            for other in context.others() {
+                let reachable = context.router.sees(other.node);
+                let peer = known.entry(other.replica).or_default();
+                let reconnected = !std::mem::replace(&mut peer.reachable, reachable) && reachable;
+                if peer.pause > 0 {
+                    peer.pause -= u32::from(is_due);
+                    continue;
+                }
+                // A replica with a lower id initiates the exchange, so it is asked to start one.
+                let pending = is_due && context.pending_exchanges.lock().unpoisoned().remove(&other.replica);
+                let regularly = is_due && context.policy() == ExchangePolicy::EachInterval;
+                if reachable && other.replica > context.me && (reconnected || pending || regularly) {
+                    partners.push(other);
+                } else if reachable && other.replica < context.me && (reconnected || pending) {
+                    asked.push(other);
+                }
+            }
+        }
+        let exchanges = partners.into_iter().map(|other| {
+            let has_tombstones = peer_state(&known, other.replica).has_tombstones;
+            let context = context.clone();
+            async move { (other.replica, exchange_with::<R>(&context, other, has_tombstones).await) }
+        });
+        // These requests are acknowledged, so that a loss is detected.
+        let requests = asked.into_iter().map(|other| {
+            let context = context.clone();
+            let has_tombstones = peer_state(&known, other.replica).has_tombstones;
+            async move {
+                let request = context.router.request(
+                    other.node,
+                    context.route(other.replica),
+                    &message::nudge(),
+                    REQUEST_TIMEOUT,
+                );
+                (other.replica, request.await.map(|_| Ended { has_tombstones, is_partial: false }))
+            }
+        });
+        let round = join(join_all(exchanges), join_all(requests));
+        let Some((ended, answered)) = stop.run_until_cancelled(round).await else { break };
+        for (other, outcome) in ended.into_iter().chain(answered) {
+            match outcome {
+                Ok(Ended { has_tombstones, is_partial }) => {
+                    let peer = known.entry(other).or_default();
+                    peer.has_tombstones = has_tombstones;
+                    if is_partial {
+                        peer.pause = OUT_OF_SPACE_PAUSE_INTERVALS;
+                        context.pending_exchanges.lock().unpoisoned().insert(other);
+                    }
+                }
+                Err(error) if is_fatal(&error) => context.fail(&error),
+                Err(error) => {
+                    tracing::debug!(group = %context.group, replica = %other, %error, "exchange failed");
+                    context.pending_exchanges.lock().unpoisoned().insert(other);
+                }
+            }
+        }
+        let pause = async {
+            tokio::select! {
+                biased;
+                () = R::sleep_until(next) => {}
+                _ = peers.changed() => {}
+                () = context.wake.notified() => {}
+            }
+        };
+        if stop.run_until_cancelled(pause).await.is_none() {
+            break;
+        }
+    }
+}
+
+fn peer_state(known: &BTreeMap<ReplicaId, Peer>, replica: ReplicaId) -> Peer {
+    known.get(&replica).copied().unwrap_or_default()
+}
+
+/// Runs the table's periodic maintenance: adjusts deadlines and removes old tombstones.
+async fn maintain<R: Runtime>(context: &Arc<MstContext>) -> Result<()> {
+    let context = context.clone();
+    R::blocking(move || {
+        move_deadlines::<R>(&context)?;
+        let mut table = context.table.lock().unpoisoned();
+        let now = context.now::<R>(&mut table)?;
+        if context.placement_changed.swap(false, Ordering::SeqCst) {
+            table.placement_changed();
+        }
+        match context.policy() {
+            ExchangePolicy::EachInterval if context.is_placed() => {
+                let others = context.others().into_iter().map(|record| record.replica).collect();
+                table.collect_tombstones(&others, now)?;
+            }
+            ExchangePolicy::EachInterval => {}
+            ExchangePolicy::OnReconnect { retain } => {
+                table.collect_tombstones_until(now.saturating_sub(ntp64(retain)))?;
+            }
+        }
+        context.update_digest(&table);
+        Ok(())
+    })
+    .await
+}
+
+/// Rewrites this replica's keys with new deadlines after a wall-clock step, one page at a time so that client
+/// writes can interleave.
+fn move_deadlines<R: Runtime>(context: &MstContext) -> Result<()> {
+    loop {
+        let mut table = context.table.lock().unpoisoned();
+        let now = context.now::<R>(&mut table)?;
+        let moved = table.move_deadlines(now, context.options.writes.durability)?;
+        let Some(Written { changes, entries, .. }) = moved else {
+            context.moves_deadlines.store(false, Ordering::SeqCst);
+            return Ok(());
+        };
+        let messages = message::push(&mut table, entries, now);
+        (context.sink)(changes);
+        context.update_digest(&table);
+        drop(table);
+        context.send_to_others(&messages);
+    }
+}
+
+/// Runs one exchange.
+async fn exchange_with<R: Runtime>(
+    context: &Arc<MstContext>,
+    other: ReplicaRecord,
+    has_tombstones: bool,
+) -> Result<Ended> {
+    let (mut exchange, mut counted) = (Exchange::new(other.replica), Traffic::default());
+    let agrees = context.policy() == ExchangePolicy::EachInterval;
+    loop {
+        let (table, mut stepping) = (context.clone(), exchange);
+        let (stepped, request) = R::blocking(move || {
+            let mut table = table.table.lock().unpoisoned();
+            let agree = agrees && (has_tombstones || table.tombstones() > 0);
+            let request = stepping.next(&mut table, agree, R::wall_clock());
+            (stepping, request)
+        })
+        .await;
+        exchange = stepped;
+        context.count_traffic(exchange.traffic().since(counted));
+        counted = exchange.traffic();
+        let Some(request) = request? else {
+            let (has_tombstones, is_partial) = (exchange.other_has_tombstones(), exchange.is_partial());
+            return Ok(Ended { has_tombstones, is_partial });
+        };
+        let response = context
+            .router
+            .request(other.node, context.route(other.replica), &request, REQUEST_TIMEOUT)
+            .await?;
+        let (table, mut stepping) = (context.clone(), exchange);
+        let (stepped, answered) = R::blocking(move || {
+            let mut locked = table.table.lock().unpoisoned();
+            table.check_free_space(&mut locked, other.replica, &response);
+            let answered = stepping.answered(&mut locked, &response, R::wall_clock());
+            let answered = answered.map(|changes| (table.sink)(changes));
+            table.update_digest(&locked);
+            (stepping, answered)
+        })
+        .await;
+        exchange = stepped;
+        answered?;
+    }
+}
+
+/// Sends all entries of a leaving replica to a remaining replica.
+pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: ReplicaRecord) -> Result<()> {
+    let mut from = Bytes::new();
+    loop {
+        let reading = context.clone();
+        let at = from.clone();
+        let (message, rest) =
+            R::blocking(move || message::inheritance(&reading.table.lock().unpoisoned(), at)).await?;
+        context.router.request(other.node, context.route(other.replica), &message, REQUEST_TIMEOUT).await?;
+        match rest {
+            Some(rest) => from = rest,
+            None => return Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sent_data_is_compared_once_when_idle() {
+        let mut unconfirmed = Unconfirmed::default();
+        let due: Vec<bool> =
+            [false, true, true, false, false, true, false].map(|more| unconfirmed.is_due(more)).into();
+        assert_eq!(due, [false, false, false, true, false, false, true]);
+    }
+
+    #[test]
+    fn continuous_writes_are_compared_periodically() {
+        let mut unconfirmed = Unconfirmed::default();
+        let due = (0..100).filter(|_| unconfirmed.is_due(true)).count();
+        assert_eq!(due, 100 / (MAX_INTERVALS_SENDING as usize + 1));
+    }
+}

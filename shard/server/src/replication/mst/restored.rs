@@ -1,0 +1,85 @@
+//! The table of a replica whose data directory was restored from an earlier copy.
+//!
+//! It may hold keys that have since been deleted and whose tombstones the other replicas have removed, so it
+//! does not take part in exchanges. Instead it hands over its entries like a replica that leaves the
+//! placement, and is then deleted and repopulated.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use super::exchange::Exchange;
+use super::message;
+use super::router::{MstRouter, Route};
+use super::table::MstTable;
+use crate::Result;
+use crate::cluster::ReplicaRecord;
+use crate::runtime::Runtime;
+
+/// Timeout for one batch of entries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The table of a replica that is not running.
+#[derive(Debug)]
+pub(crate) struct RestoredTable {
+    group: GroupId,
+    replica: ReplicaId,
+    table: Arc<Mutex<MstTable>>,
+}
+
+impl RestoredTable {
+    pub(crate) async fn open<R: Runtime>(
+        data: Arc<dyn ApplicationDataStorage>,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<Self> {
+        let table = R::blocking(move || MstTable::open(data, replica)).await?;
+        Ok(RestoredTable { group, replica, table: Arc::new(Mutex::new(table)) })
+    }
+
+    /// Returns the logical clock at the time of the copy.
+    pub(crate) fn clock(&self) -> u64 {
+        self.table.lock().unpoisoned().clock()
+    }
+
+    /// Sends all entries to another replica; they are durable there when this returns.
+    pub(crate) async fn hand_over<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
+        let route = Route { group: self.group, target: heir.replica, sender: self.replica };
+        let mut next = Some(Bytes::new());
+        while let Some(from) = next {
+            let table = self.table.clone();
+            let (batch, rest) =
+                R::blocking(move || message::inheritance(&table.lock().unpoisoned(), from)).await?;
+            router.request(heir.node, route, &batch, REQUEST_TIMEOUT).await?;
+            next = rest;
+        }
+        Ok(())
+    }
+
+    /// Fetches all entries from another replica in one exchange.
+    pub(crate) async fn copy_from<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
+        let route = Route { group: self.group, target: heir.replica, sender: self.replica };
+        let (mut exchange, mut response) = (Exchange::new(heir.replica), None::<Bytes>);
+        loop {
+            let table = self.table.clone();
+            let (stepped, request) = R::blocking(move || {
+                let mut table = table.lock().unpoisoned();
+                if let Some(response) = response {
+                    exchange.answered(&mut table, &response, R::wall_clock())?;
+                }
+                exchange.next(&mut table, false, R::wall_clock()).map(|request| (exchange, request))
+            })
+            .await?;
+            let Some(request) = request else {
+                let table = self.table.clone();
+                return R::blocking(move || table.lock().unpoisoned().assume_removed_up_to_floor()).await;
+            };
+            response = Some(router.request(heir.node, route, &request, REQUEST_TIMEOUT).await?);
+            exchange = stepped;
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! A divergent replica: accepts writes, sends them to the other replicas, and exchanges missing entries with
+//! them.
+//!
+//! | task | purpose |
+//! |---|---|
+//! | writer | batches commands; fsyncs them, replies, then sends them to the peers once |
+//! | listener | merges entries from peers and responds to their exchanges |
+//! | exchanger | initiates exchanges with replicas that have higher ids: every interval, and on reconnect |
+//!
+//! All table access runs on threads that may block on disk I/O, one call at a time.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::timer::BoxFuture;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::context::{Digest, MstContext};
+use super::exchanger::{self, push_all_to};
+use super::intake::{listen, write};
+use super::options::{ExchangePolicy, MstOptions};
+use super::router::{Mailbox, MstRouter};
+use super::table::MstTable;
+use super::unsupported;
+use crate::cluster::ReplicaRecord;
+use crate::replication::log_clock::{LogClock, LogTime};
+use crate::replication::queue::{self, Queue, stopped};
+use crate::replication::{Capabilities, ChangeSink, MaintainedBy, Role, ShardState, ShardStatus};
+use crate::runtime::Runtime;
+use crate::state::view::ViewSource;
+use crate::state::{Command, ObjectView, Outcome};
+use crate::{Error, Result};
+
+/// While a replica's clock is ahead of the wall clock, it runs at half speed so that the two converge
+/// quickly. Keys expire by the wall clock and are not affected.
+const SLOWDOWN: u32 = 2;
+
+/// The components of a replica.
+pub struct MstParts {
+    /// The group, the same on all its replicas.
+    pub group: GroupId,
+    /// The id of this replica; never reused.
+    pub replica: ReplicaId,
+    /// All replicas including this one, the preferred replica first.
+    pub placement: Vec<ReplicaRecord>,
+    /// The data of this replica.
+    pub data: Arc<dyn ApplicationDataStorage>,
+    /// Receives local and merged changes, in order.
+    pub sink: ChangeSink,
+    /// The router of this node.
+    pub router: Arc<MstRouter>,
+}
+
+impl fmt::Debug for MstParts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MstParts")
+            .field("group", &self.group)
+            .field("replica", &self.replica)
+            .finish_non_exhaustive()
+    }
+}
+
+/// One replica of a divergent shard. Close it before closing its data.
+pub struct MstShard<R: Runtime> {
+    context: Arc<MstContext>,
+    views: ViewSource,
+    status: watch::Receiver<ShardStatus>,
+    queue: Mutex<Option<Queue>>,
+    stop: CancellationToken,
+    tasks: Arc<Mutex<Vec<R::JoinHandle<()>>>>,
+}
+
+impl<R: Runtime> MstShard<R> {
+    /// Opens the existing data and joins replication.
+    ///
+    /// # Errors
+    /// Fails if the data layer fails or the group already has a replica on this node.
+    pub async fn start(parts: MstParts, options: MstOptions) -> Result<Arc<Self>> {
+        let MstParts { group, replica, placement, data, sink, router } = parts;
+        let table = R::blocking(move || {
+            let mut table = MstTable::open(data, replica)?;
+            table.clock_begins(R::wall_clock())?;
+            Ok::<_, Error>(table)
+        })
+        .await?;
+        let Mailbox { messages, lost } = router
+            .register(group, replica)
+            .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
+        let views = table.views();
+        let clock = LogClock::new(table.clock(), R::uptime(), SLOWDOWN);
+        let (status_sender, status) = watch::channel(ShardStatus::unknown());
+        let (queue, commands) = queue::channel(options.writes.inflight_bytes);
+        let context = Arc::new(MstContext {
+            group,
+            me: replica,
+            policy: Mutex::new(options.policy),
+            options,
+            table: Mutex::new(table),
+            sink,
+            router,
+            placement: Mutex::new(placement),
+            clock,
+            steps: Mutex::default(),
+            moves_deadlines: AtomicBool::new(false),
+            status: status_sender,
+            pending_exchanges: Mutex::default(),
+            has_sent: AtomicBool::new(false),
+            wake: Notify::new(),
+            placement_changed: AtomicBool::new(false),
+            digest: Mutex::default(),
+            retired: AtomicU64::new(0),
+        });
+        context.update_digest(&context.table.lock().unpoisoned());
+        context.update_role();
+        let stop = CancellationToken::new();
+        let tasks = vec![
+            R::spawn(write::<R>(context.clone(), commands, stop.clone())),
+            R::spawn(listen::<R>(context.clone(), messages, stop.clone())),
+            R::spawn(exchanger::run::<R>(context.clone(), lost, stop.clone())),
+        ];
+        let tasks = Arc::new(Mutex::new(tasks));
+        Ok(Arc::new(MstShard { context, views, status, queue: Mutex::new(Some(queue)), stop, tasks }))
+    }
+
+    /// Returns the id of this replica.
+    pub fn replica(&self) -> ReplicaId {
+        self.context.me
+    }
+
+    /// Returns the group id.
+    pub fn group(&self) -> GroupId {
+        self.context.group
+    }
+
+    /// Sets the replicas of the shard.
+    pub fn place(&self, placement: Vec<ReplicaRecord>) {
+        let mut present = self.context.placement.lock().unpoisoned();
+        if *present != placement {
+            *present = placement;
+            drop(present);
+            self.context.placement_changed.store(true, Ordering::SeqCst);
+            self.context.update_role();
+            self.context.wake.notify_one();
+        }
+    }
+
+    /// Re-evaluates whether this replica serves, without waiting for an exchange to finish.
+    pub fn update_role(&self) {
+        self.context.update_role();
+    }
+
+    /// Sets how long tombstones are kept. Has no effect on a replica that keeps them until all peers have
+    /// them.
+    pub fn remember(&self, deletions: Duration) {
+        if let ExchangePolicy::OnReconnect { retain } = &mut *self.context.policy.lock().unpoisoned() {
+            *retain = deletions;
+        }
+    }
+
+    /// Returns a summary of the replica's contents.
+    pub fn digest(&self) -> Digest {
+        self.context.digest.lock().unpoisoned().clone()
+    }
+
+    /// Returns the time up to which tombstones may have been removed, NTP64.
+    pub(crate) fn retired(&self) -> u64 {
+        self.context.retired.load(Ordering::Relaxed)
+    }
+
+    /// Sends all entries of this replica, which has left the placement, to a remaining replica.
+    ///
+    /// # Errors
+    /// Fails if no remaining replica accepted them; some entries may then exist only on this replica.
+    pub async fn push_all(&self) -> Result<()> {
+        let others = self.context.others();
+        let mut failed = Error::Unavailable("no replica of the shard is reachable".to_owned());
+        for other in others {
+            match push_all_to::<R>(&self.context, other).await {
+                Ok(()) => return Ok(()),
+                Err(error) => failed = error,
+            }
+        }
+        Err(failed)
+    }
+}
+
+impl<R: Runtime> fmt::Debug for MstShard<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MstShard")
+            .field("group", &self.context.group)
+            .field("replica", &self.context.me)
+            .field("role", &self.status.borrow().role)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<R: Runtime> ShardState for MstShard<R> {
+    fn write(&self, command: Command) -> BoxFuture<'static, Result<Outcome>> {
+        if let Some(reason) = unsupported(&command) {
+            return Box::pin(async move { Err(Error::Unsupported(reason.to_owned())) });
+        }
+        let submitted = self
+            .queue
+            .lock()
+            .unpoisoned()
+            .as_ref()
+            .ok_or_else(stopped)
+            .and_then(|queue| queue.submit(command));
+        let deadline = self.context.options.writes.deadline;
+        Box::pin(async move {
+            match R::timeout(deadline, submitted?).await {
+                Ok(Ok(outcome)) => outcome,
+                Ok(Err(_)) => Err(stopped()),
+                Err(_) => Err(Error::Timeout(deadline)),
+            }
+        })
+    }
+
+    fn read_barrier(&self) -> BoxFuture<'static, Result<()>> {
+        let failed = self.context.has_failed();
+        Box::pin(async move { if failed { Err(stopped()) } else { Ok(()) } })
+    }
+
+    fn view(&self) -> ObjectView {
+        self.views.view()
+    }
+
+    /// Returns the wall-clock time, the only time that the replicas share. After a clock step, returns 0
+    /// until the deadlines have been adjusted.
+    fn log_time(&self) -> LogTime {
+        let (wall, uptime) = R::clocks();
+        let is_unsettled = self.context.steps.lock().unpoisoned().has_stepped(wall, uptime)
+            || self.context.moves_deadlines.load(Ordering::SeqCst);
+        if is_unsettled { LogTime::default() } else { LogTime::steady(wall) }
+    }
+
+    fn status(&self) -> watch::Receiver<ShardStatus> {
+        self.status.clone()
+    }
+
+    fn capabilities(&self) -> Capabilities {
+        Capabilities { linearizable: false, object_numbers: false, maintained_by: MaintainedBy::EachReplica }
+    }
+
+    fn close(&self) -> BoxFuture<'static, ()> {
+        drop(self.queue.lock().unpoisoned().take());
+        self.stop.cancel();
+        self.context.router.unregister(self.context.group);
+        let (context, tasks) = (self.context.clone(), self.tasks.clone());
+        Box::pin(async move {
+            let tasks = std::mem::take(&mut *tasks.lock().unpoisoned());
+            for task in tasks {
+                if let Err(error) = task.await {
+                    tracing::error!(group = %context.group, %error, "replica task failed");
+                }
+            }
+            context.status.send_modify(|status| (status.role, status.serving) = (Role::Stopped, None));
+        })
+    }
+}

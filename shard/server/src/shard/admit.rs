@@ -1,0 +1,272 @@
+//! Admission: parses a request, and rejects it if it is invalid or cannot be served now. Requests for another
+//! partition get no reply from this shard.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_shard_protocol::protocol::request::{self, Body};
+use odgm_shard_protocol::protocol::{Code, CommandRequest, Consistency, Plane, ReadRequest, Refusal, batch};
+use odgm_transport::session::{Query, Sample};
+use openraft_rt::Instant as _;
+use tokio::sync::oneshot;
+
+use super::budget::Ticket;
+use super::handler::{Finished, RequestHandler, Task};
+use super::intake::{Incoming, QueuedRequest, REQUEST_OVERHEAD_BYTES};
+use super::refusal;
+use super::request::{AdmittedRead, ReadKind, read_kind};
+use super::traffic::Phase;
+use super::write::AdmittedWrite;
+use crate::containment::{contain, planted_panic};
+use crate::runtime::Runtime;
+use crate::state::{Command, Operation, Upkeep};
+
+/// The result of admitting a request.
+#[expect(clippy::large_enum_variant, reason = "moved once, from admission to the worker's queue")]
+pub(super) enum Admitted<R: Runtime> {
+    /// No further work: the request was rejected or belongs to another partition.
+    Nothing,
+    /// A read. Reads that arrive together share a barrier.
+    Read(AdmittedRead<R>),
+    /// The requests of a batch.
+    Batch(Vec<Admitted<R>>),
+    /// Any other request.
+    Task(Task),
+}
+
+/// A parsed request.
+enum Parsed {
+    Read { kind: ReadKind, linearizable: bool, timeout: Option<Duration> },
+    Command(CommandRequest),
+}
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Parses and checks a request.
+    pub(super) fn admit(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
+        contain(|| self.admit_request(queued)).unwrap_or(Admitted::Nothing)
+    }
+
+    fn admit_request(self: &Arc<Self>, queued: QueuedRequest) -> Admitted<R> {
+        let QueuedRequest { incoming, mut ticket } = queued;
+        ticket.stopwatch.lap(Phase::Queued);
+        let (plane, query) = match incoming {
+            Incoming::Sample(sample) => return self.admit_sample(sample, ticket),
+            Incoming::Cache(query) => return self.admit_cache(query, ticket),
+            Incoming::Flush(done) => return self.admit_flush(done),
+            Incoming::Query(plane, query) => (plane, query),
+        };
+        if plane != Plane::Event && batch::is_batch(&query.parameters) {
+            return self.admit_batch(plane, query, ticket);
+        }
+        self.admit_parsed(self.parse(plane, &query), plane, query, ticket)
+    }
+
+    fn admit_batch(self: &Arc<Self>, plane: Plane, query: Query, ticket: Ticket) -> Admitted<R> {
+        let (shard, payload) =
+            ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
+        let parsed = batch::parse(shard, plane, &query.key, &query.parameters, &payload)
+            .and_then(|batch| self.check_role(plane).map(|()| batch));
+        let batch = match parsed {
+            Ok(batch) => batch,
+            Err(refused) => return self.reject(plane, query, refused),
+        };
+        self.metrics.batches.increment(1);
+        let stopwatch = ticket.stopwatch.clone();
+        let admit = |query: Query| {
+            let Some(mut ticket) = self.budget.reserve(REQUEST_OVERHEAD_BYTES).map(Ticket::from) else {
+                return self.reject(plane, query, refusal::busy("too many requests in flight"));
+            };
+            ticket.stopwatch = stopwatch.clone();
+            let parsed = self.parse(plane, &query).and_then(|parsed| match parsed {
+                Some(Parsed::Read { kind: ReadKind::List(_), .. }) => {
+                    Err(Refusal::parameter("a batch cannot have lists"))
+                }
+                Some(Parsed::Command(request)) if !request.wait.is_zero() => {
+                    Err(Refusal::parameter("a request in a batch cannot wait: add wait=0"))
+                }
+                parsed => Ok(parsed),
+            });
+            self.admit_parsed(parsed, plane, query, ticket)
+        };
+        Admitted::Batch(super::batch::split(batch, query, self.encoder.clock(), ticket).map(admit).collect())
+    }
+
+    /// Commands are proposed in the order of their admission, so an empty one is applied after all earlier ones.
+    fn admit_flush(self: &Arc<Self>, done: oneshot::Sender<()>) -> Admitted<R> {
+        let this = self.clone();
+        Admitted::Task(Box::pin(async move {
+            let _ = this
+                .write(Command { rid: None, operation: Operation::Upkeep(Upkeep::Expire(Vec::new())) })
+                .await;
+            let _ = done.send(());
+            Finished::default()
+        }))
+    }
+
+    fn reject(&self, plane: Plane, query: Query, refused: Refusal) -> Admitted<R> {
+        self.refuse(plane, query, refused);
+        Admitted::Nothing
+    }
+
+    fn parse(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
+        contain(|| {
+            planted_panic("decoding", &query.key);
+            match plane {
+                Plane::Data | Plane::Near => self.read(plane, query),
+                Plane::Command => self.command(query),
+                Plane::Event => self.replay(query),
+            }
+        })?
+    }
+
+    fn admit_parsed(
+        self: &Arc<Self>,
+        parsed: Result<Option<Parsed>, Refusal>,
+        plane: Plane,
+        query: Query,
+        ticket: Ticket,
+    ) -> Admitted<R> {
+        match parsed {
+            Err(refused) => self.reject(plane, query, refused),
+            Ok(None) => Admitted::Nothing,
+            Ok(Some(Parsed::Read { kind, linearizable, timeout })) => {
+                let (arrived, deadline) = self.times(timeout);
+                let streamed_until = arrived + timeout.unwrap_or(self.limits.borrow().list_timeout);
+                let read = AdmittedRead {
+                    plane,
+                    query,
+                    kind,
+                    linearizable,
+                    arrived,
+                    deadline,
+                    streamed_until,
+                    ticket,
+                };
+                Admitted::Read(read)
+            }
+            Ok(Some(Parsed::Command(request))) => {
+                let (arrived, deadline) = self.times(request.timeout);
+                let write = AdmittedWrite { request, query, arrived, deadline, ticket };
+                Admitted::Task(Box::pin(self.clone().run_command(write)))
+            }
+        }
+    }
+
+    fn read(&self, plane: Plane, query: &Query) -> Result<Option<Parsed>, Refusal> {
+        let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
+        let request = request::read(keys, plane, shard, query.key.as_str(), &query.parameters)?;
+        let Some(ReadRequest { query: asked, parameters }) = request else { return Ok(None) };
+        self.check_role(plane)?;
+        if parameters.consistency == Some(Consistency::Linearizable)
+            && !self.state.capabilities().linearizable
+        {
+            let message = "cons=linearizable is not supported: the replicas of this collection accept writes independently";
+            return Err(Refusal::new(Code::Unsupported, message));
+        }
+        if !parameters.restoring {
+            self.check_restored()?;
+        }
+        self.check_incarnation(parameters.incarnation)?;
+        let local = plane == Plane::Near || parameters.consistency == Some(Consistency::Local);
+        let timeout = parameters.timeout;
+        Ok(Some(Parsed::Read { kind: read_kind(asked, parameters), linearizable: !local, timeout }))
+    }
+
+    fn command(&self, query: &Query) -> Result<Option<Parsed>, Refusal> {
+        let (keys, shard, limit) =
+            (self.encoder.keys(), self.encoder.shard(), self.limits.borrow().value_bytes);
+        let body = Body {
+            payload: query.payload.clone(),
+            encoding: query.encoding.clone(),
+            attachment: query.attachment.clone(),
+        };
+        let request = request::command(keys, shard, limit, query.key.as_str(), &query.parameters, body)?;
+        let Some(request) = request else { return Ok(None) };
+        self.check_serving()?;
+        if !request.restoring {
+            self.check_restored()?;
+        } else if !self.limits.borrow().is_restoring {
+            // The replica may not know of the restore yet. After the restore, this would overwrite newer data.
+            return Err(refusal::busy("the collection is not being restored"));
+        }
+        let is_inherited = |wanted: &[u8; 16]| self.limits.borrow().inherited.contains(wanted);
+        self.check_incarnation(request.incarnation.filter(|wanted| !is_inherited(wanted)))?;
+        self.check_formats(&request.command)?;
+        self.check_disk_space(&request.command)?;
+        self.check_quota(&request.command)?;
+        Ok(Some(Parsed::Command(request)))
+    }
+
+    fn replay(&self, query: &Query) -> Result<Option<Parsed>, Refusal> {
+        let (keys, shard) = (self.encoder.keys(), self.encoder.shard());
+        let Some(replay) = request::replay(keys, shard, query.key.as_str(), &query.parameters)? else {
+            return Ok(None);
+        };
+        self.check_serving()?;
+        self.check_restored()?;
+        self.check_incarnation(replay.incarnation)?;
+        let timeout = replay.timeout;
+        Ok(Some(Parsed::Read { kind: ReadKind::Replay(replay), linearizable: true, timeout }))
+    }
+
+    /// A query that cannot be served ends without a reply, and the subscriber continues with live events.
+    fn admit_cache(&self, query: Query, ticket: Ticket) -> Admitted<R> {
+        let (keys, shard, now) = (self.encoder.keys(), self.encoder.shard(), R::wall_clock());
+        let request = request::cache(keys, shard, query.key.as_str(), &query.parameters, now);
+        let Some(request) =
+            request.filter(|_| self.check_serving().and_then(|()| self.check_restored()).is_ok())
+        else {
+            return Admitted::Nothing;
+        };
+        let (arrived, deadline) = self.times(None);
+        let streamed_until = arrived + self.limits.borrow().list_timeout;
+        let (plane, kind) = (Plane::Event, ReadKind::Cache(request));
+        Admitted::Read(AdmittedRead {
+            plane,
+            query,
+            kind,
+            linearizable: true,
+            arrived,
+            deadline,
+            streamed_until,
+            ticket,
+        })
+    }
+
+    fn admit_sample(self: &Arc<Self>, sample: Sample, ticket: Ticket) -> Admitted<R> {
+        let (keys, shard, limit) =
+            (self.encoder.keys(), self.encoder.shard(), self.limits.borrow().value_bytes);
+        let Sample { key, payload, encoding, attachment, .. } = sample;
+        let body = Body { payload, encoding, attachment };
+        let parsed = contain(|| {
+            planted_panic("decoding", &key);
+            request::plain(keys, shard, limit, key.as_str(), body)
+        });
+        let admitted = parsed.flatten().and_then(|command| {
+            self.check_serving()?;
+            if let Some(command) = &command {
+                self.check_restored()?;
+                self.check_disk_space(command)?;
+                self.check_quota(command)?;
+            }
+            Ok(command)
+        });
+        match admitted {
+            Ok(Some(command)) => {
+                let (_, deadline) = self.times(None);
+                Admitted::Task(Box::pin(self.clone().run_sample(key, command, deadline, ticket)))
+            }
+            Ok(None) => Admitted::Nothing,
+            Err(refused) => {
+                self.metrics.sample_refused(refused.code.name());
+                Admitted::Nothing
+            }
+        }
+    }
+
+    /// Returns the current time and the deadline of the request.
+    fn times(&self, asked: Option<Duration>) -> (R::Instant, R::Instant) {
+        let now = R::Instant::now();
+        (now, now + asked.unwrap_or(self.limits.borrow().timeout))
+    }
+}

@@ -1,0 +1,229 @@
+//! Gets on captured keys, answered as a zenoh storage does: one sample per key, and no reply for an absent
+//! key. An error reply means that the query is invalid or that its result is incomplete.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use odgm_shard_protocol::object::{ObjectKey, Value, partition_of};
+use odgm_shard_protocol::protocol::parameters::shown;
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_storage::data::Direction;
+use odgm_transport::session::{Query, ReplyStream, Sample, Timestamp};
+use odgm_transport::time_window::TimeWindow;
+use odgm_transport::timer::BoxFuture;
+use odgm_transport::{KeyExpr, intersects, keyexpr};
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::inbox::{CaptureInbox, Get};
+use crate::Error;
+use crate::cluster::capture::Capture;
+use crate::containment::contain;
+use crate::replication::MaintainedBy;
+use crate::runtime::Runtime;
+use crate::shard::handler::RequestHandler;
+use crate::shard::refusal;
+use crate::state::{ChangeKind, HistoryBounds, Horizon, ObjectView};
+
+/// Budget used by a get in addition to its selector.
+const GET_OVERHEAD_BYTES: usize = 512;
+/// Time after which a stream lets another one start.
+const SLOW_STREAM: Duration = Duration::from_secs(1);
+
+/// A stored key with its value, or `None` for a delete, and the commit time.
+type Row = (ObjectKey, Option<Value>, u64);
+type Rows<'a> = Box<dyn Iterator<Item = crate::Result<Row>> + 'a>;
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Queues a query if it may concern this partition. Never waits.
+    pub(super) fn offer_captured(&self, inbox: &CaptureInbox, capture: &Arc<Capture>, query: Query) {
+        // A query with a payload calls a service of another application.
+        if query.payload.as_ref().is_some_and(|payload| !payload.is_empty()) {
+            return;
+        }
+        let (shard, is_wild) = (self.encoder.shard(), query.key.contains('*'));
+        let is_own = |key: &ObjectKey| partition_of(&key.object, shard.partitions) == shard.partition;
+        let key = (!is_wild).then(|| capture.stored_key(&query.key)).flatten().filter(is_own);
+        if !is_wild && key.is_none() {
+            return;
+        }
+        match self.budget.reserve(query.key.len() + query.parameters.len() + GET_OVERHEAD_BYTES) {
+            Some(_reservation) => inbox.offer_get(Get { capture: capture.clone(), query, key, _reservation }),
+            None => self.refuse(Plane::Data, query, refusal::busy("too many requests in flight")),
+        }
+    }
+
+    /// Answers gets after one barrier.
+    pub(super) async fn answer_captured(self: Arc<Self>, gets: Vec<Get>, stop: CancellationToken) {
+        let timeout = self.limits.borrow().timeout;
+        let this = self.clone();
+        let barrier: BoxFuture<'static, _> = Box::pin(async move {
+            this.state.read_barrier().await?;
+            this.horizon.linearizable::<R>(&this.state, &this.deadlines).await
+        });
+        let barrier = R::timeout(timeout, barrier);
+        let Some(passed) = stop.run_until_cancelled(barrier).await else { return };
+        let horizon = match passed.unwrap_or(Err(Error::Timeout(timeout))) {
+            Ok(horizon) => horizon,
+            Err(error) => {
+                let refused = refusal::of(error);
+                return gets.into_iter().for_each(|get| self.refuse(Plane::Data, get.query, refused.clone()));
+            }
+        };
+        let (points, streams): (Vec<Get>, Vec<Get>) =
+            gets.into_iter().partition(|get| get.key.is_some() && time_parameter(&get.query).is_none());
+        if !points.is_empty() {
+            let (this, horizon) = (self.clone(), horizon.clone());
+            R::seldom_blocking(move || match this.view(horizon) {
+                Ok(view) => {
+                    points.into_iter().for_each(|get| drop(contain(|| this.answer_captured_key(&view, get))))
+                }
+                Err(refused) => {
+                    points.into_iter().for_each(|get| this.refuse(Plane::Data, get.query, refused.clone()))
+                }
+            })
+            .await;
+        }
+        let stream = |get| self.clone().stream_captured(get, horizon.clone(), stop.clone());
+        join_all(streams.into_iter().map(stream)).await;
+    }
+
+    fn answer_captured_key(&self, view: &ObjectView, Get { query, key, .. }: Get) {
+        match key.map_or(Ok(None), |key| view.get(&key)) {
+            Ok(None) => {}
+            Ok(Some(record)) if query.has_room(record.value.size()) => {
+                let sample = self.captured_sample(query.key.clone(), Some(record.value), record.time);
+                self.metrics.reads_ok(Plane::Data).increment(1);
+                query.respond(Ok(sample));
+            }
+            Ok(Some(_)) => {
+                let busy = refusal::busy("too many large replies are waiting for their callers");
+                self.refuse(Plane::Data, query, busy);
+            }
+            Err(error) => self.refuse(Plane::Data, query, refusal::of(error)),
+        }
+    }
+
+    async fn stream_captured(self: Arc<Self>, get: Get, horizon: Option<Horizon>, stop: CancellationToken) {
+        let parse = |text| TimeWindow::parse(text, R::wall_clock()).ok_or_else(|| shown(text));
+        let invalid =
+            |text| Refusal::parameter(format!("_time={text} is not a zenoh time range such as [now(-1h)..]"));
+        let window = match contain(|| time_parameter(&get.query).map(parse).transpose().map_err(invalid)) {
+            Ok(Ok(window)) => window,
+            Ok(Err(refused)) | Err(refused) => return self.refuse(Plane::Data, get.query, refused),
+        };
+        let limits = self.limits.borrow().clone();
+        let Ok(mut permit) = R::timeout(limits.timeout, self.budget.stream_permit()).await else {
+            return self.refuse(Plane::Data, get.query, refusal::busy("too many lists are being streamed"));
+        };
+        let deadline = R::uptime() + limits.list_timeout;
+        let mut streamed = Box::pin(R::blocking(move || {
+            let Get { capture, query, _reservation, .. } = get;
+            let (view, keys) = (self.view(horizon), query.key.clone());
+            let replies = query.stream();
+            let is_over = || stop.is_cancelled() || R::uptime() > deadline;
+            let send =
+                |view| contain(|| self.send_captured(&view, (&capture, &keys), window, &replies, is_over))?;
+            match view.and_then(send) {
+                Ok(()) => self.metrics.reads_ok(Plane::Data).increment(1),
+                Err(refused) => {
+                    self.metrics.refused(Plane::Data.name(), refused.code.name());
+                    // The caller may be gone.
+                    let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+                }
+            }
+        }));
+        if R::timeout(SLOW_STREAM, &mut streamed).await.is_err() {
+            permit.mark_slow();
+            streamed.await;
+        }
+    }
+
+    /// Sends the current values, or with `window` the retained changes in it, preceded by the current values
+    /// in it whose changes are no longer retained.
+    fn send_captured(
+        &self,
+        view: &ObjectView,
+        (capture, keys): (&Capture, &keyexpr),
+        window: Option<TimeWindow>,
+        replies: &ReplyStream,
+        is_over: impl Fn() -> bool,
+    ) -> Result<(), Refusal> {
+        let selection = capture.selection(keys);
+        let history = view.history().map_err(refusal::of)?;
+        let (mut changes, mut retained_since): (Rows<'_>, _) = (Box::new(std::iter::empty()), None);
+        if let Some(window) = window.filter(|_| history.enabled) {
+            retained_since = time_of(view, history.oldest, &history).map_err(refusal::of)?;
+            changes = self.changes_in(view, &history, window).map_err(refusal::of)?;
+        }
+        let is_all_retained = retained_since
+            .is_some_and(|time| history.oldest <= 1 || window.is_some_and(|it| it.is_after(time)));
+        let values = (!is_all_retained).then(|| view.list(&selection, None)).into_iter().flatten();
+        let values = values
+            .map(|row| row.map(|(key, record)| (key, Some(record.value), record.time)))
+            .filter(|row| !matches!((row, retained_since), (Ok((.., time)), Some(since)) if *time >= since));
+        for row in values.chain(changes) {
+            let (stored, value, time) = row.map_err(refusal::of)?;
+            if is_over() {
+                return Err(Refusal::new(Code::Timeout, "the get timed out, or the shard is closing"));
+            }
+            let is_wanted = window.is_none_or(|window| window.contains(time))
+                && value.as_ref().is_none_or(|value| value.encoding != Value::NONE_ENCODING)
+                && selection.contains(&stored);
+            let key = is_wanted.then(|| capture.original_key(&stored)).flatten();
+            let Some(key) = key.filter(|key| intersects(keys, key)) else { continue };
+            if replies.send(Ok(self.captured_sample(key, value, time))).is_err() {
+                break; // the caller is gone
+            }
+            self.metrics.listed.increment(1);
+        }
+        Ok(())
+    }
+
+    /// Returns retained changes, oldest first, that include all those in `window`.
+    fn changes_in<'a>(
+        &self,
+        view: &'a ObjectView,
+        history: &HistoryBounds,
+        window: TimeWindow,
+    ) -> crate::Result<Rows<'a>> {
+        // A divergent replica merges the changes of others late, so its history is not ordered by time.
+        let is_ordered = self.state.capabilities().maintained_by == MaintainedBy::ServingReplica;
+        let (mut first, mut end) = (history.oldest, history.last + 1);
+        while is_ordered && first < end {
+            let middle = first + (end - first) / 2;
+            if time_of(view, middle, history)?.is_some_and(|time| window.is_after(time)) {
+                first = middle + 1;
+            } else {
+                end = middle;
+            }
+        }
+        let rows = view.changes(first, history.last, Direction::Forward).map(|change| {
+            change.map(|change| match change.kind {
+                ChangeKind::Put(value) => (change.key, Some(value), change.time),
+                ChangeKind::Delete => (change.key, None, change.time),
+            })
+        });
+        let is_past = move |time: u64| is_ordered && !window.contains(time);
+        Ok(Box::new(rows.take_while(move |row| !row.as_ref().is_ok_and(|(.., time)| is_past(*time)))))
+    }
+
+    fn captured_sample(&self, key: KeyExpr<'static>, value: Option<Value>, time: u64) -> Sample {
+        let timestamp = Some(Timestamp { time, clock: self.encoder.clock() });
+        let is_put = value.is_some();
+        let Value { payload, encoding, attachment } = value.unwrap_or_default();
+        Sample { key, payload: is_put.then_some(payload), encoding, attachment, timestamp }
+    }
+}
+
+/// Returns the commit time of the first retained change from `revision` on.
+fn time_of(view: &ObjectView, revision: u64, history: &HistoryBounds) -> crate::Result<Option<u64>> {
+    let first = view.changes(revision, history.last, Direction::Forward).next().transpose()?;
+    Ok(first.map(|change| change.time))
+}
+
+/// Returns zenoh's `_time` parameter. All others belong to the application, and are ignored.
+fn time_parameter(query: &Query) -> Option<&str> {
+    query.parameters.split(';').find_map(|pair| pair.strip_prefix("_time="))
+}

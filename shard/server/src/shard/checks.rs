@@ -1,0 +1,104 @@
+//! The checks that reject a valid request because this replica cannot serve it now.
+
+use std::sync::atomic::Ordering;
+
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_storage::unpoisoned::Unpoisoned;
+
+use super::handler::RequestHandler;
+use super::quota::is_large_put;
+use super::refusal;
+use crate::cluster::program::APPLICATION_COMMANDS;
+use crate::replication::{Role, queue};
+use crate::runtime::Runtime;
+use crate::state::Command;
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Rejects the request unless this replica answers on the plane.
+    pub(super) fn check_role(&self, plane: Plane) -> Result<(), Refusal> {
+        if plane == Plane::Near { self.check_state() } else { self.check_serving() }
+    }
+
+    /// Rejects a request for another incarnation.
+    pub(super) fn check_incarnation(&self, wanted: Option<[u8; 16]>) -> Result<(), Refusal> {
+        if wanted.is_none_or(|wanted| wanted == self.encoder.incarnation()) {
+            return Ok(());
+        }
+        let history = self.state.view().history().map_err(refusal::of)?;
+        Err(self.compacted("the collection has a different incarnation", history.oldest))
+    }
+
+    /// Rejects the request if this replica's status says that it is not serving. The barrier and the log make
+    /// the final decision.
+    pub(super) fn check_serving(&self) -> Result<(), Refusal> {
+        let status = self.status.borrow();
+        match status.role {
+            Role::Serving => Ok(()),
+            Role::Following => Err(refusal::not_leader(status.serving)),
+            Role::Leaderless => {
+                Err(Refusal::new(Code::Unavailable, "no replica is currently serving this partition"))
+            }
+            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
+        }
+    }
+
+    /// Rejects the request while the collection is being restored, because its data is incomplete.
+    pub(super) fn check_restored(&self) -> Result<(), Refusal> {
+        if self.limits.borrow().is_restoring {
+            return Err(
+                refusal::busy("the collection is being restored from a backup").with("restoring", true)
+            );
+        }
+        Ok(())
+    }
+
+    /// Rejects a command that some node could not apply.
+    pub(super) fn check_formats(&self, command: &Command) -> Result<(), Refusal> {
+        let formats = self.formats.load(Ordering::Relaxed);
+        if formats >= APPLICATION_COMMANDS || !command.operation.is_application_command() {
+            return Ok(());
+        }
+        Err(refusal::busy(
+            "a node runs a version without this command or condition: upgrade the nodes that `odgm cluster status` names",
+        ))
+    }
+
+    /// Rejects a command that may add data to a full disk. Deletes are accepted because they eventually free
+    /// space.
+    pub(super) fn check_disk_space(&self, command: &Command) -> Result<(), Refusal> {
+        if !command.operation.may_add() {
+            return Ok(());
+        }
+        let reason = self.adds_refused.lock().unpoisoned().clone();
+        let refused = match reason {
+            Some(reason) => Err(reason),
+            None => self.budget.claim_disk_space(queue::size(command) as u64),
+        };
+        refused.map_err(|reason| Refusal::new(Code::ReadOnly, format!("{reason}: only deletes are accepted")))
+    }
+
+    /// Rejects a command that would exceed the collection's quota.
+    pub(super) fn check_quota(&self, command: &Command) -> Result<(), Refusal> {
+        let quota = self.limits.borrow().quota;
+        let partitions = self.encoder.shard().partitions;
+        // The state machine makes the exact decision. A large value is also checked here, to keep it out of
+        // the log if it cannot fit.
+        if !self.share.is_enforced() || is_large_put(&command.operation) {
+            quota.check_share(partitions, &command.operation, || self.state.view())?;
+        }
+        quota.check_rate(partitions, &command.operation, &self.write_rate)
+    }
+
+    /// Rejects the request if this replica has no state yet, because every key looks absent while it is being
+    /// filled.
+    fn check_state(&self) -> Result<(), Refusal> {
+        let status = self.status.borrow();
+        match status.role {
+            Role::Stopped => Err(Refusal::new(Code::Unavailable, "this replica has stopped")),
+            _ if status.applied.is_none() => {
+                Err(Refusal::new(Code::Unavailable, "this replica has no state yet"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,355 @@
+//! The event manager publishes the committed changes of a shard, in order, while its replica is serving.
+//!
+//! Changes arrive from the apply path ([`EventManager::sink`]), which never waits, through a queue bounded in
+//! bytes. Changes that do not fit, or that may not have been published before this replica started serving,
+//! are read from the history and published in order, so no retained change is skipped. Publishing runs
+//! independently and drops events that a slow subscriber's link cannot accept; the subscriber sees the gap in
+//! revisions and replays. Without subscribers nothing is sent, and all changes count as published.
+
+use std::fmt::{self, Debug};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+use odgm_shard_protocol::protocol::{Plane, ReplyEncoder};
+use odgm_storage::data::Direction;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::Session;
+use odgm_transport::session::{self, Congestion, Priority};
+use openraft_rt::Select2;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::deadline::EarliestDeadline;
+use super::metrics::ShardMetrics;
+use super::waiters::Waiters;
+use crate::planted::{Bug, planted};
+use crate::replication::{ChangeSink, ShardState};
+use crate::runtime::Runtime;
+use crate::state::{Change, ChangeKind};
+
+/// Queue space used by a change in addition to its payload and names.
+const CHANGE_OVERHEAD_BYTES: usize = 128;
+/// Maximum bytes of queued changes per shard.
+const QUEUE_BYTES: usize = 16 << 20;
+/// Maximum number of applied batches published at once.
+const BATCHES: usize = 64;
+/// Maximum number of changes published from one view of the history.
+const HISTORY_PAGE: u64 = 1000;
+
+/// Publishes the changes of one shard.
+pub struct EventManager {
+    enabled: AtomicBool,
+    /// Whether this replica is serving. Changes applied before that are not queued.
+    serving: AtomicBool,
+    /// The number of times this replica has started serving.
+    epoch: AtomicU64,
+    /// Whether a change did not fit in the queue, so that the history must be read.
+    behind: AtomicBool,
+    /// The number of changes applied since startup.
+    changes: AtomicU64,
+    wake: Notify,
+    /// A copy of `serving` that the upkeep can wait on.
+    watched: watch::Sender<bool>,
+    /// The revision up to which all retained changes have been published.
+    published: AtomicU64,
+    queue_bytes: usize,
+    queued_bytes: AtomicUsize,
+    sender: mpsc::UnboundedSender<Vec<Change>>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<Vec<Change>>>>,
+    earliest_deadline: Arc<EarliestDeadline>,
+    waiters: Arc<Waiters>,
+}
+
+impl Debug for EventManager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("EventManager").field("serving", &self.serving).finish_non_exhaustive()
+    }
+}
+
+impl EventManager {
+    /// Creates an event manager. `enabled` says whether the collection has events. Nothing is published until
+    /// the object shard that owns the manager is serving.
+    pub fn new(enabled: bool) -> Arc<Self> {
+        Self::with_queue(enabled, QUEUE_BYTES)
+    }
+
+    /// Like [`EventManager::new`], with a queue of `queue_bytes`. Changes that do not fit are read from the
+    /// history.
+    pub fn with_queue(enabled: bool, queue_bytes: usize) -> Arc<Self> {
+        // The channel is bounded by `queued_bytes`, because every change has a nonzero weight.
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Arc::new(EventManager {
+            enabled: AtomicBool::new(enabled),
+            serving: AtomicBool::new(false),
+            epoch: AtomicU64::new(0),
+            behind: AtomicBool::new(false),
+            changes: AtomicU64::new(0),
+            wake: Notify::new(),
+            watched: watch::Sender::new(false),
+            published: AtomicU64::new(0),
+            queue_bytes,
+            queued_bytes: AtomicUsize::new(0),
+            sender,
+            receiver: Mutex::new(Some(receiver)),
+            earliest_deadline: Arc::default(),
+            waiters: Arc::default(),
+        })
+    }
+
+    /// Returns the sink to which replication passes the changes of each applied batch. The sink never waits.
+    pub fn sink(self: &Arc<Self>) -> ChangeSink {
+        let events = self.clone();
+        Arc::new(move |changes| events.enqueue(changes))
+    }
+
+    /// Starts or stops publishing applied changes. Called before this replica accepts commands, so that every
+    /// acknowledged change has an event.
+    pub(crate) fn set_serving(&self, serving: bool) {
+        self.watched.send_replace(serving);
+        self.waiters.set_serving(serving);
+        let before = self.serving.swap(serving, Ordering::SeqCst);
+        if serving && !before {
+            self.epoch.fetch_add(1, Ordering::SeqCst);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Returns a receiver that tracks whether this replica is serving.
+    pub(super) fn watch_serving(&self) -> watch::Receiver<bool> {
+        self.watched.subscribe()
+    }
+
+    /// Enables or disables events for the collection.
+    pub(super) fn set_enabled(&self, enabled: bool) {
+        self.enabled.store(enabled, Ordering::SeqCst);
+    }
+
+    /// Returns the revision up to which this replica has published all retained changes.
+    pub(super) fn published(&self) -> u64 {
+        self.published.load(Ordering::SeqCst)
+    }
+
+    /// Returns the number of changes applied since startup. Any view taken later includes them.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    fn publishes(&self) -> bool {
+        self.serving.load(Ordering::SeqCst) && self.enabled.load(Ordering::SeqCst)
+    }
+
+    /// Returns the tracker of the earliest deadline that an applied change may have set.
+    pub(super) fn earliest_deadline(&self) -> Arc<EarliestDeadline> {
+        self.earliest_deadline.clone()
+    }
+
+    /// Returns the requests that wait for applied changes.
+    pub(super) fn waiters(&self) -> Arc<Waiters> {
+        self.waiters.clone()
+    }
+
+    fn enqueue(&self, mut changes: Vec<Change>) {
+        self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
+        self.earliest_deadline.note(&changes);
+        self.waiters.notify(&changes);
+        if !self.publishes() || changes.is_empty() {
+            return;
+        }
+        let mut queued = self.queued_bytes.load(Ordering::Relaxed);
+        let mut taken = 0;
+        let fitting = changes.iter().take_while(|change| {
+            let bytes = weight(change);
+            let fits = queued == 0 || queued + bytes <= self.queue_bytes;
+            if fits {
+                queued += bytes;
+                taken += bytes;
+            }
+            fits
+        });
+        let fitting = fitting.count();
+        if fitting < changes.len() {
+            changes.truncate(fitting);
+            self.behind.store(true, Ordering::SeqCst);
+            self.wake.notify_one();
+        }
+        if fitting > 0 {
+            self.queued_bytes.fetch_add(taken, Ordering::Relaxed);
+            // Fails only if the publisher has finished, in which case this replica is no longer serving.
+            let _ = self.sender.send(changes);
+        }
+    }
+
+    /// Publishes until `stop` is cancelled. Runs once per manager. Changes still queued at that point are
+    /// published by the next serving replica.
+    pub(crate) async fn run<R: Runtime>(self: Arc<Self>, parts: PublisherParts, stop: CancellationToken) {
+        let receiver = self.receiver.lock().unpoisoned().take();
+        let Some(mut receiver) = receiver else { return };
+        let blocks = parts.session.blocks();
+        let mut publisher = Publisher {
+            events: self.clone(),
+            parts,
+            stop: stop.clone(),
+            epoch: 0,
+            next: 0,
+            declared: None,
+            has_subscribers: true,
+        };
+        let mut batches = Vec::new();
+        loop {
+            let arrived = R::select2(receiver.recv_many(&mut batches, BATCHES), self.wake.notified());
+            match stop.run_until_cancelled(arrived).await {
+                None | Some(Select2::First(0)) => break,
+                Some(_) => {}
+            }
+            let changes: Vec<Change> = batches.drain(..).flatten().collect();
+            let bytes: usize = changes.iter().map(weight).sum();
+            let waits = publisher.may_wait() && blocks;
+            let work = move || {
+                publisher.publish_all(changes);
+                publisher
+            };
+            publisher = if waits { R::blocking(work).await } else { work() };
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        // Undeclaring may block on the network.
+        if blocks {
+            R::blocking(move || drop(publisher)).await;
+        }
+    }
+}
+
+/// The dependencies of the publisher: the session to publish on, and the replica whose history is read.
+#[derive(Debug)]
+pub(crate) struct PublisherParts {
+    pub(crate) encoder: Arc<ReplyEncoder>,
+    pub(crate) session: Arc<dyn Session>,
+    pub(crate) state: Arc<dyn ShardState>,
+    pub(crate) metrics: Arc<ShardMetrics>,
+}
+
+struct Publisher {
+    events: Arc<EventManager>,
+    parts: PublisherParts,
+    stop: CancellationToken,
+    /// The epoch that `next` belongs to.
+    epoch: u64,
+    /// The next revision to publish.
+    next: u64,
+    /// The publisher declaration, which tracks whether there are subscribers.
+    declared: Option<Box<dyn session::Publisher>>,
+    /// Whether there were subscribers when the current changes arrived.
+    has_subscribers: bool,
+}
+
+impl Publisher {
+    /// Checks whether this shard's events have subscribers; a later subscriber finds earlier changes in the
+    /// history. Returns whether [`Publisher::publish_all`] may block on disk or network I/O.
+    fn may_wait(&mut self) -> bool {
+        self.has_subscribers = self.declared.as_ref().is_none_or(|declared| declared.has_subscribers());
+        self.has_subscribers
+            || self.epoch != self.events.epoch.load(Ordering::SeqCst)
+            || self.events.behind.load(Ordering::SeqCst)
+    }
+
+    /// Publishes changes, preceded by any missing earlier ones. May block on disk or network I/O.
+    fn publish_all(&mut self, changes: Vec<Change>) {
+        // Declare only at the first change: the cost of a declaration on every node grows with the number of
+        // partitions.
+        if self.declared.is_none() && !changes.is_empty() {
+            let PublisherParts { encoder, session, .. } = &self.parts;
+            let shard = encoder.shard();
+            let key = encoder.keys().shard(Plane::Event, &shard.collection, shard.partition);
+            // If this fails, publishing reports the error.
+            self.declared = session.publisher(&key, Priority::Events, Congestion::Drop).ok();
+        }
+        let epoch = self.events.epoch.load(Ordering::SeqCst);
+        let mut behind = self.events.behind.swap(false, Ordering::SeqCst);
+        if epoch != self.epoch {
+            // Skip the changes that another serving replica recorded as published, and publish the rest.
+            match self.parts.state.view().history() {
+                Ok(history) => {
+                    let published =
+                        if planted(Bug::SkipUnpublishedTail) { history.last } else { history.published };
+                    (self.epoch, self.next) = (epoch, history.oldest.max(published + 1));
+                }
+                Err(error) => return tracing::error!(%error, "failed to read the history"),
+            }
+            behind = true;
+        }
+        for change in changes {
+            if change.revision > self.next {
+                self.publish_history(change.revision);
+            }
+            if change.revision == self.next {
+                self.publish(change);
+            }
+        }
+        if behind {
+            match self.parts.state.view().history() {
+                Ok(history) => self.publish_history(history.last + 1),
+                Err(error) => tracing::error!(%error, "failed to read the history"),
+            }
+        }
+        self.events.published.store(self.next.saturating_sub(1), Ordering::SeqCst);
+    }
+
+    /// Publishes the changes before revision `end` from the history.
+    fn publish_history(&mut self, end: u64) {
+        // Older changes are no longer retained.
+        if let Ok(history) = self.parts.state.view().history() {
+            let oldest = history.oldest.clamp(self.next, end.max(self.next));
+            self.count_dropped(oldest - self.next);
+            self.next = oldest;
+        }
+        if !self.has_subscribers && self.events.publishes() {
+            self.parts.metrics.events.increment(end.saturating_sub(self.next));
+            self.next = self.next.max(end);
+        }
+        while self.next < end && self.events.publishes() && !self.stop.is_cancelled() {
+            let view = self.parts.state.view();
+            let upto = end.min(self.next.saturating_add(HISTORY_PAGE)) - 1;
+            for change in view.changes(self.next, upto, Direction::Forward) {
+                match change {
+                    Ok(change) => {
+                        self.count_dropped(change.revision - self.next);
+                        self.publish(change);
+                    }
+                    Err(error) => {
+                        tracing::error!(%error, "failed to read a change from the history");
+                        break;
+                    }
+                }
+            }
+            self.count_dropped(upto + 1 - self.next);
+            self.next = upto + 1;
+        }
+    }
+
+    fn count_dropped(&self, changes: u64) {
+        self.parts.metrics.events_dropped.increment(changes);
+    }
+
+    fn publish(&mut self, change: Change) {
+        self.next = change.revision + 1;
+        let PublisherParts { encoder, session, metrics, .. } = &self.parts;
+        if !self.has_subscribers {
+            return metrics.events.increment(1);
+        }
+        match session.publish(encoder.event(change), Priority::Events, Congestion::Drop) {
+            Ok(()) => metrics.events.increment(1),
+            Err(error) => {
+                metrics.events_dropped.increment(1);
+                tracing::debug!(%error, "failed to publish event");
+            }
+        }
+    }
+}
+
+fn weight(change: &Change) -> usize {
+    let names = change.key.object.as_str().len() + change.key.entry.as_ref().map_or(0, |e| e.as_str().len());
+    let value = match &change.kind {
+        ChangeKind::Put(value) => value.size(),
+        ChangeKind::Delete => 0,
+    };
+    CHANGE_OVERHEAD_BYTES + names + value
+}

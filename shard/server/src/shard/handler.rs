@@ -1,0 +1,91 @@
+//! The request handler, which holds the state needed to serve a shard's requests. Each kind of request is
+//! implemented in its own file.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Mutex};
+
+use odgm_shard_protocol::protocol::refusal::repartitioning;
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal, ReplyEncoder};
+use odgm_transport::session::Query;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use uuid::Uuid;
+
+use super::budget::{Budget, Limits};
+use super::deadline::EarliestDeadline;
+use super::held_views::HeldViews;
+use super::horizon::ReadHorizon;
+use super::metrics::ShardMetrics;
+use super::quota::WriteRate;
+use super::share::ShareProposer;
+use super::waiters::Waiters;
+use crate::replication::{ShardState, ShardStatus};
+use crate::runtime::Runtime;
+use crate::state::{Horizon, Mode, ObjectView, Settings};
+
+/// The work on one or more requests, driven by the worker.
+pub(super) type Task = Pin<Box<dyn Future<Output = Finished> + Send>>;
+
+/// The follow-up work of a finished task.
+#[derive(Default)]
+pub(super) struct Finished {
+    /// Whether the task waited for a read barrier.
+    pub(super) barrier: bool,
+    /// The follow-up tasks.
+    pub(super) next: Vec<Task>,
+}
+
+/// Serves the requests of one shard.
+#[derive(Debug)]
+pub(super) struct RequestHandler<R: Runtime> {
+    pub(super) encoder: Arc<ReplyEncoder>,
+    pub(super) state: Arc<dyn ShardState>,
+    pub(super) status: watch::Receiver<ShardStatus>,
+    pub(super) budget: Arc<Budget>,
+    pub(super) metrics: Arc<ShardMetrics>,
+    pub(super) limits: watch::Receiver<Limits>,
+    pub(super) settings: watch::Receiver<Settings>,
+    /// The reason for rejecting commands that add data, regardless of this node's free space.
+    pub(super) adds_refused: Arc<Mutex<Option<Arc<str>>>>,
+    pub(super) write_rate: WriteRate<R::Instant>,
+    pub(super) share: Arc<ShareProposer>,
+    pub(super) deadlines: Arc<EarliestDeadline>,
+    pub(super) waiters: Arc<Waiters>,
+    pub(super) views: Arc<HeldViews>,
+    /// The formats that all nodes can read.
+    pub(super) formats: Arc<AtomicU32>,
+    pub(super) horizon: ReadHorizon,
+    /// Cancelled when the shard closes, which ends all streams.
+    pub(super) stop: CancellationToken,
+    pub(super) runtime: std::marker::PhantomData<fn() -> R>,
+}
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Rejects a query and counts the rejection.
+    pub(super) fn refuse(&self, plane: Plane, query: Query, refused: Refusal) {
+        self.metrics.refused(plane.name(), refused.code.name());
+        if refused.code.is_failure() {
+            self.budget.traffic().count_failure();
+        }
+        let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
+        query.respond(reply);
+    }
+
+    /// Returns the view for reads, unless new partitions have taken over.
+    pub(super) fn view(&self, horizon: Option<Horizon>) -> Result<ObjectView, Refusal> {
+        let view = self.state.view();
+        if view.gate().mode == Mode::Retired {
+            Err(repartitioning())
+        } else {
+            Ok(view.hiding_expired(horizon))
+        }
+    }
+
+    /// Returns the refusal for a request that is outside the retained history.
+    pub(super) fn compacted(&self, message: impl Into<String>, oldest: u64) -> Refusal {
+        let incarnation = format!("{:032x}", u128::from_be_bytes(self.encoder.incarnation()));
+        Refusal::new(Code::Compacted, message).with("oldest", oldest).with("incarnation", incarnation)
+    }
+}

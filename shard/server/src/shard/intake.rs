@@ -1,0 +1,183 @@
+//! The intake, called by zenoh's receiving threads. It queues a request for the shard's worker, within the
+//! node's byte budget, or rejects it as `BUSY`. Never waits.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use odgm_shard_protocol::protocol::{DataQuery, Plane, ReplyEncoder};
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::session::{Query, Sample};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Notify, mpsc, oneshot};
+use uuid::Uuid;
+use xxhash_rust::xxh3::Xxh3Default;
+
+use super::budget::{Budget, Ticket};
+use super::handover::{Fingerprint, Handover, Step, Verdict};
+use super::metrics::ShardMetrics;
+use super::refusal;
+
+/// Capacity of a shard's request queue.
+pub(super) const QUEUE: usize = 4096;
+/// Budget used by a request in addition to its payload.
+pub(super) const REQUEST_OVERHEAD_BYTES: usize = 512;
+
+/// A request as delivered by zenoh.
+#[derive(Debug)]
+pub(super) enum Incoming {
+    /// A query on one of the planes.
+    Query(Plane, Query),
+    /// An advanced subscriber's query for history.
+    Cache(Query),
+    /// A plain put or delete.
+    Sample(Sample),
+    /// Completes when the commands before it are applied.
+    Flush(oneshot::Sender<()>),
+}
+
+/// A queued request with its part of the budget.
+#[derive(Debug)]
+pub(super) struct QueuedRequest {
+    pub(super) incoming: Incoming,
+    pub(super) ticket: Ticket,
+}
+
+/// The sending side of the queue.
+#[derive(Debug)]
+pub(super) struct Intake {
+    encoder: Arc<ReplyEncoder>,
+    budget: Arc<Budget>,
+    metrics: Arc<ShardMetrics>,
+    queue: mpsc::Sender<QueuedRequest>,
+    handover: Mutex<Handover<QueuedRequest>>,
+    pub(super) standby_began: Notify,
+}
+
+impl Intake {
+    pub(super) fn new(
+        encoder: Arc<ReplyEncoder>,
+        budget: Arc<Budget>,
+        metrics: Arc<ShardMetrics>,
+    ) -> (Arc<Self>, mpsc::Receiver<QueuedRequest>) {
+        let (queue, jobs) = mpsc::channel(QUEUE);
+        let (handover, standby_began) = (Mutex::new(Handover::new()), Notify::new());
+        (Arc::new(Intake { encoder, budget, metrics, queue, handover, standby_began }), jobs)
+    }
+
+    pub(super) fn offer_query(&self, plane: Plane, query: Query) {
+        let bytes = query.key.len()
+            + query.parameters.len()
+            + query.payload.as_ref().map_or(0, |payload| payload.len())
+            + query.attachment.as_ref().map_or(0, |attachment| attachment.len());
+        self.offer(Incoming::Query(plane, query), bytes);
+    }
+
+    pub(super) fn offer_cache(&self, query: Query) {
+        let bytes = query.key.len() + query.parameters.len();
+        self.offer(Incoming::Cache(query), bytes);
+    }
+
+    pub(super) fn offer_sample(&self, sample: Sample) {
+        let bytes = sample.key.len()
+            + sample.payload.as_ref().map_or(0, |payload| payload.len())
+            + sample.attachment.as_ref().map_or(0, |attachment| attachment.len());
+        self.offer(Incoming::Sample(sample), bytes);
+    }
+
+    /// Waits until the commands that were queued so far are applied, or have failed.
+    pub(super) async fn flush(&self) {
+        let ((done, flushed), ticket) = (oneshot::channel(), self.budget.reserve(0).map(Ticket::from));
+        if let Some(ticket) = ticket
+            && self.queue.send(QueuedRequest { incoming: Incoming::Flush(done), ticket }).await.is_ok()
+        {
+            let _ = flushed.await;
+        }
+    }
+
+    pub(super) fn handover(&self) -> MutexGuard<'_, Handover<QueuedRequest>> {
+        self.handover.lock().unpoisoned()
+    }
+
+    /// Queues the requests that were held for this replica, which now serves in `term`.
+    pub(super) fn take_over(&self, term: u64) {
+        let mut handover = self.handover();
+        handover.take_over(term).into_iter().for_each(|request| self.enqueue(request));
+    }
+
+    fn offer(&self, incoming: Incoming, bytes: usize) {
+        let ticket = self.budget.reserve(bytes + REQUEST_OVERHEAD_BYTES).map(Ticket::from);
+        // Held until the request is queued, so that it keeps its order relative to the steps of a hand-over.
+        let mut handover = self.handover();
+        let is_shared = !matches!(incoming, Incoming::Query(Plane::Near, _) | Incoming::Cache(_));
+        let request = match ticket {
+            Some(ticket) => QueuedRequest { incoming, ticket },
+            // The other replica may serve the request, so a refusal could be false.
+            None if is_shared && !matches!(handover.step, Step::Idle) => return,
+            None => return self.reject(incoming),
+        };
+        if !is_shared {
+            return self.enqueue(request);
+        }
+        if let Verdict::Serve(request) =
+            handover.receive(request, |request| self.fingerprint(&request.incoming))
+        {
+            self.enqueue(request);
+        }
+    }
+
+    fn enqueue(&self, request: QueuedRequest) {
+        if let Err(TrySendError::Full(request) | TrySendError::Closed(request)) = self.queue.try_send(request)
+        {
+            self.reject(request.incoming);
+        }
+    }
+
+    fn reject(&self, incoming: Incoming) {
+        let (plane, query) = match incoming {
+            Incoming::Query(plane, query) => (plane, query),
+            Incoming::Sample(_) => return self.metrics.sample_refused("BUSY"),
+            // An advanced subscriber continues with live events.
+            Incoming::Cache(_) | Incoming::Flush(_) => return,
+        };
+        // A query with `*` may match only other partitions, which then reply to it.
+        let (keys, shard, key) = (self.encoder.keys(), self.encoder.shard(), query.key.as_str());
+        let others = match plane {
+            Plane::Command => matches!(keys.command_target(plane, key, shard), Ok(None)),
+            _ => matches!(keys.data_query(plane, key, shard), Ok(None)),
+        };
+        if !others {
+            let refused = refusal::busy("too many requests in flight");
+            self.metrics.refused(plane.name(), refused.code.name());
+            self.budget.traffic().count_failure();
+            let reply = refused.reply_to(&query.parameters, Uuid::new_v4);
+            query.respond(reply);
+        }
+    }
+
+    /// Nodes compare fingerprints, so each part is hashed with an explicit length.
+    fn fingerprint(&self, incoming: &Incoming) -> Fingerprint {
+        let (key, parameters, encoding, payload, attachment) = match incoming {
+            Incoming::Query(plane, Query { key, parameters, encoding, payload, attachment, .. }) => {
+                let read = self.encoder.keys().data_query(*plane, key.as_str(), self.encoder.shard());
+                if *plane == Plane::Data
+                    && payload.is_none()
+                    && matches!(read, Ok(Some(DataQuery::Concrete(_))))
+                {
+                    return None;
+                }
+                (key, parameters.as_str(), encoding, payload, attachment)
+            }
+            Incoming::Sample(Sample { key, encoding, payload, attachment, .. }) => {
+                (key, if payload.is_some() { "put" } else { "delete" }, encoding, payload, attachment)
+            }
+            Incoming::Cache(_) | Incoming::Flush(_) => return None,
+        };
+        let (payload, attachment) =
+            (payload.as_deref().unwrap_or_default(), attachment.as_deref().unwrap_or_default());
+        let mut hasher = Xxh3Default::new();
+        for part in [key.as_bytes(), parameters.as_bytes(), encoding.as_bytes(), payload, attachment] {
+            hasher.update(&(part.len() as u64).to_le_bytes());
+            hasher.update(part);
+        }
+        Some(hasher.digest())
+    }
+}

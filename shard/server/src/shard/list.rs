@@ -1,0 +1,182 @@
+//! Lists: one consistent view of the partition, streamed in key order with bounded memory.
+
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::end::Indexed;
+use odgm_shard_protocol::protocol::refusal::not_found;
+use odgm_shard_protocol::protocol::{Code, End, Plane, Refusal, cursor};
+use odgm_storage::data::index::IndexValue;
+use odgm_transport::session::{Query, ReplyStream, Sample};
+use openraft_rt::Instant as _;
+use uuid::Uuid;
+
+use super::handler::RequestHandler;
+use super::read_ahead::{self, ReadAhead};
+use super::refusal;
+use super::request::ListRead;
+use crate::runtime::Runtime;
+use crate::state::{Accumulator, Evaluator, ObjectView, Record, Terms};
+
+/// Keys with their records and, for an index query, the matching index values.
+type Rows<'a> = Box<dyn Iterator<Item = crate::Result<(Option<IndexValue>, ObjectKey, Record)>> + Send + 'a>;
+
+/// The position of a row in the list: its index value, if any, and its key.
+type RowPosition = (Option<IndexValue>, ObjectKey);
+
+/// An examined row: its position, its numbers if it matches the filter, and its reply if it has one.
+type Examined = ((RowPosition, Option<Terms>), Option<Sample>);
+
+/// What the END record says about a page.
+#[derive(Default)]
+struct Summary {
+    count: u64,
+    /// The position after which the next page starts, if there is one.
+    next: Option<RowPosition>,
+    totals: Accumulator,
+    indexed: Vec<Indexed>,
+}
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Streams a list. May block on disk I/O or on a slow caller. Stops when the caller is gone, the deadline
+    /// passes, or the shard closes.
+    pub(super) fn stream_list(
+        &self,
+        view: &ObjectView,
+        plane: Plane,
+        list: &ListRead,
+        query: Query,
+        deadline: R::Instant,
+    ) {
+        let replies = query.stream();
+        let outcome = self.send_list(view, plane, list, &replies, deadline);
+        if let Err(refused) = outcome {
+            self.metrics.refused(plane.name(), refused.code.name());
+            // The caller may be gone.
+            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+        }
+    }
+
+    fn send_list(
+        &self,
+        view: &ObjectView,
+        plane: Plane,
+        list: &ListRead,
+        replies: &ReplyStream,
+        deadline: R::Instant,
+    ) -> Result<(), Refusal> {
+        let is_plain_count = list.count_only
+            && !list.evaluates()
+            && (list.find.is_none() && list.after.is_none() && list.limit.is_none());
+        let counted = if is_plain_count { view.counted(&list.selection).map_err(refusal::of)? } else { None };
+        let page = match counted {
+            Some(count) => Some(Summary { count, ..Summary::default() }),
+            None => self.send_page(view, plane, list, replies, deadline)?,
+        };
+        let Some(page) = page else { return Ok(()) };
+        self.metrics.listed.increment(page.count);
+        self.metrics.reads_ok(plane).increment(1);
+        if let Some(key) = list.concrete.as_ref().filter(|_| page.count == 0) {
+            let head = view.head(&key.object).map_err(refusal::of)?;
+            let refused = not_found(head.map_or(0, |head| head.entries));
+            let _ = replies.send(refused.reply_to("", Uuid::new_v4));
+        }
+        if list.end {
+            let _ = replies.send(Err(self.end_of(view, list, page).encode()));
+        }
+        Ok(())
+    }
+
+    fn end_of(&self, view: &ObjectView, list: &ListRead, page: Summary) -> End {
+        let next = page.next.map(|(value, key)| match value {
+            None => cursor::encode(&key),
+            Some(value) => cursor::encode_hit(&value, &key),
+        });
+        let (shard, incarnation) = (self.encoder.shard(), self.encoder.incarnation());
+        let mut end = End::new(shard, incarnation, view.revision(), page.count, next);
+        let [sum, min, max] = page.totals.result();
+        end.sum = list.aggregates.sum.is_some().then_some(sum);
+        end.min = list.aggregates.min.is_some().then_some(min);
+        end.max = list.aggregates.max.is_some().then_some(max);
+        end.indexed = list.indexed.then_some(page.indexed);
+        end
+    }
+
+    /// Reads and sends a page. Returns `None` if the caller is gone.
+    fn send_page(
+        &self,
+        view: &ObjectView,
+        plane: Plane,
+        list: &ListRead,
+        replies: &ReplyStream,
+        deadline: R::Instant,
+    ) -> Result<Option<Summary>, Refusal> {
+        let rows: Rows<'_> = match &list.find {
+            None => {
+                let rows = view.candidates(&list.selection, &list.filter, list.after.as_ref(), list.limit);
+                Box::new(rows.map_err(refusal::of)?.map(|row| row.map(|(key, record)| (None, key, record))))
+            }
+            Some(find) => {
+                let rows =
+                    view.find(&find.query, &list.selection, find.after.clone()).map_err(refusal::of)?;
+                Box::new(rows.map(|row| row.map(|(value, key, record)| (Some(value), key, record))))
+            }
+        };
+        let evaluator = Evaluator::new(&list.filter, &list.aggregates);
+        let rows = rows.map(|row| {
+            let (value, key, record) = row?;
+            let terms = evaluator.evaluate(&record.value);
+            let is_sent = terms.is_some() && !list.count_only;
+            let sample = is_sent.then(|| self.record_reply(plane, &key, record, list.keys_only));
+            Ok((((value, key), terms), sample))
+        });
+        // Parsing stays on one thread, which checks the deadline after each value and leaves the other
+        // processors to writes.
+        if list.evaluates() {
+            return self.send_rows(rows, list, replies, deadline);
+        }
+        std::thread::scope(|scope| {
+            self.send_rows(ReadAhead::new(scope, rows, read_ahead::reply_bytes), list, replies, deadline)
+        })
+    }
+
+    fn send_rows(
+        &self,
+        rows: impl Iterator<Item = crate::Result<Examined>>,
+        list: &ListRead,
+        replies: &ReplyStream,
+        deadline: R::Instant,
+    ) -> Result<Option<Summary>, Refusal> {
+        // A caller that pages gets a cursor in time, however few keys match.
+        let (start, may_end_early) =
+            (R::Instant::now(), list.evaluates() && list.end && list.limit.is_some());
+        let halfway = may_end_early.then(|| start + (deadline.max(start) - start) / 2);
+        let (mut page, mut last) = (Summary::default(), None);
+        for row in rows {
+            let ((position, terms), sample) = row.map_err(refusal::of)?;
+            let now = R::Instant::now();
+            // After a full page, the search for another match decides whether the END record has a cursor.
+            let is_full =
+                list.limit.is_some_and(|limit| page.count >= limit) && (terms.is_some() || !list.end);
+            if is_full || (last.is_some() && halfway.is_some_and(|halfway| now > halfway)) {
+                return Ok(Some(Summary { next: last, ..page }));
+            }
+            if self.stop.is_cancelled() {
+                return Err(Refusal::new(Code::Unavailable, "shard is closing"));
+            }
+            if now > deadline {
+                return Err(Refusal::new(Code::Timeout, "list timed out"));
+            }
+            if let Some(sample) = sample
+                && replies.send(Ok(sample)).is_err()
+            {
+                return Ok(None);
+            }
+            if let Some(terms) = terms {
+                page.count += 1;
+                page.totals.add(terms);
+                page.indexed.extend(position.0.as_ref().filter(|_| list.indexed).cloned().map(Indexed));
+            }
+            last = Some(position);
+        }
+        Ok(Some(page))
+    }
+}

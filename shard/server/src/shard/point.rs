@@ -1,0 +1,56 @@
+//! Point reads: the value of one key.
+
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::Plane;
+use odgm_shard_protocol::protocol::refusal::not_found;
+use odgm_transport::session::{Query, Sample};
+
+use super::handler::RequestHandler;
+use super::refusal;
+use super::request::PointRead;
+use crate::containment::planted_panic;
+use crate::runtime::Runtime;
+use crate::state::{ObjectView, Record};
+
+impl<R: Runtime> RequestHandler<R> {
+    /// Builds the reply for a key that has a value.
+    pub(super) fn record_reply(
+        &self,
+        plane: Plane,
+        key: &ObjectKey,
+        record: Record,
+        keys_only: bool,
+    ) -> Sample {
+        planted_panic("reading", key.object.as_str());
+        if keys_only {
+            self.encoder.record_key(plane, key, record)
+        } else {
+            self.encoder.record(plane, key, record)
+        }
+    }
+
+    /// Serves a single-key read from a view. May block on disk I/O.
+    pub(super) fn answer_point(&self, view: &ObjectView, plane: Plane, point: &PointRead, query: Query) {
+        let found = match view.get(&point.key) {
+            Ok(Some(record)) => Ok(record),
+            Ok(None) if point.missing_empty => return drop(query),
+            Ok(None) => match view.head(&point.key.object) {
+                Ok(head) => Err(not_found(head.map_or(0, |head| head.entries))),
+                Err(error) => Err(refusal::of(error)),
+            },
+            Err(error) => Err(refusal::of(error)),
+        };
+        match found {
+            Ok(record) => {
+                let sample = self.record_reply(plane, &point.key, record, point.keys_only);
+                if !query.has_room(sample.size()) {
+                    let busy = refusal::busy("too many large replies are waiting for their callers");
+                    return self.refuse(plane, query, busy);
+                }
+                self.metrics.reads_ok(plane).increment(1);
+                query.respond(Ok(sample));
+            }
+            Err(refused) => self.refuse(plane, query, refused),
+        }
+    }
+}

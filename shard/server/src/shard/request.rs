@@ -1,0 +1,120 @@
+//! Admitted reads and lists, each with its deadlines and its budget reservation. These types are
+//! shared by the modules that serve the requests.
+
+use odgm_shard_protocol::object::ObjectKey;
+use odgm_shard_protocol::protocol::request::HeldView;
+use odgm_shard_protocol::protocol::{CacheRequest, DataQuery, Find, Plane, ReadParameters, ReplayRequest};
+use odgm_transport::session::Query;
+
+use super::budget::Ticket;
+use crate::runtime::Runtime;
+use crate::state::{Aggregates, Filter, Selection};
+
+/// An admitted read.
+#[derive(Debug)]
+pub(super) struct AdmittedRead<R: Runtime> {
+    pub(super) plane: Plane,
+    pub(super) query: Query,
+    pub(super) kind: ReadKind,
+    /// Whether the read waits for a barrier.
+    pub(super) linearizable: bool,
+    pub(super) arrived: R::Instant,
+    /// Deadline for passing the barrier.
+    pub(super) deadline: R::Instant,
+    /// Deadline for finishing a list.
+    pub(super) streamed_until: R::Instant,
+    pub(super) ticket: Ticket,
+}
+
+/// The kind of a read.
+#[derive(Debug)]
+pub(super) enum ReadKind {
+    /// One key.
+    Point(PointRead),
+    /// A selection of keys.
+    List(Box<ListRead>),
+    /// Retained changes.
+    Replay(ReplayRequest),
+    /// Retained changes, newest first.
+    Cache(CacheRequest),
+}
+
+/// A read of one key.
+#[derive(Debug)]
+pub(super) struct PointRead {
+    pub(super) key: ObjectKey,
+    /// Whether to send no reply instead of `NOT_FOUND`.
+    pub(super) missing_empty: bool,
+    /// Whether to omit the payload.
+    pub(super) keys_only: bool,
+}
+
+/// A read of many keys.
+#[derive(Debug)]
+pub(super) struct ListRead {
+    pub(super) selection: Selection,
+    /// The key after which the page starts.
+    pub(super) after: Option<ObjectKey>,
+    /// An index query that selects the objects and determines their order.
+    pub(super) find: Option<Find>,
+    /// Whether the END record has the indexed value of each key.
+    pub(super) indexed: bool,
+    /// The conditions that the value of a listed key meets.
+    pub(super) filter: Filter,
+    /// The aggregates in the END record.
+    pub(super) aggregates: Aggregates,
+    /// Maximum number of keys in a page.
+    pub(super) limit: Option<u64>,
+    /// Whether the keys are sent in packs.
+    pub(super) packed: bool,
+    /// Whether to send only the END record, with a tally of the keys.
+    pub(super) tally: bool,
+    /// The held view of a packed list.
+    pub(super) view: Option<HeldView>,
+    /// Whether to omit payloads.
+    pub(super) keys_only: bool,
+    /// Whether to send only the END record, without keys.
+    pub(super) count_only: bool,
+    /// Whether to finish with an END record. Always set if that record carries a result.
+    pub(super) end: bool,
+    /// The requested key, if it was concrete. Its absence is reported.
+    pub(super) concrete: Option<ObjectKey>,
+}
+
+impl ListRead {
+    /// Returns whether the list parses values, for a filter or an aggregate.
+    pub(super) fn evaluates(&self) -> bool {
+        !self.filter.is_empty() || !self.aggregates.is_empty()
+    }
+}
+
+/// Classifies a parsed read.
+pub(super) fn read_kind(asked: DataQuery, parameters: ReadParameters) -> ReadKind {
+    let ReadParameters { missing_empty, keys_only, count_only, end, limit, after, find, .. } = parameters;
+    let ReadParameters { indexed, filter, aggregates, packed, tally, view, .. } = parameters;
+    let end = end || count_only || indexed || !aggregates.is_empty();
+    let (selection, concrete) = match asked {
+        DataQuery::Concrete(key) if !end && filter.is_empty() => {
+            return ReadKind::Point(PointRead { key, missing_empty, keys_only });
+        }
+        DataQuery::Concrete(key) => (Selection::key(&key), Some(key)),
+        DataQuery::Wildcard(selection) => (selection, None),
+    };
+    let concrete = concrete.filter(|_| !missing_empty && !count_only && filter.is_empty());
+    ReadKind::List(Box::new(ListRead {
+        selection,
+        concrete,
+        after,
+        find,
+        indexed,
+        filter,
+        aggregates,
+        limit,
+        packed,
+        tally,
+        view,
+        keys_only,
+        count_only,
+        end,
+    }))
+}

@@ -1,0 +1,42 @@
+//! The state machine: applies the commands at a log position and returns outcomes and changes.
+//!
+//! It uses no clock, no randomness and no I/O other than the data layer. Time and ids are part of the
+//! command, so all replicas that apply the same log hold the same state.
+
+mod coordination;
+#[doc(hidden)]
+pub mod counters;
+pub(crate) mod deletion;
+pub mod digest;
+pub(crate) mod executor;
+mod expiry;
+pub(crate) mod history;
+pub mod index;
+#[doc(hidden)]
+pub mod layout;
+mod listing;
+pub(crate) mod merge_patch;
+pub(crate) mod overlay;
+mod plan;
+pub(crate) mod recent;
+pub(crate) mod requests;
+mod sequence;
+pub mod table;
+pub mod usage;
+pub mod view;
+mod visibility;
+
+pub use odgm_shard_protocol::model::{
+    Accumulator, Aggregates, Batch, CLAIM_ENTRY, Change, ChangeKind, Check, CheckKind, Command, Comparison,
+    Condition, Done, Due, Evaluator, Exceeded, Filter, Gate, Handoff, Held, IndexQuery, IndexSource,
+    IndexSpec, LockRequest, MAX_WAITERS, Mode, Number, Operation, Operator, Outcome, Pointer, Record,
+    Refusal, Resource, Retain, Selection, Settings, Share, Step, StepDone, Terms, TxnDone, Upkeep, Usage,
+    change, command, selection, settings,
+};
+pub(crate) use odgm_shard_protocol::model::{claim_key, handoff, outcome};
+
+pub(crate) use expiry::EarlierClock;
+pub use expiry::Horizon;
+pub use history::HistoryBounds;
+pub use table::{Applied, Input, ObjectTable, Position};
+pub use view::{Head, ObjectView, ViewSource};

@@ -1,0 +1,96 @@
+//! The rows of locks and work queues. A held lock and a claim are ordinary values; these rows only record who
+//! waits for a lock, and which objects can be claimed. All are in the keyspace `Index`.
+//!
+//! | key | value |
+//! |---|---|
+//! | `cs` | version byte 2, then bincode of [`Coordination`] |
+//! | `cl` object | version byte 2, then bincode of the ids of the lock's waiters, first come first |
+//! | `cw` object `00` waiter id (16, big-endian) | version byte 2, then bincode of a [`Waiter`] |
+//! | `cu` first revision (8, big-endian) object | empty: the object is unclaimed. After a repartition, objects may share a first revision |
+//! | `cb` | the id of the last object that was examined for its `cu` row, until all were |
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::ObjectId;
+use odgm_storage::data::{DataView, Keyspace, WriteBatch};
+use serde::{Deserialize, Serialize};
+
+use super::command::LockRequest;
+use super::layout;
+use crate::{Error, Result};
+
+/// The bounds of all keys of this module.
+pub(super) const ALL_ROWS: (&[u8], &[u8]) = (b"c", b"d");
+pub(super) const BUILD_POSITION: Bytes = Bytes::from_static(b"cb");
+/// The first key after all rows of unclaimed objects.
+pub(super) const UNCLAIMED_END: Bytes = Bytes::from_static(b"cv");
+const SUMMARY: &[u8] = b"cs";
+const UNCLAIMED: &[u8] = b"cu";
+
+/// A summary of the rows, which lets a partition without waiters and claims skip all of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Coordination {
+    /// The total size of all waiters.
+    pub(super) waiting_bytes: u64,
+    pub(super) queue: Queue,
+    /// No unclaimed object has a lower first revision. A scan from here skips the tombstones of finished work.
+    pub(super) oldest_unclaimed: u64,
+}
+
+/// Whether a partition records its unclaimed objects. The first claim starts that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(super) enum Queue {
+    #[default]
+    Unused,
+    /// Changed objects are recorded, and the others up to [`BUILD_POSITION`].
+    Building,
+    Ready,
+}
+
+/// A caller that waits for a lock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Waiter {
+    pub(super) request: LockRequest,
+    /// The log time at which the caller loses its place, in Unix milliseconds.
+    pub(super) until_unix_ms: u64,
+}
+
+impl Coordination {
+    pub(super) fn read(view: &dyn DataView) -> Result<Self> {
+        let row = view.get(Keyspace::Index, SUMMARY)?;
+        row.map_or_else(|| Ok(Self::default()), |row| layout::decode_record("coordination", &row))
+    }
+
+    /// The default has no row, so the rows do not depend on how commands are split across batches.
+    pub(super) fn write(&self, batch: &mut WriteBatch) {
+        let row = (*self != Self::default()).then(|| layout::encode_record(self));
+        batch.operations.push((Keyspace::Index, Bytes::from_static(SUMMARY), row));
+    }
+}
+
+pub(super) fn lock_key(object: &ObjectId) -> Bytes {
+    [b"cl", object.as_str().as_bytes()].concat().into()
+}
+
+pub(super) fn waiter_key(object: &ObjectId, waiter: u128) -> Bytes {
+    [b"cw", object.as_str().as_bytes(), &[0], &waiter.to_be_bytes()].concat().into()
+}
+
+/// Returns the key of an unclaimed object. With an empty id, returns the lower bound of such keys.
+pub(super) fn unclaimed_key(created_revision: u64, object: &str) -> Bytes {
+    [UNCLAIMED, &created_revision.to_be_bytes(), object.as_bytes()].concat().into()
+}
+
+/// Returns the first revision and the id in the key of an unclaimed object.
+pub(super) fn parse_unclaimed_key(key: &[u8]) -> Result<(u64, ObjectId)> {
+    let parts = key.strip_prefix(UNCLAIMED).and_then(|rest| rest.split_first_chunk());
+    let (number, object) = parts.ok_or_else(|| damaged(key))?;
+    Ok((u64::from_be_bytes(*number), parse_object(object)?))
+}
+
+pub(super) fn parse_object(row: &[u8]) -> Result<ObjectId> {
+    std::str::from_utf8(row).ok().and_then(|id| ObjectId::parse(id).ok()).ok_or_else(|| damaged(row))
+}
+
+fn damaged(bytes: &[u8]) -> Error {
+    Error::Internal(format!("damaged row of a work queue: {}", bytes.escape_ascii()))
+}

@@ -1,0 +1,151 @@
+//! The counters of a partition: the row that records the applied position, the revision, log time, and the
+//! bounds of the history and of the remembered outcomes.
+
+use bytes::Bytes;
+use odgm_storage::data::{DataView, Keyspace};
+use serde::{Deserialize, Serialize};
+
+use super::coordination::Coordination;
+use super::layout::{self, COMBINED, RowFormat, VERSION, decode_record};
+use super::settings::Retain;
+use super::usage::{Share, Usage};
+use super::{Gate, Mode};
+use crate::{Result, codec};
+
+/// The first byte of the counters of a partition that has [`Limits`].
+const LIMITED: u8 = 4;
+/// The first byte of the counters of a partition whose [`Gate`] has been set.
+const GATED: u8 = 5;
+
+/// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
+pub type Position = odgm_storage::log::LogPosition;
+
+/// The counters of a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Counters {
+    pub applied: Option<Position>,
+    pub revision: u64,
+    pub(crate) log_time: u64,
+    pub(crate) commit_time: u64,
+    /// The first position in the queue of remembered requests.
+    pub(crate) requests_start: u64,
+    /// One past the last position in that queue.
+    pub(crate) requests_end: u64,
+    /// The bounds of the retained history.
+    pub(crate) history: Bounds,
+    /// Stored as the version byte, so that a program that cannot read the rows rejects the partition.
+    #[serde(skip)]
+    pub(crate) format: RowFormat,
+    /// `None` before the first [`Upkeep::Limit`](crate::state::Upkeep::Limit). Stored after the other fields.
+    #[serde(skip)]
+    pub(crate) limits: Option<Limits>,
+    /// Stored after `limits`, once it has been set.
+    #[serde(skip)]
+    pub(crate) gate: Gate,
+    /// Stored in a separate row. Only the writer of a partition loads it into this field.
+    #[serde(skip)]
+    pub(crate) usage: Usage,
+    /// Stored and loaded like `usage`.
+    #[serde(skip)]
+    pub(crate) coordination: Coordination,
+}
+
+impl Counters {
+    /// Returns the usage that counts against the share, in which the waiters for locks reserve their values.
+    pub(super) fn charged(&self) -> Usage {
+        Usage { bytes: self.usage.bytes + self.coordination.waiting_bytes, ..self.usage }
+    }
+
+    /// Returns the retention in effect, given that of the collection.
+    pub(crate) fn retention<'a>(&self, configured: Option<&'a Retain>) -> Option<&'a Retain> {
+        configured.filter(|_| self.gate.mode != Mode::Filling)
+    }
+
+    /// Returns whether entries of deleted objects remain to be removed.
+    pub(crate) fn has_deletions(&self) -> bool {
+        self.limits.is_some_and(|limits| limits.deletions > 0)
+    }
+}
+
+/// The state of a partition whose commands are bounded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Limits {
+    pub(crate) share: Share,
+    /// The number of objects that have a [deletion](super::deletion).
+    pub(crate) deletions: u64,
+}
+
+/// Consecutive changes whose size and age are tracked together, and which are dropped together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Block {
+    pub(super) first: u64,
+    /// One past the last revision of the block.
+    pub(super) end: u64,
+    pub(super) bytes: u64,
+    /// Commit times, NTP64.
+    pub(super) first_time: u64,
+    pub(super) last_time: u64,
+}
+
+/// The bounds of the history, stored in the counters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Bounds {
+    /// The oldest retained revision; one past the last revision if none is retained.
+    pub(crate) start: u64,
+    /// The revision of the oldest existing row, if there is one.
+    pub(super) removed: u64,
+    /// One past the revision of the newest row.
+    pub(super) end: u64,
+    /// The block that is still growing.
+    pub(super) open: Option<Block>,
+    /// The last revision that a server reported as published.
+    pub(crate) published: u64,
+}
+
+impl Bounds {
+    /// Returns the revision below which rows are to be removed.
+    pub(super) fn gone(&self) -> u64 {
+        self.start.min(self.end)
+    }
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0 }
+    }
+}
+
+pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
+    let row = view.get(Keyspace::Meta, layout::COUNTERS)?;
+    row.map_or_else(|| Ok(Counters::default()), |row| decode_counters(&row))
+}
+
+pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
+    let combines_rows = counters.format == RowFormat::Combined;
+    if counters.gate != Gate::default() {
+        return codec::encode_versioned(GATED, &(counters, combines_rows, counters.limits, counters.gate))
+            .into();
+    }
+    if let Some(limits) = &counters.limits {
+        return codec::encode_versioned(LIMITED, &(counters, combines_rows, limits)).into();
+    }
+    let version = match counters.format {
+        RowFormat::Separate => VERSION,
+        RowFormat::Combined => COMBINED,
+    };
+    codec::encode_versioned(version, counters).into()
+}
+
+pub fn decode_counters(row: &[u8]) -> Result<Counters> {
+    let format = |combines_rows| if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
+    if let Some((counters, combines_rows, limits, gate)) = codec::decode_versioned(GATED, row) {
+        return Ok(Counters { format: format(combines_rows), limits, gate, ..counters });
+    }
+    if let Some((counters, combines_rows, limits)) = codec::decode_versioned(LIMITED, row) {
+        return Ok(Counters { format: format(combines_rows), limits: Some(limits), ..counters });
+    }
+    match codec::decode_versioned(COMBINED, row) {
+        Some(counters) => Ok(Counters { format: RowFormat::Combined, ..counters }),
+        None => decode_record("counters", row),
+    }
+}

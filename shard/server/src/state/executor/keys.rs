@@ -1,0 +1,125 @@
+//! Sets or removes one key, and updates everything that derives from it: the object's head, the usage, the
+//! deadline, the indexes and the list of changes.
+
+use odgm_shard_protocol::object::{ObjectKey, Value};
+
+use super::Executor;
+use crate::Result;
+use crate::containment::planted_panic;
+use crate::state::layout::{Head, Stored};
+use crate::state::{Change, ChangeKind, Done, expiry, usage};
+
+impl Executor<'_, '_> {
+    pub(crate) fn set(&mut self, key: ObjectKey, value: Value, expires_unix_ms: u64) -> Result<Done> {
+        planted_panic("applying", key.object.as_str());
+        self.settle_deletion(&key)?;
+        let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
+        let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
+        let (revision, time) = self.next();
+        let before = self.overlay.head(&key.object)?;
+        let mut head = next_head(before, revision);
+        let freed = replaced.map_or(0, |value| usage::key_bytes(&key, value.bytes));
+        let usage = &mut self.counters.usage;
+        usage.objects += u64::from(before.is_none());
+        usage.keys += u64::from(is_new);
+        usage.bytes = usage.bytes.saturating_sub(freed) + usage::key_bytes(&key, value.size() as u64);
+        match key.entry {
+            None => (head.has_value, head.expires_unix_ms) = (true, expires_unix_ms),
+            Some(_) => {
+                head.entries += u64::from(is_new);
+                head.expiring_entries += u64::from(expires_unix_ms > 0);
+                head.expiring_entries -= u64::from(deadline > 0);
+            }
+        }
+        expiry::change(self.overlay.derived(), &key, deadline, expires_unix_ms)?;
+        let stored = Stored { value: value.clone(), expires_unix_ms, time };
+        self.update_indexes(&key, Some(&stored))?;
+        self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
+        self.overlay.set_value(&key, Some(stored));
+        self.change(key, &head, expires_unix_ms, time, ChangeKind::Put(value));
+        Ok(done(&head, expires_unix_ms, time))
+    }
+
+    /// Removes a key that has a value. Removing an object's last key also removes the object.
+    pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
+        let removed = self.overlay.summary(&key)?;
+        let deadline = removed.map_or(0, |value| value.expires_unix_ms);
+        let (revision, time) = self.next();
+        let mut head = next_head(self.overlay.head(&key.object)?, revision);
+        match key.entry {
+            None => (head.has_value, head.expires_unix_ms) = (false, 0),
+            Some(_) => {
+                head.entries = head.entries.saturating_sub(1);
+                head.expiring_entries -= u64::from(deadline > 0);
+            }
+        }
+        expiry::change(self.overlay.derived(), &key, deadline, 0)?;
+        let exists = head.has_value || head.entries > 0;
+        let freed = removed.map_or(0, |value| usage::key_bytes(&key, value.bytes));
+        let usage = &mut self.counters.usage;
+        usage.objects = usage.objects.saturating_sub(u64::from(!exists));
+        usage.keys = usage.keys.saturating_sub(1);
+        usage.bytes = usage.bytes.saturating_sub(freed);
+        self.update_indexes(&key, None)?;
+        self.overlay.set_head(&key.object, exists.then_some(head), self.counters.format)?;
+        self.overlay.set_value(&key, None);
+        self.change(key, &head, 0, time, ChangeKind::Delete);
+        Ok(done(&head, 0, time))
+    }
+
+    /// Updates the indexes for a key before its value is set. Reads nothing if no index covers the key.
+    fn update_indexes(&mut self, key: &ObjectKey, after: Option<&Stored>) -> Result<()> {
+        if !self.settings.indexes.iter().any(|index| index.spec.source.concerns(key)) {
+            return Ok(());
+        }
+        let before = if self.has_value(key)? { self.overlay.value(key)?.cloned() } else { None };
+        for index in self.settings.indexes.iter().filter(|index| index.spec.source.concerns(key)) {
+            index.update(self.overlay.derived(), key, before.as_ref(), after)?;
+        }
+        Ok(())
+    }
+
+    /// Assigns the next revision and a commit time greater than all earlier ones.
+    pub(super) fn next(&mut self) -> (u64, u64) {
+        let counters = &mut *self.counters;
+        counters.revision += 1;
+        counters.commit_time = counters.log_time.max(counters.commit_time.saturating_add(1));
+        (counters.revision, counters.commit_time)
+    }
+
+    fn change(&mut self, key: ObjectKey, head: &Head, expires_unix_ms: u64, time: u64, kind: ChangeKind) {
+        self.changes.push(Change {
+            key,
+            revision: head.revision,
+            created_revision: head.created_revision,
+            version: head.version,
+            expires_unix_ms,
+            time,
+            kind,
+        });
+    }
+}
+
+fn next_head(head: Option<Head>, revision: u64) -> Head {
+    let fresh = Head {
+        revision,
+        created_revision: revision,
+        version: 1,
+        entries: 0,
+        has_value: false,
+        expires_unix_ms: 0,
+        expiring_entries: 0,
+    };
+    head.map_or(fresh, |head| Head { revision, version: head.version + 1, ..head })
+}
+
+fn done(head: &Head, expires_unix_ms: u64, time: u64) -> Done {
+    Done {
+        revision: head.revision,
+        created_revision: head.created_revision,
+        version: head.version,
+        expires_unix_ms,
+        time,
+        value: None,
+    }
+}

@@ -1,0 +1,272 @@
+//! The history: every change of a key, by revision, for as long as the collection retains it.
+//!
+//! | keyspace | key | value |
+//! |---|---|---|
+//! | `History` | revision (8, big-endian) | version byte, bincode of the change without its revision and payload, then the payload |
+//! | `Meta` | `block/` first revision (8, big-endian) | version byte, bincode of [`Block`] |
+//!
+//! The changes form a [sequence](super::sequence), so the rows to remove are known without a read. Size and
+//! age are tracked per block of consecutive changes; the newest block is part of the counters. When a change
+//! is no longer retained, [`Bounds::start`] moves past it at once. Rows are removed later, a few with each
+//! command, so that no command is slow after a long pause or after the limit is lowered. The result does not
+//! depend on how commands are split across calls.
+
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::{ObjectKey, Value};
+use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
+use serde::{Deserialize, Serialize};
+
+use super::counters::{Block, Bounds, Counters};
+use super::layout;
+use super::sequence::{Sequence, SequenceWriter};
+use crate::Result;
+use crate::ntp::{ntp64_ms, unix_ms};
+use crate::state::{Change, ChangeKind, Retain};
+
+/// Rows that a command removes, in addition to two for each row that it adds.
+const REMOVE_PER_COMMAND: u64 = 2;
+/// Rows that a sweep command removes.
+pub(crate) const REMOVE_PER_SWEEP: u64 = 5_000;
+/// Upper limits at which a block is closed.
+const BLOCK_CHANGES: u64 = 256;
+const BLOCK_BYTES: u64 = 64 << 10;
+const BLOCK_AGE_MS: u64 = 1_000;
+/// A block is limited to `1 / BLOCKS` of the retention limits.
+const BLOCKS: u64 = 16;
+
+const CHANGES: Sequence = Sequence { keyspace: Keyspace::History, prefix: b"" };
+const BLOCK_PREFIX: &[u8] = b"block/";
+
+/// Writes the history.
+#[derive(Debug)]
+pub(crate) struct History {
+    rows: SequenceWriter,
+    /// The closed blocks, mirroring their rows.
+    blocks: VecDeque<Block>,
+    bytes: u64,
+}
+
+impl History {
+    /// Loads the blocks from a view.
+    pub(crate) fn load(view: &dyn DataView) -> Result<Self> {
+        let mut loaded = History { rows: SequenceWriter::new(CHANGES), blocks: VecDeque::new(), bytes: 0 };
+        for row in blocks(view) {
+            let block = row?;
+            loaded.bytes += block.bytes;
+            loaded.blocks.push_back(block);
+        }
+        Ok(loaded)
+    }
+
+    /// Adds the changes of a command, drops changes that are no longer retained, and removes up to `sweep`
+    /// rows in addition to those that every command removes.
+    pub(crate) fn update(
+        &mut self,
+        batch: &mut WriteBatch,
+        counters: &mut Counters,
+        changes: &[Change],
+        retain: Option<&Retain>,
+        sweep: u64,
+    ) {
+        match counters.retention(retain) {
+            Some(retain) => {
+                for change in changes {
+                    self.append(batch, counters, change, retain);
+                }
+                self.trim(batch, counters, retain);
+            }
+            None => self.clear(batch, counters),
+        }
+        let bounds = &mut counters.history;
+        let most = sweep + REMOVE_PER_COMMAND * (1 + changes.len() as u64);
+        let upto = bounds.gone().min(bounds.removed.saturating_add(most));
+        for revision in bounds.removed..upto {
+            self.rows.remove(batch, revision);
+        }
+        bounds.removed = upto.max(bounds.removed);
+    }
+
+    /// Flushes all pending changes to the batch.
+    pub(crate) fn end_row(&mut self, batch: &mut WriteBatch) {
+        self.rows.end_row(batch);
+    }
+
+    fn append(&mut self, batch: &mut WriteBatch, counters: &mut Counters, change: &Change, retain: &Retain) {
+        let row = encode(change);
+        let (revision, bytes, time) = (change.revision, row.len() as u64 + 8, change.time);
+        self.rows.push(batch, counters.format, revision, row);
+        let bounds = &mut counters.history;
+        if bounds.removed >= bounds.end {
+            // No earlier rows exist, for example after a period with history disabled.
+            bounds.removed = revision;
+        }
+        bounds.end = revision + 1;
+        let age = ntp64_ms(BLOCK_AGE_MS.min(retain.age_ms / BLOCKS));
+        if let Some(open) = bounds.open.take_if(|open| time - open.first_time >= age) {
+            self.close(batch, open);
+        }
+        let fresh = Block { first: revision, end: revision, bytes: 0, first_time: time, last_time: time };
+        let mut block = bounds.open.take().unwrap_or(fresh);
+        block.end = revision + 1;
+        block.bytes += bytes;
+        block.last_time = time;
+        let most = BLOCK_BYTES.min(retain.bytes / BLOCKS);
+        if block.end - block.first >= BLOCK_CHANGES || block.bytes >= most {
+            self.close(batch, block);
+        } else {
+            bounds.open = Some(block);
+        }
+    }
+
+    fn close(&mut self, batch: &mut WriteBatch, block: Block) {
+        batch.put(Keyspace::Meta, block_key(block.first), layout::encode_record(&block));
+        self.bytes += block.bytes;
+        self.blocks.push_back(block);
+    }
+
+    fn trim(&mut self, batch: &mut WriteBatch, counters: &mut Counters, retain: &Retain) {
+        let end = counters.revision + 1;
+        let cutoff = counters.log_time.saturating_sub(ntp64_ms(retain.age_ms));
+        let bounds = &mut counters.history;
+        let mut start = bounds.start.max(end.saturating_sub(retain.count));
+        while let Some(oldest) = self.blocks.front().copied() {
+            let bytes = self.bytes + bounds.open.map_or(0, |open| open.bytes);
+            // The newest change is kept regardless of its size.
+            let is_heavy = bytes > retain.bytes && (self.blocks.len() > 1 || bounds.open.is_some());
+            if oldest.end > start && oldest.last_time >= cutoff && !is_heavy {
+                break;
+            }
+            start = start.max(oldest.end);
+            self.pop(batch);
+        }
+        if self.blocks.is_empty()
+            && let Some(open) = bounds.open
+            && open.last_time < cutoff
+        {
+            start = end;
+            bounds.open = None;
+        }
+        bounds.start = start;
+    }
+
+    fn pop(&mut self, batch: &mut WriteBatch) {
+        if let Some(oldest) = self.blocks.pop_front() {
+            self.bytes -= oldest.bytes;
+            batch.delete(Keyspace::Meta, block_key(oldest.first));
+        }
+    }
+
+    fn clear(&mut self, batch: &mut WriteBatch, counters: &mut Counters) {
+        while !self.blocks.is_empty() {
+            self.pop(batch);
+        }
+        let bounds = &mut counters.history;
+        bounds.open = None;
+        bounds.start = counters.revision + 1;
+    }
+}
+
+/// The bounds of the history in a view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HistoryBounds {
+    /// Whether changes are retained at all.
+    pub enabled: bool,
+    /// The oldest retained revision; `last + 1` if none is retained.
+    pub oldest: u64,
+    /// The last revision.
+    pub last: u64,
+    /// The last revision that a server reported as published.
+    pub published: u64,
+    /// The time, in Unix milliseconds, from which a sweep has something to remove.
+    pub sweep_unix_ms: Option<u64>,
+}
+
+pub(crate) fn bounds(
+    view: &dyn DataView,
+    counters: &Counters,
+    retain: Option<&Retain>,
+) -> Result<HistoryBounds> {
+    let Bounds { start, removed, open, published, .. } = counters.history;
+    let oldest = blocks(view).next().transpose()?.or(open);
+    let stale = oldest.zip(retain).map(|(block, retain)| unix_ms(block.last_time) + retain.age_ms + 1);
+    let sweep_unix_ms = if removed < counters.history.gone() { Some(0) } else { stale };
+    Ok(HistoryBounds {
+        enabled: retain.is_some(),
+        oldest: start,
+        last: counters.revision,
+        published,
+        sweep_unix_ms,
+    })
+}
+
+/// Iterates lazily over the changes with revisions in `from..=to`.
+pub(crate) fn changes(
+    view: &dyn DataView,
+    from: u64,
+    to: u64,
+    direction: Direction,
+) -> impl Iterator<Item = Result<Change>> + Send + '_ {
+    CHANGES.read(view, from..=to, direction).map(|found| {
+        let (revision, record) = found?;
+        decode(revision, &record)
+    })
+}
+
+fn block_key(first: u64) -> Bytes {
+    [BLOCK_PREFIX, &first.to_be_bytes()].concat().into()
+}
+
+fn blocks(view: &dyn DataView) -> impl Iterator<Item = Result<Block>> + '_ {
+    let (from, to) = (block_key(0), block_key(u64::MAX));
+    let rows = view.scan(Keyspace::Meta, Bound::Included(from), Bound::Included(to), Direction::Forward);
+    rows.map(|row| layout::decode_record("history block", &row?.1))
+}
+
+/// A change without its revision (stored in the key) and its payload (stored at the end of the row).
+#[derive(Serialize, Deserialize)]
+struct Header<K, T, A> {
+    key: K,
+    created_revision: u64,
+    version: u64,
+    expires_unix_ms: u64,
+    time: u64,
+    /// Encoding and attachment of a put; `None` is a delete.
+    put: Option<(T, Option<A>)>,
+}
+
+fn encode(change: &Change) -> Bytes {
+    let (put, payload): (_, &[u8]) = match &change.kind {
+        ChangeKind::Put(value) => (Some((&value.encoding, value.attachment.as_ref())), &value.payload),
+        ChangeKind::Delete => (None, &[]),
+    };
+    let header = Header {
+        key: &change.key,
+        created_revision: change.created_revision,
+        version: change.version,
+        expires_unix_ms: change.expires_unix_ms,
+        time: change.time,
+        put,
+    };
+    layout::encode_with_payload(&header, payload)
+}
+
+fn decode(revision: u64, row: &Bytes) -> Result<Change> {
+    let (header, payload): (Header<ObjectKey, String, Bytes>, Bytes) =
+        layout::decode_with_payload("change", row)?;
+    let kind = match header.put {
+        Some((encoding, attachment)) => ChangeKind::Put(Value { payload, encoding, attachment }),
+        None => ChangeKind::Delete,
+    };
+    Ok(Change {
+        key: header.key,
+        revision,
+        created_revision: header.created_revision,
+        version: header.version,
+        expires_unix_ms: header.expires_unix_ms,
+        time: header.time,
+        kind,
+    })
+}

@@ -1,0 +1,24 @@
+//! Without an injected fault, a process does not exit and none of its replicas stops.
+
+use super::Invariant;
+use crate::facts::{Facts, Seen, Spot};
+
+#[derive(Debug)]
+pub(super) struct NoFailure;
+
+impl Invariant for NoFailure {
+    fn name(&self) -> &'static str {
+        "no failure without a fault"
+    }
+
+    fn source(&self) -> &'static str {
+        "docs/operations.md, Exit codes"
+    }
+
+    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        match seen {
+            Seen::Failed { reason } => Err(reason.clone()),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Once the wall clocks are correct, whatever they did before, writes are accepted and a key expires when its
+//! TTL elapses.
+
+use super::Invariant;
+use crate::facts::{Facts, Seen, Spot};
+use crate::history::Answer;
+
+#[derive(Debug)]
+pub(super) struct TimeToLive;
+
+impl Invariant for TimeToLive {
+    fn name(&self) -> &'static str {
+        "time to live"
+    }
+
+    fn source(&self) -> &'static str {
+        "docs/guarantees.md, Time to live"
+    }
+
+    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        match seen {
+            Seen::Lasted { written: Answer::Done { .. }, read: Answer::Absent } => Ok(()),
+            Seen::Lasted { written: Answer::Done { .. }, read } => {
+                Err(format!("key with a ttl of one second still existed after five seconds: {read:?}"))
+            }
+            Seen::Lasted { written, .. } => Err(format!("write was not accepted: {written:?}")),
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Planted bugs are detected by randomly generated seeds, not by constructed scenarios.
+
+use odgm_shard_server::cluster::Replication;
+use odgm_shard_server::planted::Bug;
+use odgm_shard_sim::{Kind, Plan, Workload, run};
+
+/// Number of seeds tried after the recorded one. A change to the simulated code changes what a seed does, and
+/// the rarest bug shows up in one seed out of a hundred.
+const DRIFT: u64 = 1_000;
+
+/// Asserts that the bug is detected at its recorded seed or, if the code has changed since, at a seed shortly
+/// after it, and that the same seed passes without the bug.
+#[track_caller]
+fn finds(bug: Bug, seed: u64, invariant: &str) {
+    finds_in(Replication::Raft, bug, seed, invariant);
+}
+
+#[track_caller]
+fn finds_in(kind: Replication, bug: Bug, seed: u64, invariant: &str) {
+    finds_among(kind, bug, seed, invariant, |_| true);
+}
+
+/// Variant for a bug that only one kind of fault exposes: seeds without that fault are skipped.
+#[track_caller]
+fn finds_by(fault: Kind, bug: Bug, seed: u64) {
+    finds_among(Replication::Raft, bug, seed, "read barrier", |plan| plan.faults.contains(&fault));
+}
+
+#[track_caller]
+fn finds_among(kind: Replication, bug: Bug, seed: u64, invariant: &str, suits: impl Fn(&Plan) -> bool) {
+    let seeds = (seed..=seed + DRIFT).filter(|seed| suits(&Plan::of_kind(kind, *seed)));
+    let mut tried = seeds.filter_map(|seed| {
+        let violation = run(&Plan { bug: Some(bug), ..Plan::of_kind(kind, seed) }, false).violation?;
+        Some((seed, violation))
+    });
+    let (at, found) = tried.next().unwrap_or_else(|| panic!("{} is not found from seed {seed}", bug.name()));
+    eprintln!("{}: seed {at}: {found}", bug.name());
+    if at == seed {
+        assert_eq!(found.invariant, invariant, "{found}");
+    }
+    let clean = run(&Plan::of_kind(kind, at), false).violation;
+    assert_eq!(clean, None, "seed {at} without the bug");
+}
+
+/// Variant for a bug in locks, work queues or merges, which must violate this invariant before any other.
+#[track_caller]
+fn finds_in_coordination(bug: Bug, seed: u64, invariant: &str) {
+    let plan = |seed, bug| Plan { workload: Workload::Coordination, ..Plan::of(seed, bug) };
+    let violates = |seed: &u64| {
+        run(&plan(*seed, Some(bug)), false).violation.is_some_and(|found| found.invariant == invariant)
+    };
+    let at = (seed..=seed + DRIFT).find(violates);
+    let at = at.unwrap_or_else(|| panic!("{} is not found from seed {seed}", bug.name()));
+    eprintln!("{}: seed {at}", bug.name());
+    assert_eq!(run(&plan(at, None), false).violation, None, "seed {at} without the bug");
+}
+
+#[test]
+fn an_acknowledgement_before_the_fsync_is_detected() {
+    finds(Bug::AcknowledgeBeforeFsync, 1, "durable on a quorum");
+}
+
+#[test]
+fn a_vote_before_its_fsync_is_detected() {
+    finds(Bug::VoteBeforeFsync, 7, "durable votes");
+}
+
+#[test]
+fn a_snapshot_without_request_ids_is_detected() {
+    finds(Bug::ForgetRequestIds, 7, "state machine safety");
+}
+
+#[test]
+fn a_read_before_the_first_commit_of_the_term_is_detected() {
+    finds(Bug::ReadBeforeCommit, 39, "read barrier");
+}
+
+#[test]
+fn a_dropped_truncation_is_detected() {
+    finds(Bug::DropTruncation, 24, "no failure without a fault");
+}
+
+#[test]
+fn an_ignored_fsync_failure_is_detected() {
+    finds(Bug::IgnoreFailedFsync, 29, "durable stays");
+}
+
+#[test]
+fn a_reused_replica_id_is_detected() {
+    finds(Bug::ReuseReplicaId, 154, "election safety");
+}
+
+#[test]
+fn a_forgotten_tombstone_is_detected() {
+    finds_in(Replication::Mst, Bug::ForgetTombstone, 42, "convergence");
+}
+
+#[test]
+fn a_skipped_unpublished_tail_is_detected() {
+    finds(Bug::SkipUnpublishedTail, 1, "events");
+}
+
+#[test]
+fn a_stalled_log_time_is_detected() {
+    finds(Bug::StandingLogTime, 53, "time to live");
+}
+
+#[test]
+fn trusting_a_restored_volume_is_detected() {
+    finds(Bug::TrustRestoredVolume, 66, "leader completeness");
+}
+
+#[test]
+fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
+    finds(Bug::NoVoteDelay, 247, "read barrier");
+}
+
+#[test]
+fn a_follower_that_breaks_its_promise_is_detected() {
+    finds_by(Kind::LeaderCutOff, Bug::BreakPromise, 31);
+}
+
+#[test]
+fn a_lease_measured_from_a_late_reply_is_detected() {
+    finds_by(Kind::HeldAnswers, Bug::CreditLateAnswers, 56);
+}
+
+#[test]
+fn a_lease_based_on_the_leaders_own_setting_is_detected() {
+    finds_by(Kind::MixedTiming, Bug::LeaseByOwnSetting, 164);
+}
+
+#[test]
+fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() {
+    finds_by(Kind::MixedTiming, Bug::ForgetEarlierPromise, 404);
+}
+
+#[test]
+fn a_lease_on_a_clock_that_stops_is_detected() {
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 281);
+}
+
+#[test]
+fn a_lock_that_is_taken_from_its_holder_is_detected() {
+    finds_in_coordination(Bug::RegrantEndedLock, 5, "one holder");
+}
+
+#[test]
+fn a_repeat_that_reports_an_old_lease_is_detected() {
+    finds_in_coordination(Bug::RepeatFirstGrant, 7, "leases");
+}
+
+#[test]
+fn a_token_that_does_not_grow_is_detected() {
+    finds_in_coordination(Bug::TokenFromVersion, 1, "tokens grow");
+}
+
+#[test]
+fn a_waiter_that_is_overtaken_is_detected() {
+    finds_in_coordination(Bug::RepeatLosesPlace, 10, "first come, first served");
+}
+
+#[test]
+fn an_item_that_is_claimed_twice_at_once_is_detected() {
+    finds_in_coordination(Bug::ClaimStaysQueued, 3, "claims");
+}
+
+#[test]
+fn an_item_that_is_finished_twice_is_detected() {
+    finds_in_coordination(Bug::FinishAbsentItem, 10, "finished once");
+}
+
+#[test]
+fn an_item_that_is_never_offered_again_is_detected() {
+    finds_in_coordination(Bug::ForgetExpiredClaim, 3, "claims");
+}
+
+#[test]
+fn a_merge_that_loses_a_field_is_detected() {
+    finds_in_coordination(Bug::ShallowMerge, 1, "no merged field lost");
+}
