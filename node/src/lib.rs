@@ -3,7 +3,8 @@
 //! This crate gathers the daemon and the command line under one name.
 
 pub use odgm_node_cli::{commands as cli, output};
-pub use odgm_node_daemon::{builder, config, crash, http, node, telemetry};
+pub use odgm_node_daemon::process::{crash, telemetry};
+pub use odgm_node_daemon::{builder, config, http, node};
 
 /// The targets of `node/fuzz` that need private items. Not part of the stable interface.
 ///

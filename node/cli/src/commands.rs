@@ -39,7 +39,7 @@ pub use odgm_bench::{BenchCompare, BenchEvents, BenchKv, BenchStorage, EventsPar
 use arguments::{Access, Cluster, Collection, Command, Config, Snapshot};
 pub use arguments::{Cli, Common};
 
-use odgm_node_daemon::telemetry::{self, LogFormat, Program};
+use odgm_node_daemon::process::telemetry::{self, LogFormat, Program};
 
 use crate::output::{self, Failure};
 
@@ -53,7 +53,7 @@ pub fn main() -> ExitCode {
             return ExitCode::from(if error.use_stderr() { output::USAGE } else { output::DONE });
         }
     };
-    odgm_node_daemon::crash::end_on_panic();
+    odgm_node_daemon::process::crash::end_on_panic();
     ExitCode::from(run(cli))
 }
 

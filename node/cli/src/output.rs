@@ -8,9 +8,9 @@ use serde_json::{Map, Value, json};
 
 use crate::terminal;
 
-pub use odgm_node_daemon::crash::FAULT;
 pub(crate) use odgm_node_daemon::json::{event_json, event_kind, event_time};
 pub use odgm_node_daemon::json::{found_json, value_json};
+pub use odgm_node_daemon::process::crash::FAULT;
 
 /// Success.
 pub const DONE: u8 = 0;

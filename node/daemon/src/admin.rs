@@ -15,6 +15,7 @@ mod nodes;
 pub(crate) mod replica_survey;
 pub(crate) mod request;
 pub(crate) mod shards;
+pub(crate) mod yaml_limits;
 
 use std::sync::Arc;
 

@@ -3,8 +3,8 @@
 use anyhow::Context;
 
 use crate::config::NodeConfig;
-use crate::crash;
 use crate::node::Node;
+use crate::process::crash;
 
 /// Sets up the process for a node, and runs the node. Created by [`Node::builder`].
 ///

@@ -1,15 +1,5 @@
 //! State shared by the components of a node, through which they find each other. This module runs no tasks.
 
-pub(crate) mod access_status;
-pub(crate) mod activity;
-pub(crate) mod client_reach;
-pub(crate) mod disks;
-pub(crate) mod other_clusters;
-pub(crate) mod peer_reports;
-pub(crate) mod readiness;
-pub(crate) mod repartitions;
-pub(crate) mod shards;
-
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -31,23 +21,23 @@ use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::access_status::AccessStatus;
-use self::activity::Activity;
-use self::client_reach::ClientReach;
-use self::disks::LocalDisk;
-use self::other_clusters::OtherClusters;
-use self::peer_reports::PeerReports;
-use self::readiness::Readiness;
-use self::repartitions::Repartitions;
-use self::shards::Shards;
-use crate::client_endpoint::ClientEndpoint;
+use crate::clients::access_status::AccessStatus;
+use crate::clients::endpoint::ClientEndpoint;
+use crate::clients::reach::ClientReach;
 use crate::config::NodeConfig;
 use crate::consistency::state::Consistency;
+use crate::disk::state::LocalDisk;
+use crate::disk::stores::Stores;
+use crate::health::activity::Activity;
+use crate::health::readiness::Readiness;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Identity;
+use crate::membership::other_clusters::known::OtherClusters;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::messages::ReplicaReport;
-use crate::stores::Stores;
+use crate::peers::messages::ReplicaReport;
+use crate::peers::reports::PeerReports;
+use crate::repartition::progress::Repartitions;
+use crate::shards::table::Shards;
 
 /// The reason why a node stopped on its own.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -46,11 +46,11 @@ pub use self::site::Settings;
 use self::site::Site;
 pub use self::tls::Tls;
 pub use self::token::TokenFile;
-use crate::checks::Check;
 use crate::config::{DataAccess, HttpLimits};
-use crate::gauges::Gauges;
+use crate::health::checks::Check;
+use crate::health::gauges::Gauges;
 use crate::node::Node;
-use crate::telemetry::Metrics;
+use crate::process::telemetry::Metrics;
 
 /// Maximum number of concurrent reads of the status, and of the metrics.
 const READS: usize = 16;

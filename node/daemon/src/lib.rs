@@ -1,50 +1,29 @@
 //! A running odgm node: its configuration, lifecycle, administration and HTTP port.
 //!
-//! The module groups are listed in dependency order, from the top down.
+//! The modules are listed from the top down.
 
-// The program and its user interface.
-pub mod crash;
+// Interfaces.
+pub mod builder;
 pub mod http;
-pub mod telemetry;
-
-// Backup files, and the data of a stopped node.
 pub mod json;
+pub mod node;
 pub mod stopped;
 
-// Node lifecycle.
-pub mod builder;
-pub mod node;
-
-// Activities of a running node.
+// What a running node does.
 mod admin;
 pub mod consistency;
-mod message_handler;
-mod monitor;
+pub mod health;
 mod repartition;
 mod shards;
 
-// Status reporting.
-pub mod availability;
-mod checks;
-mod gauges;
-mod node_snapshot;
-mod overview;
-pub mod status;
-
-// Shared state and its components.
-pub mod access;
-mod client_endpoint;
-mod client_port;
+// What all of that rests on.
+pub mod clients;
 pub mod config;
 mod context;
-mod local_session;
+mod disk;
 pub mod membership;
-mod messages;
-mod open_files;
-pub mod report;
-mod stores;
-mod tasks;
-mod yaml_limits;
+mod peers;
+pub mod process;
 
 /// Targets of `node/fuzz`. Not part of the stable interface.
 #[doc(hidden)]

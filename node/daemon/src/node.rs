@@ -20,28 +20,31 @@ use odgm_transport::zenoh::ZenohSession;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::access::Access;
 use crate::admin::{self, auto_join, configured_collections, meta};
-pub use crate::checks::Check;
-use crate::client_port::{ClientPort, LoadAccess, discovery};
+use crate::clients::access::Access;
+use crate::clients::port::{ClientPort, LoadAccess, discovery};
 use crate::config::{NodeConfig, ReloadedAccess};
 use crate::consistency::{background, rebuild};
 pub use crate::context::Failure;
 use crate::context::NodeContext;
-use crate::context::readiness::Readiness;
+use crate::disk::stores::Stores;
+use crate::disk::{probe, reclaim, space, storage_health};
+pub use crate::health::checks::Check;
+use crate::health::readiness::Readiness;
+use crate::health::snapshot::NodeSnapshot;
+use crate::health::{checks, status};
+use crate::health::{sampling, tick};
 use crate::membership::identity::{Identity, Membership};
 use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
-use crate::monitor::{
-    activity, disk_probe, disk_space, full_followers, other_clusters, reclaim, storage_health, tick, watchdog,
-};
-use crate::node_snapshot::NodeSnapshot;
+use crate::membership::{other_clusters, watchdog};
+use crate::peers::handler;
+use crate::process::tasks::Tasks;
+use crate::repartition;
+use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
-use crate::stores::Stores;
-use crate::tasks::Tasks;
-use crate::{checks, message_handler, repartition, status};
 
 /// Minimum time for which a starting node searches for another process with its node id.
 const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
@@ -115,7 +118,7 @@ impl Node {
         let context =
             Arc::new(NodeContext::new(config, stores, identity, port.endpoint(), links, promise.earlier())?);
         let tasks = Tasks::default();
-        tasks.spawn(message_handler::serve(context.clone(), message_handler::receive(&context)));
+        tasks.spawn(handler::serve(context.clone(), handler::receive(&context)));
         let is_announced = Arc::new(AtomicBool::new(false));
         tasks.spawn(tick::run(context.clone(), is_announced.clone()));
         spawn_monitors(&context, &tasks, presence);
@@ -296,11 +299,11 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(watchdog::watch(context.clone(), presence));
     tasks.spawn(restore::watch(context.clone()));
     tasks.spawn(storage_health::watch(context.clone()));
-    tasks.spawn(disk_space::watch(context.clone()));
+    tasks.spawn(space::watch(context.clone()));
     tasks.spawn(reclaim::follow(context.clone()));
     tasks.spawn(full_followers::follow(context.clone()));
-    tasks.spawn(disk_probe::watch(context.clone()));
-    tasks.spawn(activity::watch(context.clone()));
+    tasks.spawn(probe::watch(context.clone()));
+    tasks.spawn(sampling::watch(context.clone()));
     tasks.spawn(admin::health::serve(context.clone()));
 }
 

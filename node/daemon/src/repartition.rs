@@ -7,6 +7,7 @@
 pub(crate) mod driver;
 mod former;
 pub(crate) mod messages;
+pub(crate) mod progress;
 mod sender;
 
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::former::FormerPartitions;
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
+use crate::shards::table::RunningReplica;
 
 /// Interval between passes while the gate of a replica may have to change soon.
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(20);

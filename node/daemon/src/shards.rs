@@ -1,14 +1,16 @@
 //! Runs exactly the replicas that the cluster records assign to this node.
 
 mod captures;
+pub(crate) mod full_followers;
 pub(crate) mod handover;
+mod incomplete;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
 pub(crate) mod reconfigure;
-mod recovery;
 pub(crate) mod restore;
 mod start;
 mod stop;
+pub(crate) mod table;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
+use crate::shards::table::RunningReplica;
 
 /// Retry delay after a replica could not be started or stopped.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

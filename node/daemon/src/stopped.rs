@@ -4,7 +4,7 @@
 //! the original, and its whole log is applied to that copy.
 
 mod holding;
-mod recovery;
+mod new_cluster;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;

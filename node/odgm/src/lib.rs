@@ -54,8 +54,8 @@ pub use odgm_shard_client as client;
 pub mod node {
     pub use odgm_node_daemon::builder::NodeBuilder;
     pub use odgm_node_daemon::config::NodeConfig;
-    pub use odgm_node_daemon::crash::end_on_panic;
     pub use odgm_node_daemon::node::Node;
+    pub use odgm_node_daemon::process::crash::end_on_panic;
     pub use odgm_shard_server::cluster::{CollectionSpec, Replication};
     pub use odgm_transport::cores::Cores;
     pub use odgm_transport::zenoh::prepare_runtime;

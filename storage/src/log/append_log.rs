@@ -16,7 +16,7 @@ mod queue;
 mod read_only;
 mod reader;
 mod record;
-mod recovery;
+mod replay;
 mod segments;
 mod shared;
 mod writer;
@@ -33,7 +33,7 @@ use self::frame::LogOffset;
 use self::group::{Group, GroupState};
 use self::handle::GroupLog;
 use self::queue::{Change, Queued};
-use self::recovery::Recovered;
+use self::replay::Recovered;
 use self::segments::Segments;
 use self::shared::LogShared;
 use self::writer::Writer;
@@ -140,7 +140,7 @@ impl AppendLog {
         let lock = disk.lock(&dir.join(LOCK))?;
         let found = segments::find(&*disk, dir)?;
         let Recovered { groups, damaged, blemishes, used, unused, end, durable, previous, oldest, closed } =
-            recovery::recover(&*disk, &found)?;
+            replay::recover(&*disk, &found)?;
         // Everything that was read counts as acknowledged from now on. A failed sync in an earlier process
         // may have left pages in the page cache that are marked clean but never reached the disk, so syncing
         // without rewriting them has no effect.

@@ -16,9 +16,9 @@
 mod database;
 mod group;
 mod handle;
+mod load;
 mod mark;
 mod queue;
-mod recovery;
 mod rows;
 mod shared;
 mod writer;
@@ -32,9 +32,9 @@ pub(crate) use self::mark::spoiled_marks;
 use self::database::Database;
 use self::group::{Damage, Group, GroupState};
 use self::handle::GroupLog;
+use self::load::Recovered;
 use self::mark::Mark;
 use self::queue::{Change, Queued};
-use self::recovery::Recovered;
 use self::shared::FjallLogShared;
 use self::writer::Writer;
 use super::options::FjallLogOptions;
@@ -102,7 +102,7 @@ impl FjallLog {
             return behind(batch);
         }
         let closed_before = (batch > 0).then_some(found.closed && found.batch == batch);
-        let Recovered { groups, damaged, rows } = recovery::recover(&database)?;
+        let Recovered { groups, damaged, rows } = load::recover(&database)?;
         // Make everything that will be served durable, regardless of what was synced before.
         if closed_before != Some(true) {
             journal::write_again(&path)?;

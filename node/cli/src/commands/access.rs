@@ -1,6 +1,6 @@
 //! `odgm access`: shows what the access rules of a configuration, or of a running node, allow.
 
-use odgm_node_daemon::access::{Verdict, judge};
+use odgm_node_daemon::clients::access::{Verdict, judge};
 use odgm_shard_client::GridClient;
 use serde_json::{Map, Value, json};
 

@@ -24,7 +24,7 @@ use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use odgm_bench::Bench;
 use odgm_node_daemon::config::{Period, Permission, Setting};
-use odgm_node_daemon::telemetry::LogFormat;
+use odgm_node_daemon::process::telemetry::LogFormat;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_storage::composite::{DataBackend, LogBackend, SnapshotBackend};
 use odgm_transport::endpoint;

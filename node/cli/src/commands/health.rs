@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use odgm_node_daemon::availability::Availability;
+use odgm_node_daemon::health::availability::Availability;
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;

@@ -11,7 +11,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use base64::Engine;
-use odgm_node_daemon::status;
+use odgm_node_daemon::health::status;
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::ClusterMap;

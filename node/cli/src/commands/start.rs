@@ -7,7 +7,7 @@ use std::sync::Arc;
 use odgm_node_daemon::config::{HttpOptions, MemoryLimit, NodeConfig, ReloadedAccess};
 use odgm_node_daemon::http::{HttpServer, Settings, Tls, TokenFile, Views};
 use odgm_node_daemon::node::{self, Node};
-use odgm_node_daemon::telemetry::Metrics;
+use odgm_node_daemon::process::telemetry::Metrics;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 

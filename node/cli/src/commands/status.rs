@@ -3,8 +3,8 @@
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-use odgm_node_daemon::availability::Availability;
-use odgm_node_daemon::report::Problem;
+use odgm_node_daemon::health::availability::Availability;
+use odgm_node_daemon::health::report::Problem;
 use odgm_shard_client::{ClientError, CollectionMeta, GridClient};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use serde::Deserialize;

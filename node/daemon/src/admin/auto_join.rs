@@ -7,7 +7,7 @@ use odgm_shard_server::cluster::{formats, moves};
 
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::context::NodeContext;
-use crate::messages::hello_all;
+use crate::peers::messages::hello_all;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -8,8 +8,8 @@ use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
 use crate::context::NodeContext;
-use crate::message_handler::ask_system_shard;
-use crate::messages::NodeRequest;
+use crate::peers::handler::ask_system_shard;
+use crate::peers::messages::NodeRequest;
 
 /// How long to wait before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

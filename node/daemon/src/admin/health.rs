@@ -15,10 +15,10 @@ use tokio::task::JoinSet;
 
 use super::collections;
 use super::request::{self, AdminRequest, respond};
-use crate::availability::Availability;
 use crate::context::NodeContext;
-use crate::node_snapshot::NodeSnapshot;
-use crate::overview;
+use crate::health::availability::Availability;
+use crate::health::overview;
+use crate::health::snapshot::NodeSnapshot;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;

@@ -12,7 +12,7 @@ use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
 use serde_json::{Value, json};
 
-use crate::client_endpoint::refuse;
+use crate::clients::endpoint::refuse;
 use crate::context::NodeContext;
 
 /// Serves until the node stops.

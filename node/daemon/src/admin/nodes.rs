@@ -21,7 +21,7 @@ use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::request::AdminRequest;
 use crate::context::NodeContext;
 use crate::membership::system::SystemShard;
-use crate::messages::hello_all;
+use crate::peers::messages::hello_all;
 
 /// How long a replacement waits for the new node to answer. Less than the timeout of a client's attempt, so that the
 /// client gets the reason.

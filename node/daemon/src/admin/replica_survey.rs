@@ -9,7 +9,7 @@ use odgm_shard_server::cluster::votes::{PlacementLimits, Standing, Votes};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 
 use crate::context::NodeContext;
-use crate::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport, ask};
+use crate::peers::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport, ask};
 
 /// The nodes that replied, and the replicas that they run.
 #[derive(Debug)]

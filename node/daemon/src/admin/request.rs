@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use tracing::field::display;
 use uuid::Uuid;
 
-use crate::client_endpoint::refuse;
+use crate::admin::yaml_limits;
+use crate::clients::endpoint::refuse;
 use crate::config::Document;
-use crate::yaml_limits;
 
 /// A parsed request.
 #[derive(Debug)]

@@ -19,11 +19,11 @@ use uuid::Uuid;
 use crate::admin::check::check;
 use crate::admin::request::{self, AdminRequest};
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
-use crate::message_handler::ask_system_shard;
-use crate::messages::NodeRequest;
+use crate::health::status;
+use crate::peers::handler::ask_system_shard;
+use crate::peers::messages::NodeRequest;
 use crate::shards::handover;
-use crate::status;
+use crate::shards::table::RunningReplica;
 
 const QUEUE: usize = 16;
 /// Maximum number of snapshot bytes in one reply.
@@ -124,7 +124,7 @@ async fn compact(running: &RunningReplica, rid: Option<&str>) -> Result<(), Refu
     if rid.is_some() && last.as_deref() == rid {
         return Ok(());
     }
-    crate::monitor::reclaim::compact(running).await?;
+    crate::disk::reclaim::compact(running).await?;
     *last = rid.map(str::to_owned);
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `access`: access control on the client port. `crate::access` translates it into zenoh rules.
+//! `access`: access control on the client port. `crate::clients::access` translates it into zenoh rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -11,7 +11,7 @@ use super::replica::LocalReplica;
 use super::report::Report;
 use super::state::Received;
 use crate::context::NodeContext;
-use crate::messages::{self, NodeReply, NodeRequest};
+use crate::peers::messages::{self, NodeReply, NodeRequest};
 
 /// Sends a request to a node, which may be this one.
 ///

@@ -16,9 +16,9 @@ use super::caller::Caller;
 use super::error::Result;
 use super::seats::Seat;
 use super::site::Site;
-use crate::access::User;
-use crate::context::activity::INTERVALS;
-use crate::overview;
+use crate::clients::access::User;
+use crate::health::activity::INTERVALS;
+use crate::health::overview;
 
 /// The console loads only its own files, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

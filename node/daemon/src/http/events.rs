@@ -22,7 +22,7 @@ use super::headers::{invalid, single};
 use super::seats::{Kind, Occupied, Seat};
 use super::site::Site;
 use super::target::{Objects, Parameters};
-use crate::access::Access;
+use crate::clients::access::Access;
 
 /// An idle stream repeats its id at this interval, which keeps proxies from closing it and detects a lost caller.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);

@@ -15,10 +15,10 @@ use super::error::{HttpError, Result};
 use super::logins;
 use super::tls::Tls;
 use super::token::TokenFile;
-use crate::access::{Access, User};
+use crate::clients::access::{Access, User};
+use crate::clients::local_session::LocalSession;
 use crate::config::DataAccess;
 use crate::context::NodeContext;
-use crate::local_session::LocalSession;
 
 /// The values in one page of a list.
 const LIST_BUFFER_BYTES: usize = 4 << 20;
@@ -30,7 +30,7 @@ const EVENT_BUFFER_BYTES: usize = 64 << 10;
 pub struct Settings {
     /// Who may read and write objects.
     pub data: DataAccess,
-    /// The token that protects the status and the metrics.
+    /// The token that remote callers must send, except to the probes.
     pub token: Option<TokenFile>,
     /// The certificate, if the port uses TLS.
     pub tls: Option<Tls>,

@@ -17,8 +17,8 @@ use tokio_rustls::rustls::sign::SingleCertAndKey;
 use tokio_rustls::server::TlsStream;
 
 use super::logins::FAILURES;
+use crate::clients::access_status::AccessStatus;
 use crate::config::{HttpOptions, certificate_time};
-use crate::context::access_status::AccessStatus;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 

@@ -21,11 +21,11 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use crate::config::NodeConfig;
+use crate::disk::stores::Stores;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Membership;
 use crate::membership::system::SystemShard;
-use crate::messages::{Hello, NodeReply, NodeRequest, ask, hello_all};
-use crate::stores::Stores;
+use crate::peers::messages::{Hello, NodeReply, NodeRequest, ask, hello_all};
 
 /// Delay before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::NodeOptions;
 use crate::membership::system::SystemShard;
-use crate::messages::hello_all;
+use crate::peers::messages::hello_all;
 
 /// Interval at which the other nodes are queried.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);

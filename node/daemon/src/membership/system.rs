@@ -15,8 +15,8 @@ use odgm_shard_server::state::{Command, Operation, Outcome};
 use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
+use crate::disk::stores::Stores;
 use crate::membership::identity::Membership;
-use crate::stores::Stores;
 
 /// The group of the system shard.
 pub(crate) const SYSTEM_GROUP: GroupId = GroupId::SYSTEM;

@@ -12,7 +12,7 @@ use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::repartition::Phase;
 use odgm_transport::session::{Declaration, QueryHandler};
 
-use crate::client_endpoint::refuse;
+use crate::clients::endpoint::refuse;
 use crate::context::NodeContext;
 
 /// How long removed partitions are answered. Each declaration slows down the routing of all requests.

@@ -15,8 +15,8 @@ use odgm_transport::link::{Class, PeerId, longest_way};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
-use crate::context::repartitions::Sending;
-use crate::context::shards::RunningReplica;
+use crate::repartition::progress::Sending;
+use crate::shards::table::RunningReplica;
 
 /// The first byte of a message.
 pub(crate) const FAMILY: u8 = 4;

@@ -15,8 +15,8 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::messages::{Reply, Request, ask, blocking};
 use crate::context::NodeContext;
-use crate::context::repartitions::Sending;
-use crate::context::shards::RunningReplica;
+use crate::repartition::progress::Sending;
+use crate::shards::table::RunningReplica;
 
 /// Delay after a round that left nothing to send, so that the next changes share a round.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);

@@ -12,7 +12,7 @@ use odgm_transport::link::PeerId;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::messages::{NodeReply, NodeRequest, ask};
 
 /// Timeout of a request to the successor.
 const TIMEOUT: Duration = Duration::from_millis(500);

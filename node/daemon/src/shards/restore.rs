@@ -27,13 +27,13 @@ use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio_util::sync::CancellationToken;
 
-use super::recovery;
-use crate::context::shards::RunningReplica;
+use super::incomplete;
 use crate::context::{Failure, NodeContext};
 use crate::membership::abandoned_records;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::message_handler::ask_system_shard;
-use crate::messages::NodeRequest;
+use crate::peers::handler::ask_system_shard;
+use crate::peers::messages::NodeRequest;
+use crate::shards::table::RunningReplica;
 
 /// How long a starting node waits for the first comparison with the other nodes.
 const FIRST_COMPARISON: Duration = Duration::from_millis(300);
@@ -162,7 +162,7 @@ pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &System
             members.map(|node| ReplicaRecord { replica: node.system_replica, node: node.id }).collect();
         tokio::select! {
             () = context.stop.cancelled() => return false,
-            () = recovery::rejoin(context, &system.raft, founders) => system.refresh(),
+            () = incomplete::rejoin(context, &system.raft, founders) => system.refresh(),
             () = removed(context) => volume.set_rejoined(SYSTEM_GROUP),
             () = volume.changed() => {}
         }
@@ -183,7 +183,7 @@ async fn quarantine(context: &NodeContext, system: &SystemShard) {
             // Too late to withdraw: the group may have relied on this replica, and may now need it for a
             // majority.
             Some(raft) if raft.has_caught_up() => {
-                recovery::report_loss(context, group);
+                incomplete::report_loss(context, group);
                 context.volume.set_rejoined(group);
             }
             _ => close(context, &running).await,
@@ -246,7 +246,7 @@ pub(super) async fn before_start(
     }
     match replication {
         Replication::Raft => return Ok(true),
-        Replication::None => recovery::report_loss(context, group),
+        Replication::None => incomplete::report_loss(context, group),
         Replication::Mst | Replication::Eventual => {
             let rebuilt = rebuild(context, (group, replica), placement).await;
             rebuilt.context("the data directory was restored, and the replica is not rebuilt yet")?;
@@ -267,7 +267,7 @@ async fn rebuild(
     let quorum = if context.now() < WAIT_FOR_ALL { others.len() } else { 1 };
     let data = open_data(context, group, replica).await?;
     match volume.salvage::<CoreRuntime>(router, (group, replica), data, &others, quorum).await? {
-        Salvage::Keep => recovery::report_loss(context, group),
+        Salvage::Keep => incomplete::report_loss(context, group),
         Salvage::Discard { heir } => {
             volume.set_renumbered(group);
             delete(context, group).await?;
@@ -304,7 +304,7 @@ pub(super) fn supervise(
     tasks.push(tokio::spawn(watch_for_fork(context.clone(), raft.clone(), stop.clone())));
     if let Some(placement) = restored_among {
         tasks.push(tokio::spawn(async move {
-            stop.run_until_cancelled(recovery::rejoin(&context, &raft, placement)).await;
+            stop.run_until_cancelled(incomplete::rejoin(&context, &raft, placement)).await;
         }));
     }
 }

@@ -16,10 +16,10 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use super::{reconfigure, recovery, restore};
+use super::{incomplete, reconfigure, restore};
 use crate::admin;
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
+use crate::shards::table::RunningReplica;
 
 /// A replica assigned to this node, with the settings of its collection.
 pub(super) struct WantedReplica {
@@ -120,7 +120,7 @@ pub(super) async fn start(
     if let Some(raft) = running.replica.raft.clone() {
         if incomplete {
             let incarnation = running.incarnation.clone();
-            tasks.push(tokio::spawn(recovery::recover(
+            tasks.push(tokio::spawn(incomplete::recover(
                 context.clone(),
                 raft.clone(),
                 incarnation,

@@ -12,9 +12,9 @@ use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
 use odgm_transport::link::PeerId;
 
 use crate::context::NodeContext;
-use crate::context::shards::RunningReplica;
-use crate::message_handler::ask_system_shard;
-use crate::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::handler::ask_system_shard;
+use crate::peers::messages::{NodeReply, NodeRequest, ask};
+use crate::shards::table::RunningReplica;
 
 /// Requests that the records keep the old replica when they assign a new replica of the same group to this
 /// node. A node cannot run both.

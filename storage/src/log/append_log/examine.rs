@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::frame::FrameHeader;
-use super::recovery::{self, Recovered};
+use super::replay::{self, Recovered};
 use super::segments::{self, open_segment};
 use crate::disk::Disk;
 use crate::log::GroupId;
@@ -32,7 +32,7 @@ pub(crate) struct Examined {
 /// The same errors as opening the log.
 pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> Result<Examined> {
     let found = segments::find(disk, dir)?;
-    let Recovered { groups, damaged, blemishes, used, end, .. } = recovery::recover(disk, &found)?;
+    let Recovered { groups, damaged, blemishes, used, end, .. } = replay::recover(disk, &found)?;
     let mut tail = None;
     let last = used.values().next_back();
     if let Some(last) = last {

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use super::reader::read_segments;
-use super::recovery::{self, Recovered};
+use super::replay::{self, Recovered};
 use super::segments;
 use crate::disk::Disk;
 use crate::log::{GroupId, LogEntry, LogPosition, LogState};
@@ -17,7 +17,7 @@ pub(crate) struct ReadOnlyLog(Recovered);
 impl ReadOnlyLog {
     /// Reads every frame of the log in a directory.
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self> {
-        recovery::recover(disk, &segments::find(disk, dir)?).map(ReadOnlyLog)
+        replay::recover(disk, &segments::find(disk, dir)?).map(ReadOnlyLog)
     }
 
     /// Returns the size of the newest segment.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::Context;
-use odgm_node_daemon::availability::listed;
+use odgm_node_daemon::health::availability::listed;
 use odgm_node_daemon::stopped::{Holding, StoppedNode};
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::{CollectionName, Value};

@@ -8,8 +8,8 @@ use odgm_shard_server::cluster::repartition::Phase;
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, Replication, ShardRecord};
 use odgm_shard_server::state::Mode;
 
-use crate::context::repartitions::Progress;
 use crate::repartition::messages::ReplicaReport;
+use crate::repartition::progress::Progress;
 
 /// `Err` if the phase is not complete, with the reason unless it is making progress.
 type Checked = Result<(), Option<String>>;

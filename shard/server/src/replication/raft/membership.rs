@@ -10,8 +10,8 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError,
 use openraft_rt::{Instant as _, WatchReceiver};
 
 use super::RaftShard;
-use super::group_heartbeats::renew_write_lease;
-use super::recovery::Part;
+use super::heartbeats::group::renew_write_lease;
+use super::repair::incomplete::Part;
 use super::types::{Member, Types};
 use super::writes::refusal;
 use crate::cluster::ReplicaRecord;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::RaftMetrics;
 use openraft_rt::WatchReceiver;
 
-use super::state_machine::Raft;
+use super::store::state_machine::Raft;
 use super::types::Types;
 use crate::runtime::Runtime;
 use crate::{Error, Result};

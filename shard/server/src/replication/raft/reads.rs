@@ -1,6 +1,6 @@
 //! Read barriers. While the leader's lease is valid, a barrier passes at once. Otherwise it uses ReadIndex (Raft
 //! §6.4), with one round for all barriers queued before the round began. openraft then supplies the read index and
-//! sends the heartbeats; [`lease`](super::lease) decides whether their replies confirm a read.
+//! sends the heartbeats; [`lease`](super::heartbeats::lease) decides whether their replies confirm a read.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +14,13 @@ use openraft::{LinearizerOption, RaftMetrics};
 use openraft_rt::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 
-use super::encode::decode_vote;
-use super::lease::Claim;
-use super::liveness::Liveness;
+use super::election::liveness::Liveness;
+use super::heartbeats::lease::Claim;
 use super::metrics::wait_until;
 use super::options::ReadMode;
-use super::state_machine::Raft;
+use super::store::state_machine::Raft;
 use super::types::{LogId, Types};
+use super::wire::encode::decode_vote;
 use super::writes::forward_error;
 use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;

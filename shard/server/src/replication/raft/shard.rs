@@ -16,12 +16,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use super::fork::ForkCheck;
-use super::liveness::Liveness;
+use super::election::liveness::Liveness;
 use super::metrics::wait_until;
-use super::recovery::Recovery;
-use super::state_machine::{Raft, ReplicaState};
-use super::{RaftRouter, RaftShardOptions, compaction, reads};
+use super::repair::fork::ForkCheck;
+use super::repair::incomplete::Recovery;
+use super::store::compaction;
+use super::store::state_machine::{Raft, ReplicaState};
+use super::{RaftRouter, RaftShardOptions, reads};
 use crate::replication::queue::{self, Queue};
 use crate::replication::timeline::Timeline;
 use crate::replication::{Capabilities, LogTime, MaintainedBy, Role, ShardState, ShardStatus};

@@ -11,22 +11,24 @@ use openraft_rt::Instant;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::admission::Admission;
-use super::clocks::VoterClocks;
-use super::fork::ForkCheck;
-use super::heartbeat::Heartbeats;
-use super::inbox::{self, RpcHandler};
-use super::liveness::Liveness;
-use super::log::Log;
-use super::network::Network;
-use super::pull::Puller;
-use super::recovery::{Part, Recovery};
-use super::rounds::Rounds;
-use super::router::Mailbox;
+use super::election::liveness::Liveness;
+use super::heartbeats::clocks::VoterClocks;
+use super::heartbeats::replies::Heartbeats;
+use super::heartbeats::rounds::Rounds;
+use super::heartbeats::{group, older_nodes};
+use super::repair::fork::ForkCheck;
+use super::repair::incomplete::{Part, Recovery};
 use super::shard::RaftShard;
-use super::snapshot::SnapshotSet;
-use super::state_machine::{Growth, Raft, ReplicaState, StateMachine};
-use super::{RaftRouter, RaftShardOptions, compaction, group_heartbeats, older_nodes, reads, status, writes};
+use super::store::admission::Admission;
+use super::store::compaction;
+use super::store::log::Log;
+use super::store::pull::Puller;
+use super::store::snapshot::SnapshotSet;
+use super::store::state_machine::{Growth, Raft, ReplicaState, StateMachine};
+use super::wire::inbox::{self, RpcHandler};
+use super::wire::network::Network;
+use super::wire::router::Mailbox;
+use super::{RaftRouter, RaftShardOptions, reads, status, writes};
 use crate::planted::{Bug, planted};
 use crate::replication::queue::{self, Pending};
 use crate::replication::{ReplicaParts, ShardStatus};
@@ -238,7 +240,7 @@ impl<R: Runtime> Work<R> {
         }
         spawn(Box::pin(writes::propose(raft.clone(), liveness.clone(), proposals)));
         spawn(Box::pin(reads::confirm(barriers)));
-        spawn(Box::pin(group_heartbeats::run(raft.clone(), liveness.clone())));
+        spawn(Box::pin(group::run(raft.clone(), liveness.clone())));
         spawn(Box::pin(compaction::run(raft.clone(), state.clone(), options.keep_entries, started)));
         spawn(Box::pin(older_nodes::wake_until_caught_up(raft, liveness, recovery)));
         tasks

@@ -10,10 +10,10 @@ use openraft_rt::WatchReceiver;
 use openraft_rt::watch::RecvError;
 use tokio::sync::watch;
 
-use super::liveness::Liveness;
-use super::quarantine::Quarantine;
-use super::rounds::Rounds;
-use super::state_machine::Raft;
+use super::election::liveness::Liveness;
+use super::heartbeats::rounds::Rounds;
+use super::repair::quarantine::Quarantine;
+use super::store::state_machine::Raft;
 use super::types::{Types, position};
 use crate::planted::{Bug, planted};
 use crate::replication::{Role, ShardStatus};

@@ -17,11 +17,11 @@ use odgm_storage::log::{LogEntry, wait_durable};
 use odgm_storage::snapshot::{RetainPolicy, SnapshotMeta};
 use uuid::Uuid;
 
-use super::encode::{decode_membership, decode_vote, encode_membership, encode_vote, from_log_entry};
-use super::quarantine::QUARANTINED;
-use super::snapshot::{ReplicaData, SnapshotSet};
-use super::state_machine::input;
+use super::repair::quarantine::QUARANTINED;
+use super::store::snapshot::{ReplicaData, SnapshotSet};
+use super::store::state_machine::input;
 use super::types::{Member, Membership, StoredMembership, Vote, log_id};
+use super::wire::encode::{decode_membership, decode_vote, encode_membership, encode_vote, from_log_entry};
 use crate::cluster::ReplicaRecord;
 use crate::state::{Batch, Command, Input, ObjectTable, Operation, Outcome, Position};
 use crate::{Error, Result};

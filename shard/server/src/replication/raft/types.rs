@@ -13,7 +13,7 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
 use openraft::vote::leader_id_std;
 use openraft::{OptionalSend, RaftTypeConfig};
 
-use super::snapshot::SnapshotHandle;
+use super::store::snapshot::SnapshotHandle;
 use crate::runtime::Runtime;
 use crate::state::Outcome;
 

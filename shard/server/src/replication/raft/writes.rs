@@ -18,12 +18,12 @@ use openraft_rt::{Instant, WatchReceiver};
 use tokio::sync::mpsc;
 
 use super::RaftShardOptions;
-use super::clocks::VoterClocks;
-use super::encode::encode_batch;
-use super::group_heartbeats::renew_write_lease;
-use super::liveness::Liveness;
-use super::state_machine::Raft;
+use super::election::liveness::Liveness;
+use super::heartbeats::clocks::VoterClocks;
+use super::heartbeats::group::renew_write_lease;
+use super::store::state_machine::Raft;
 use super::types::Types;
+use super::wire::encode::encode_batch;
 use crate::Error;
 use crate::replication::queue::{Pending, Waiter, stopped};
 use crate::replication::rid_window::RidWindow;

@@ -1,0 +1,8 @@
+//! The client port: its sessions, and who may use it.
+
+pub mod access;
+pub(crate) mod access_status;
+pub(crate) mod endpoint;
+pub(crate) mod local_session;
+pub(crate) mod port;
+pub(crate) mod reach;

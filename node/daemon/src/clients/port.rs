@@ -1,0 +1,311 @@
+//! The port that clients connect to. zenoh reads users and rules only when a session opens, so the session is replaced when
+//! they change: clients lose their connections, and log in again. The gateway keeps the ports open meanwhile.
+
+mod credentials;
+pub(crate) mod discovery;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use anyhow::Context;
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::Session;
+use odgm_transport::options::SessionOptions;
+use odgm_transport::relay::{Gateway, ServerTls};
+use odgm_transport::session::Declaration;
+use odgm_transport::zenoh::ZenohSession;
+use serde_json::json;
+use tokio::sync::watch;
+
+use self::credentials::Credentials;
+use crate::clients::access::{Access, CapturedKeys, Guard};
+use crate::clients::access_status::{AccessReport, AccessStatus};
+use crate::clients::endpoint::ClientEndpoint;
+use crate::config::{NodeConfig, ReloadedAccess};
+use crate::process::open_files;
+
+/// How often the configuration and the files are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Delay between attempts to open the next session.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reloads the `access` section.
+pub(crate) type LoadAccess = Arc<dyn Fn() -> ReloadedAccess + Send + Sync>;
+
+#[derive(Debug)]
+pub(crate) struct ClientPort {
+    opener: Opener,
+    endpoint: Arc<ClientEndpoint>,
+    dialer: Option<Arc<ZenohSession>>,
+    /// The endpoints of other nodes that are dialed in addition to `zenoh.connect`. Locked after `installed`.
+    dialed: tokio::sync::Mutex<BTreeSet<String>>,
+    installed: tokio::sync::Mutex<(Credentials, Option<Opened>)>,
+    /// The users and roles in effect.
+    access: watch::Sender<Option<Access>>,
+}
+
+/// State shared by all sessions of the port.
+#[derive(Debug)]
+struct Opener {
+    config: NodeConfig,
+    /// The session between the nodes.
+    nodes: Arc<ZenohSession>,
+    files: open_files::Shares,
+    gateway: Option<Gateway>,
+    /// The captured keys that the rules of the next session cover.
+    captured: Mutex<CapturedKeys>,
+}
+
+/// A session and the resources that must live as long as it is open.
+#[derive(Debug)]
+struct Opened {
+    session: Arc<ZenohSession>,
+    guard: Option<Guard>,
+    _roles: Option<Box<dyn Declaration>>,
+}
+
+impl ClientPort {
+    /// Opens the port; `nodes` is the session between the nodes.
+    pub(crate) async fn open(
+        config: &NodeConfig,
+        access: Option<Access>,
+        nodes: Arc<ZenohSession>,
+    ) -> anyhow::Result<Self> {
+        let credentials = Credentials { access, tls: ServerTls::read(&config.client_session())? };
+        let captured = Mutex::new(CapturedKeys::of(config, &ClusterMap::default()));
+        let mut opener =
+            Opener { config: config.clone(), nodes, files: Default::default(), gateway: None, captured };
+        let options = opener.options(&credentials);
+        let is_relayed = options.unrelayed_endpoints().0.len() < options.listen.len();
+        opener.files = open_files::raise_limit(is_relayed, &config.http);
+        let options = opener.options(&credentials);
+        opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
+        let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
+        let dialer = opener.open_dialer(&credentials).await?;
+        let endpoint = ClientEndpoint::new(opened.session.clone(), dialer.clone().map(|dialer| dialer as _));
+        endpoint.set_delegated(credentials.delegated_collections());
+        endpoint.set_locators(opener.attach(&opened));
+        let access = watch::Sender::new(credentials.access.clone());
+        let installed = tokio::sync::Mutex::new((credentials, Some(opened)));
+        Ok(ClientPort { opener, endpoint, dialer, dialed: Default::default(), installed, access })
+    }
+
+    /// Returns the users and roles, which are `None` without access control.
+    pub(crate) fn access(&self) -> watch::Receiver<Option<Access>> {
+        self.access.subscribe()
+    }
+
+    /// Returns the number of file descriptors that are left for the HTTP port.
+    pub(crate) fn http_files(&self) -> u64 {
+        self.opener.files.http
+    }
+
+    pub(crate) fn endpoint(&self) -> Arc<ClientEndpoint> {
+        self.endpoint.clone()
+    }
+
+    /// Sets the client ports of other nodes to which this node connects, and reconnects whenever a connection is
+    /// lost.
+    async fn set_dialed(&self, wanted: BTreeSet<String>) {
+        let installed = self.installed.lock().await;
+        let session = match &*installed {
+            (Credentials { access: Some(_), .. }, _) => self.dialer.as_ref(),
+            (_, opened) => opened.as_ref().map(|opened| &opened.session),
+        };
+        let Some(session) = session.filter(|_| self.endpoint.closed().is_none()) else { return };
+        let mut dialed = self.dialed.lock().await;
+        for endpoint in dialed.difference(&wanted) {
+            tracing::info!(endpoint, "no longer connecting to the former client port of another node");
+            session.stop_dialing(endpoint).await;
+        }
+        for endpoint in wanted.difference(&dialed) {
+            tracing::info!(endpoint, "connecting to the client port of another node");
+            session.dial(endpoint.clone()).await;
+        }
+        *dialed = wanted;
+    }
+
+    /// Closes the ports of the gateway, after the session has closed. Blocks for less than a second.
+    pub(crate) fn close(&self) {
+        self.opener.gateway.iter().for_each(Gateway::close);
+    }
+
+    /// Applies changes to the settings returned by `load`, and to the files that they reference. Never
+    /// completes.
+    ///
+    /// A change takes effect once two consecutive polls see it, because a file may be read while it is being
+    /// written.
+    pub(crate) async fn follow(&self, load: LoadAccess, status: &AccessStatus) {
+        let (mut previous, mut problems) = (None, Vec::new());
+        loop {
+            let installed = self.installed.lock().await.0.clone();
+            status.publish(self.report(&installed, problems.clone()));
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let (load, config) = (load.clone(), self.opener.config.clone());
+            let seen = tokio::task::spawn_blocking(move || installed.reload(load(), &config)).await.ok();
+            if let Some((credentials, found)) = seen.clone().filter(|_| seen == previous) {
+                problems = found;
+                if let Err(error) = self.install(credentials, status).await {
+                    problems.push(format!("not installed: {error:#}"));
+                }
+            }
+            previous = seen;
+        }
+    }
+
+    /// Keeps the access rules in line with the captures in the records, until the system shard stops.
+    pub(crate) async fn follow_captures(
+        &self,
+        mut records: watch::Receiver<Arc<ClusterMap>>,
+        status: &AccessStatus,
+    ) {
+        loop {
+            let captured = CapturedKeys::of(&self.opener.config, &records.borrow_and_update());
+            {
+                let (installed, opened) = &mut *self.installed.lock().await;
+                let before =
+                    std::mem::replace(&mut *self.opener.captured.lock().unpoisoned(), captured.clone());
+                if installed.access.is_some() && before != captured {
+                    self.replace_session(opened, installed, "captured keys", status).await;
+                }
+            }
+            if records.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn report(&self, credentials: &Credentials, problems: Vec<String>) -> AccessReport {
+        let failures = self.opener.gateway.as_ref().map(Gateway::failures).unwrap_or_default();
+        AccessReport { problems, certificate_expires: credentials.tls.expires(), failures }
+    }
+
+    /// Installs new credentials. On error, nothing has changed.
+    async fn install(&self, next: Credentials, status: &AccessStatus) -> anyhow::Result<()> {
+        let (installed, opened) = &mut *self.installed.lock().await;
+        if next == *installed {
+            return Ok(());
+        }
+        let options = self.opener.options(&next);
+        if let Some(gateway) = &self.opener.gateway {
+            gateway.configure(&options)?;
+        }
+        if next.access != installed.access {
+            self.access.send_replace(next.access.clone());
+        }
+        let is_encrypted = |endpoint: &&String| endpoint.starts_with("tls/") || endpoint.starts_with("quic/");
+        let zenoh_has_certificate = options.unrelayed_endpoints().0.iter().any(is_encrypted);
+        if next.access == installed.access
+            && next.tls.has_authorities_of(&installed.tls)
+            && !zenoh_has_certificate
+        {
+            tracing::info!("installed a new certificate");
+        } else {
+            self.replace_session(opened, &next, "users, roles or certificates", status).await;
+        }
+        *installed = next;
+        Ok(())
+    }
+
+    /// Closes the old session first, even if the new one fails to open: a revoked user must not stay
+    /// connected.
+    async fn replace_session(
+        &self,
+        opened: &mut Option<Opened>,
+        next: &Credentials,
+        changed: &str,
+        status: &AccessStatus,
+    ) {
+        self.opener.gateway.iter().for_each(Gateway::detach);
+        let session = self.endpoint.clone();
+        if !tokio::task::spawn_blocking(move || session.pause()).await.unwrap_or(false) {
+            // The node is shutting down, or has left the client network.
+            return;
+        }
+        *opened = None;
+        self.endpoint.set_delegated(next.delegated_collections());
+        tracing::info!("{changed} changed; clients must reconnect");
+        while opened.is_none() {
+            match self.resume(next).await {
+                Ok(resumed) => *opened = Some(resumed),
+                Err(error) => {
+                    status.publish(
+                        self.report(next, vec![format!("failed to open the client session: {error:#}")]),
+                    );
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    async fn resume(&self, credentials: &Credentials) -> anyhow::Result<Opened> {
+        let mut options = self.opener.options(credentials);
+        // The connections of the old session may hold one of zenoh's own ports for some seconds.
+        let retry = json!({"period_init_ms": 50, "period_max_ms": 200, "period_increase_factor": 2});
+        options.set("listen", json!({"timeout_ms": -1, "exit_on_failure": false, "retry": retry}));
+        let opened = self.opener.open(options, credentials).await?;
+        let (session, next) = (self.endpoint.clone(), opened.session.clone());
+        tokio::task::spawn_blocking(move || session.resume(next)).await??;
+        self.endpoint.set_locators(self.opener.attach(&opened));
+        // With access control, the dialer makes these connections, and it is never replaced.
+        if credentials.access.is_none() {
+            for endpoint in self.dialed.lock().await.iter() {
+                opened.session.dial(endpoint.clone()).await;
+            }
+        }
+        Ok(opened)
+    }
+}
+
+impl Opener {
+    fn options(&self, credentials: &Credentials) -> SessionOptions {
+        let mut options = SessionOptions { sessions: self.files.sessions, ..self.config.client_session() };
+        options.config.entry("id").or_insert_with(|| self.nodes.follower_id().into());
+        options.identities = credentials.access.iter().flat_map(Access::identities).cloned().collect();
+        credentials.tls.apply_to(&mut options);
+        options
+    }
+
+    async fn open(&self, mut options: SessionOptions, credentials: &Credentials) -> anyhow::Result<Opened> {
+        let access = credentials.access.as_ref();
+        let captured = self.captured.lock().unpoisoned().clone();
+        let guard = access.map(|access| access.guard(&mut options, &self.config, &captured)).transpose()?;
+        let session = ZenohSession::open_detached(&options, "client").await?;
+        match access {
+            Some(_) => self.nodes.lead_both(&session, None),
+            None => self.nodes.lead(&session),
+        }
+        let roles = access
+            .map(|access| access.serve_roles(&*session as &dyn Session, &self.config, &captured))
+            .transpose()?;
+        Ok(Opened { session, guard, _roles: roles })
+    }
+
+    async fn open_dialer(&self, credentials: &Credentials) -> anyhow::Result<Option<Arc<ZenohSession>>> {
+        let options = credentials.access.as_ref().and_then(|access| access.dialer(&self.config));
+        let Some(mut options) = options else { return Ok(None) };
+        options.set("id", self.nodes.dialer_id().into());
+        let dialer = ZenohSession::open(&options, "others")
+            .await
+            .context("failed to open the session to other nodes")?;
+        anyhow::ensure!(
+            dialer.locators().is_empty(),
+            "the session to other nodes must not listen: it enforces no rules"
+        );
+        self.nodes.lead(&dialer);
+        Ok(Some(dialer))
+    }
+
+    /// Starts to accept clients, and returns the bound endpoints.
+    fn attach(&self, opened: &Opened) -> Vec<String> {
+        let mut endpoints = opened.session.locators();
+        if let Some(gateway) = &self.gateway {
+            opened.session.attach(gateway, opened.guard.as_ref().map(Guard::aliases).unwrap_or_default());
+            endpoints.extend_from_slice(gateway.locators());
+        }
+        tracing::info!(endpoints = endpoints.join(" "), "listening for clients");
+        endpoints
+    }
+}

@@ -1,0 +1,48 @@
+//! The credentials that the client port reloads at runtime: users, roles, passwords and certificates.
+//!
+//! A reload applies every valid entry. An invalid entry grants nothing, so a mistake in one entry never
+//! delays the revocation of another.
+
+use std::collections::BTreeSet;
+
+use odgm_transport::relay::ServerTls;
+
+use crate::clients::access::Access;
+use crate::config::{NodeConfig, ReloadedAccess, certificate_time};
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Credentials {
+    pub(super) access: Option<Access>,
+    pub(super) tls: ServerTls,
+}
+
+impl Credentials {
+    /// Returns the collections on which a role has `admin` by name.
+    pub(super) fn delegated_collections(&self) -> BTreeSet<String> {
+        self.access.as_ref().map(|access| access.options().delegated_collections()).unwrap_or_default()
+    }
+
+    /// Returns the reloaded credentials and any problems with them. `config` is the startup configuration.
+    /// Blocks on disk I/O.
+    pub(super) fn reload(&self, loaded: ReloadedAccess, config: &NodeConfig) -> (Credentials, Vec<String>) {
+        let now = certificate_time();
+        let (tls, unusable) = self.tls.reload(&config.client_session(), now);
+        let mut problems: Vec<String> =
+            unusable.iter().map(|problem| format!("not installed: {problem}")).collect();
+        problems.extend(tls.validity_problem(now).map(|problem| problem.to_string()));
+        let is_switched = loaded.is_enabled().is_some_and(|is_enabled| is_enabled != self.access.is_some());
+        if is_switched {
+            problems.push(
+                "enabling or disabling access control requires stopping all nodes and starting them again"
+                    .into(),
+            );
+        }
+        let access = self.access.as_ref().map(|access| {
+            problems.extend_from_slice(loaded.errors());
+            let (access, unreadable) = access.changed(loaded.over(access.options()));
+            problems.extend(unreadable);
+            access
+        });
+        (Credentials { access, tls }, problems)
+    }
+}

@@ -1,0 +1,8 @@
+//! This node's storage, and the tasks that watch its health and free space.
+
+pub(crate) mod probe;
+pub(crate) mod reclaim;
+pub(crate) mod space;
+pub(crate) mod state;
+pub(crate) mod storage_health;
+pub(crate) mod stores;

@@ -1,0 +1,18 @@
+//! The state of this node and of its cluster: readiness, status and metrics.
+//!
+//! The [`tick`] observes the node and never waits. Tasks that wait for the disk or the network run on their own
+//! schedules, and the tick reads only their results.
+
+pub(crate) mod activity;
+pub mod availability;
+pub(crate) mod checks;
+pub(crate) mod gauges;
+pub(crate) mod outages;
+pub(crate) mod overview;
+pub(crate) mod readiness;
+pub(crate) mod readiness_log;
+pub mod report;
+pub(crate) mod sampling;
+pub(crate) mod snapshot;
+pub mod status;
+pub(crate) mod tick;

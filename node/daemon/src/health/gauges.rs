@@ -1,0 +1,89 @@
+//! The metrics that are read from the state of the node at each scrape, so that the series of a deleted collection
+//! or a removed node disappear.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metrics::gauge;
+use tokio::runtime::Handle;
+
+use crate::context::NodeContext;
+use crate::health::availability::Availability;
+use crate::health::checks;
+use crate::health::overview::own;
+use crate::health::snapshot::NodeSnapshot;
+use crate::process::telemetry::render_once;
+
+/// How long a scrape waits for the sizes of the replicas.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(crate) struct Gauges {
+    context: Arc<NodeContext>,
+    runtime: Handle,
+}
+
+impl Gauges {
+    pub(crate) fn new(context: Arc<NodeContext>) -> Self {
+        Gauges { context, runtime: Handle::current() }
+    }
+
+    /// Renders the gauges, without those of the replicas if the disk does not respond. Blocks.
+    pub(crate) fn render(&self) -> String {
+        let reading = async {
+            let (turn, context) =
+                (self.context.activity.reading.clone().lock_owned().await, self.context.clone());
+            let read =
+                tokio::task::spawn_blocking(move || (render_once(|| set_from_replicas(&context)), turn).0);
+            read.await.ok()
+        };
+        let replicas = self.runtime.block_on(async { tokio::time::timeout(READ_TIMEOUT, reading).await });
+        render_once(|| set_from_memory(&self.context)) + &replicas.ok().flatten().unwrap_or_default()
+    }
+}
+
+fn set_from_memory(context: &NodeContext) {
+    let node = NodeSnapshot::take(context);
+    let (availability, resources) = (Availability::of(&node), own::resources(context));
+    gauge!("odgm_ready").set(u8::from(checks::reasons(&node).is_empty()));
+    gauge!("odgm_nodes", "state" => "present").set(availability.present.len() as f64);
+    gauge!("odgm_nodes", "state" => "absent").set(availability.absent.len() as f64);
+    gauge!("odgm_cluster_has_majority")
+        .set(u8::from(node.system.is_some() && !availability.lacks_majority()));
+    gauge!("odgm_sessions").set(resources.sessions as f64);
+    gauge!("odgm_inflight_bytes").set(context.budget.taken_bytes() as f64);
+    if let Some(bytes) = resources.memory_bytes {
+        gauge!("process_resident_memory_bytes").set(bytes as f64);
+    }
+    let leaderless =
+        |collection: &str| gauge!("odgm_partitions_leaderless", "collection" => collection.to_owned());
+    for (name, collection) in &node.records.collections {
+        let spec = &collection.record.spec;
+        leaderless(name.as_str()).set(0);
+        gauge!("odgm_partitions", "collection" => name.to_string()).set(spec.partitions);
+    }
+    let unserved = availability.without_leader.iter().chain(&availability.without_majority);
+    unserved.filter_map(|shard| shard.split_once('/')).for_each(|(name, _)| leaderless(name).increment(1));
+}
+
+fn set_from_replicas(context: &NodeContext) {
+    let (records, mut lags) = (context.records(), BTreeMap::new());
+    for (_, running) in context.shards.all() {
+        let (replica, labels) = (own::replica(&running), [("collection", running.collection.to_string())]);
+        // Only the serving replica counts, so that the sum over the nodes is the size of the collection.
+        let served =
+            |amount: u64| if replica.is_serving && running.is_visible() { amount as f64 } else { 0.0 };
+        gauge!("odgm_collection_objects", &labels).increment(served(replica.objects));
+        gauge!("odgm_collection_bytes", &labels).increment(served(replica.bytes));
+        gauge!("odgm_collection_disk_bytes", &labels).increment(replica.disk_bytes as f64);
+        for (peer, lag, _) in replica.followers {
+            let worst: &mut u64 = lags.entry((running.collection.clone(), peer)).or_default();
+            *worst = lag.max(*worst);
+        }
+    }
+    for ((collection, peer), lag) in lags {
+        gauge!("odgm_replica_lag_entries", "collection" => collection.to_string(), "peer" => records.name_of(peer))
+            .set(lag as f64);
+    }
+}

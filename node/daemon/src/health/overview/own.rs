@@ -1,0 +1,97 @@
+//! This node's part of an overview.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::NodeId;
+use odgm_shard_server::replication::Role;
+use odgm_storage::composite::DiskSpaceState;
+
+use crate::context::NodeContext;
+use crate::health::checks;
+use crate::health::report::{NodeReport, Problem, ReplicaState, Resources};
+use crate::health::snapshot::NodeSnapshot;
+use crate::shards::table::RunningReplica;
+
+/// After this time the report is sent without the replicas, whose sizes are read from the disk.
+const READ_TIMEOUT: Duration = Duration::from_millis(700);
+
+/// Returns the report, with the traffic of the last `intervals` intervals.
+pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> NodeReport {
+    let reading = async {
+        let (turn, replicas) = (context.activity.reading.clone().lock_owned().await, context.shards.all());
+        tokio::task::spawn_blocking(move || {
+            let _turn = turn;
+            replicas.iter().map(|(_, running)| replica(running)).collect()
+        })
+        .await
+    };
+    let replicas = tokio::time::timeout(READ_TIMEOUT, reading).await.ok().and_then(Result::ok);
+    NodeReport {
+        resources: resources(context),
+        problems: problems(context, &NodeSnapshot::take(context)),
+        replicas: replicas.unwrap_or_default(),
+        traffic: context.activity.last(intervals),
+    }
+}
+
+/// Reads the state of a replica. May block on disk I/O.
+pub(crate) fn replica(running: &RunningReplica) -> ReplicaState {
+    let status = running.replica.state.status().borrow().clone();
+    let usage = running.replica.state.view().usage().unwrap_or_default();
+    let progress = running.replica.raft.as_ref().map(|raft| raft.progress()).unwrap_or_default();
+    let voters = status.voters.iter().map(|member| (member, true));
+    let members = voters.chain(status.learners.iter().map(|member| (member, false)));
+    let followers = members.filter_map(|((replica, node), votes)| -> Option<(NodeId, u64, bool)> {
+        Some((*node, progress.iter().find(|other| other.replica == *replica)?.lag, votes))
+    });
+    ReplicaState {
+        group: running.group,
+        is_serving: status.role == Role::Serving,
+        objects: usage.objects,
+        bytes: usage.bytes,
+        disk_bytes: running.data.size_bytes(),
+        followers: followers.collect(),
+    }
+}
+
+pub(crate) fn resources(context: &NodeContext) -> Resources {
+    let space = context.stores.storage.disk_measurement().space();
+    let known = |bytes: u64| (space.total_bytes != u64::MAX).then_some(bytes);
+    Resources {
+        uptime_ms: context.now().as_millis() as u64,
+        memory_bytes: resident_bytes(),
+        disk_free_bytes: known(space.free_bytes),
+        disk_total_bytes: known(space.total_bytes),
+        sessions: context.client.connections(),
+    }
+}
+
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"))?;
+    size.trim().parse::<u64>().ok().map(|kibibytes| kibibytes << 10)
+}
+
+fn problems(context: &NodeContext, node: &NodeSnapshot) -> Vec<Problem> {
+    let (name, disk, mut problems) = (&node.name, context.stores.storage.disk_measurement(), Vec::new());
+    if disk.space().state != DiskSpaceState::Ample {
+        let message = format!("{name} accepts only deletes: {disk}");
+        problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
+    }
+    // A node that has not joined is a problem of the cluster.
+    if let Some(reason) = checks::reasons(node).first().filter(|_| node.system.is_some()) {
+        let remedy =
+            "A node that has just started needs a moment. Otherwise read its log and /readyz?verbose.";
+        problems.push(Problem::warning(format!("{name} is not ready: {reason}"), remedy));
+    }
+    let inconsistent = context.consistency.inconsistent();
+    if inconsistent > 0 {
+        let message = format!("the replicas of {inconsistent} shards on {name} differ");
+        problems.push(Problem::warning(message, "Run `odgm cluster check`."));
+    }
+    let remedy = "Correct the file. The node reads it again by itself.";
+    let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
+    problems.extend(access.map(|message| Problem::warning(message, remedy)));
+    problems
+}

@@ -1,0 +1,250 @@
+//! The state of a node at one moment, as plain data. Readiness, availability and the reports to other nodes
+//! are pure functions of it.
+//!
+//! Taking a snapshot reads only memory, and never waits for the disk or the network. The tick takes one in
+//! each round. Probes and status requests take their own, so their replies are never stale.
+
+#[cfg(test)]
+pub(crate) mod fixture;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::replication::volume::RecoveryState;
+use odgm_shard_server::replication::{Role, ShardState};
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_storage::composite::Health;
+use uuid::Uuid;
+
+use crate::context::{Failure, NodeContext};
+use crate::health::readiness::Readiness;
+use crate::membership::system::SYSTEM_GROUP;
+use crate::peers::messages::OtherCluster;
+use crate::peers::reports::PeerReports;
+
+/// What a node knows about itself and its cluster.
+#[derive(Debug, Default)]
+pub(crate) struct NodeSnapshot {
+    pub(crate) node: NodeId,
+    pub(crate) name: String,
+    /// The node's uptime.
+    pub(crate) now: Duration,
+    /// The readiness at the last tick.
+    pub(crate) readiness: Readiness,
+    pub(crate) is_stopping: bool,
+    pub(crate) failure: Option<Failure>,
+
+    pub(crate) storage: Health,
+    pub(crate) log_failure: Option<String>,
+    /// How long the disk has been unresponsive, if that exceeds the timeout.
+    pub(crate) disk_hangs: Option<Duration>,
+    pub(crate) recovery: RecoveryState,
+
+    /// The cluster that this node belongs to.
+    pub(crate) cluster: Option<Uuid>,
+    /// Why this node is not a member yet; may be empty.
+    pub(crate) waiting_reason: String,
+    pub(crate) was_removed: bool,
+    pub(crate) records: Arc<ClusterMap>,
+    /// The configured collections that have not been created yet.
+    pub(crate) missing_collections: Vec<String>,
+
+    /// The replica of the system shard; `None` until this node is a member.
+    pub(crate) system: Option<ReplicaSnapshot>,
+    /// Whether that replica differs from the majority.
+    pub(crate) is_system_quarantined: bool,
+    /// The running replicas of the data shards, ordered by group.
+    pub(crate) replicas: Vec<ReplicaSnapshot>,
+    /// The assigned replicas that cannot run, with the reason.
+    pub(crate) failing: BTreeMap<GroupId, String>,
+    /// The groups whose local replica lags for lack of disk space, while a majority elsewhere has space.
+    pub(crate) left_behind: BTreeSet<GroupId>,
+
+    /// The other nodes that are present on the cluster session, with their names.
+    pub(crate) peers: BTreeMap<NodeId, String>,
+    /// Whether messages have arrived from other nodes, and none was authentic.
+    pub(crate) secret_differs: bool,
+    pub(crate) reports: Arc<PeerReports>,
+
+    /// The names of the nodes that are visible on the client session.
+    pub(crate) visible_to_clients: BTreeSet<String>,
+    /// Why the client session has left its network.
+    pub(crate) clients_closed: Option<String>,
+    pub(crate) other_clusters: Vec<OtherCluster>,
+    pub(crate) access_problems: Vec<String>,
+}
+
+/// The state of a running replica.
+#[derive(Debug)]
+pub(crate) struct ReplicaSnapshot {
+    pub(crate) group: GroupId,
+    pub(crate) replica: ReplicaId,
+    pub(crate) collection: CollectionName,
+    pub(crate) partition: Partition,
+    pub(crate) role: Role,
+    pub(crate) term: u64,
+    /// The serving node. For a data shard, this node counts only once it responds to clients.
+    pub(crate) serving: Option<NodeId>,
+    pub(crate) voters: Vec<(ReplicaId, NodeId)>,
+    pub(crate) failure: Option<String>,
+    /// `None` for kinds other than Raft. For data shards it is read only while the node is starting.
+    pub(crate) catch_up: Option<CatchUp>,
+}
+
+/// The progress of a Raft replica since it started. Elections and the loss of other replicas do not reset it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CatchUp {
+    NoLeaderYet,
+    Applying { applied: u64, target: u64 },
+    Complete,
+}
+
+impl NodeSnapshot {
+    /// Reads the current state of the node.
+    pub(crate) fn take(context: &NodeContext) -> Self {
+        let (now, readiness) = (context.now(), *context.readiness.borrow());
+        // The system replica is read first: the records must not be older than its progress suggests.
+        let system_shard = context.system();
+        let system = system_shard.as_ref().map(|system| ReplicaSnapshot::of_system(&system.raft));
+        let (records, links) = (context.records(), context.links.stats());
+        let missing = records.lacking(&context.config.collections).map(|spec| spec.name.clone());
+        NodeSnapshot {
+            node: context.node,
+            name: context.config.node.name.clone(),
+            now,
+            readiness,
+            is_stopping: context.stop.is_cancelled(),
+            failure: context.failure.borrow().clone(),
+            storage: context.stores.storage.health(),
+            log_failure: context.stores.log.poisoned().map(|error| error.to_string()),
+            disk_hangs: context.disk.hangs(now),
+            recovery: context.volume.recovery(),
+            cluster: context.enrolment.cluster(),
+            waiting_reason: context.enrolment.waiting_reason(),
+            was_removed: context.was_removed.load(Ordering::Relaxed),
+            missing_collections: missing.collect(),
+            records,
+            system,
+            is_system_quarantined: system_shard.is_some_and(|system| system.raft.is_quarantined()),
+            replicas: data_replicas(context, readiness),
+            failing: context.shards.failing(),
+            left_behind: left_behind(context),
+            peers: context.links.peers().into_iter().map(|(peer, name)| (NodeId(peer.0), name)).collect(),
+            secret_differs: links.unauthentic > 0 && links.frames_received == 0,
+            reports: context.reports(),
+            visible_to_clients: context.client_reach.visible(),
+            clients_closed: context.clients.closed().map(str::to_owned),
+            other_clusters: context.other_clusters.met(now),
+            access_problems: context.access.problems(),
+        }
+    }
+
+    /// Returns the local replica of a group.
+    pub(crate) fn replica(&self, group: GroupId) -> Option<&ReplicaSnapshot> {
+        if group == SYSTEM_GROUP {
+            return self.system.as_ref();
+        }
+        self.replicas.get(self.replicas.binary_search_by_key(&group, |replica| replica.group).ok()?)
+    }
+
+    /// Returns the groups that this node serves, with their terms.
+    pub(crate) fn served_groups(&self) -> Vec<(GroupId, u64)> {
+        let answering = self.replicas.iter().filter(|replica| replica.serving.is_some());
+        let leading = self.system.iter().chain(answering).filter(|replica| replica.role == Role::Serving);
+        leading.map(|replica| (replica.group, replica.term)).collect()
+    }
+
+    /// Whether the system shard and every shard with a local replica have a serving node.
+    pub(crate) fn is_served(&self) -> bool {
+        self.system.is_some()
+            && self.system.iter().chain(&self.replicas).all(|replica| replica.serving.is_some())
+    }
+}
+
+impl ReplicaSnapshot {
+    /// Returns `collection/partition`.
+    pub(crate) fn shard(&self) -> String {
+        format!("{}/{}", self.collection, self.partition)
+    }
+
+    fn of_system(raft: &RaftShard<CoreRuntime>) -> Self {
+        let (catch_up, status) = (CatchUp::of(raft), raft.status().borrow().clone());
+        ReplicaSnapshot {
+            group: SYSTEM_GROUP,
+            replica: raft.replica(),
+            collection: CollectionName::system(),
+            partition: Partition(0),
+            role: status.role,
+            term: status.term,
+            serving: status.serving,
+            voters: status.voters,
+            failure: status.failure,
+            catch_up: Some(catch_up),
+        }
+    }
+}
+
+impl CatchUp {
+    fn of(raft: &RaftShard<CoreRuntime>) -> Self {
+        if raft.has_caught_up() {
+            return CatchUp::Complete;
+        }
+        raft.catching_up()
+            .map_or(CatchUp::NoLeaderYet, |(applied, target)| CatchUp::Applying { applied, target })
+    }
+}
+
+fn data_replicas(context: &NodeContext, readiness: Readiness) -> Vec<ReplicaSnapshot> {
+    let replicas = context.shards.visible().into_iter().map(|(group, running)| {
+        let raft = running.replica.raft.as_deref().filter(|_| readiness == Readiness::Starting);
+        let (catch_up, status) = (raft.map(CatchUp::of), running.replica.state.status().borrow().clone());
+        ReplicaSnapshot {
+            group,
+            replica: running.record.replica,
+            collection: running.collection.clone(),
+            partition: running.partition,
+            role: status.role,
+            term: status.term,
+            serving: running.serving_in(&status),
+            voters: status.voters,
+            failure: status.failure,
+            catch_up,
+        }
+    });
+    replicas.collect()
+}
+
+fn left_behind(context: &NodeContext) -> BTreeSet<GroupId> {
+    let (room, mut groups) = (context.factory.raft_router.room(), context.groups_out_of_space());
+    groups.retain(|group| {
+        let status = context.raft(*group).map(|raft| raft.status().borrow().clone());
+        status.is_some_and(|status| room.has_majority_elsewhere(status.voters.iter().map(|(_, node)| *node)))
+    });
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fixture::{Change, DATA, ready_node};
+    use super::*;
+
+    #[test]
+    fn a_node_reports_the_groups_that_it_leads_and_responds_for() {
+        let cases: [(Change, &[_], bool); 5] = [
+            (|_| {}, &[], true),
+            (|node| node.lead(DATA), &[(DATA, 1)], true),
+            (|node| node.lead(SYSTEM_GROUP), &[(SYSTEM_GROUP, 1)], true),
+            (|node| (node.data().role, node.data().serving) = (Role::Serving, None), &[], false),
+            (|node| node.system = None, &[], false),
+        ];
+        for (change, groups, is_served) in cases {
+            let node = ready_node().with(change);
+            assert_eq!((node.served_groups().as_slice(), node.is_served()), (groups, is_served), "{node:?}");
+        }
+    }
+}

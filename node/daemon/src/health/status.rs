@@ -1,0 +1,226 @@
+//! The node status returned by `/status`, and its sections.
+
+use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_shard_server::cluster::formats::{common_formats, held_back_by};
+use odgm_shard_server::replication::mst::MstShard;
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::replication::{Opened, ShardState};
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage, Status};
+use odgm_storage::snapshot::SnapshotInfo;
+use serde_json::{Map, Value, json};
+
+use crate::context::NodeContext;
+use crate::health::availability::Availability;
+use crate::health::checks;
+use crate::health::snapshot::NodeSnapshot;
+use crate::membership::restore_status;
+use crate::membership::system::SYSTEM_GROUP;
+use crate::shards::table::RunningReplica;
+
+/// Returns the status of a data shard replica.
+pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningReplica) -> Value {
+    let Opened { state, raft, mst } = &running.replica;
+    let mut shown = replica(context, (group, running.record.replica), &**state, raft.as_deref());
+    shown["collection"] = json!(running.collection.as_str());
+    shown["partition"] = json!(running.partition.0);
+    shown["incarnation"] = json!(running.incarnation);
+    if let Some(mst) = mst {
+        shown["digest"] = digest(mst);
+    }
+    shown
+}
+
+/// Returns the digest and traffic of a replica that accepts writes independently. Replicas with equal roots
+/// are equal.
+fn digest(mst: &MstShard<CoreRuntime>) -> Value {
+    let digest = mst.digest();
+    let traffic = digest.traffic;
+    json!({
+        "root": digest.root,
+        "items": digest.items,
+        "tombstones": digest.tombstones,
+        // Always 0; kept for programs written for earlier versions.
+        "held": 0,
+        "exchanged": {
+            "requests": traffic.requests, "pages": traffic.pages,
+            "given": traffic.given, "received": traffic.received,
+            "bytes_sent": traffic.bytes_sent, "bytes_received": traffic.bytes_received,
+        },
+    })
+}
+
+fn replica(
+    context: &NodeContext,
+    (group, replica): (GroupId, ReplicaId),
+    state: &dyn ShardState,
+    raft: Option<&RaftShard<CoreRuntime>>,
+) -> Value {
+    let status = raft.map_or_else(|| state.status().borrow().clone(), RaftShard::present_status);
+    // The status may be a few milliseconds old, so read the current position.
+    let applied = raft.map_or(status.applied, RaftShard::applied);
+    let map = context.records();
+    let members = |members: &[(ReplicaId, odgm_shard_protocol::object::NodeId)]| -> Value {
+        members
+            .iter()
+            .map(|(replica, node)| json!({"replica": replica, "node": map.name_of(*node)}))
+            .collect()
+    };
+    let progress = raft.map(RaftShard::progress).unwrap_or_default();
+    let lag: Value = progress
+        .iter()
+        .map(|other| json!({"replica": other.replica, "matched": other.matched, "lag": other.lag}))
+        .collect();
+    json!({
+        "group": group,
+        "replica": replica,
+        "role": format!("{:?}", status.role).to_lowercase(),
+        "serving": status.serving.map(|node| map.name_of(node)),
+        "term": status.term,
+        "hibernates": raft.is_some_and(RaftShard::hibernates),
+        "revision": state.view().revision(),
+        "applied": applied.map(|position| position.index),
+        "log": {"last": status.last_log_index, "purged": status.purged_log_index, "snapshot": status.snapshot_index},
+        "voters": members(&status.voters),
+        "learners": members(&status.learners),
+        "progress": lag,
+        "failure": status.failure,
+    })
+}
+
+/// Describes a snapshot as JSON.
+pub fn snapshot(info: &SnapshotInfo) -> Value {
+    let position = info.meta.position;
+    json!({
+        "id": info.meta.id.to_string(),
+        "term": position.map(|position| position.term),
+        "index": position.map(|position| position.index),
+        "created_unix_ms": info.created_unix_ms,
+        "content_bytes": info.content_bytes,
+        "stored_bytes": info.stored_bytes,
+        "content_hash": format!("{:032x}", info.content_hash),
+        "compression": info.compression,
+    })
+}
+
+fn state(status: &Status) -> &'static str {
+    match status {
+        Status::Healthy => "healthy",
+        Status::Degraded { .. } => "degraded",
+        Status::Unhealthy { .. } => "unhealthy",
+    }
+}
+
+fn layer(status: &Status) -> Value {
+    match status {
+        Status::Healthy => json!({"state": state(status), "error": null}),
+        Status::Degraded { reason } => json!({"state": state(status), "error": null, "reason": reason}),
+        Status::Unhealthy { error } => json!({"state": state(status), "error": error}),
+    }
+}
+
+/// Describes the free disk space. Figures that the file system does not report are null.
+fn disk(measured: &DiskMeasurement) -> Value {
+    let space = measured.space();
+    let inodes = |count: u64| (measured.total.inodes != u64::MAX).then_some(count);
+    let known = |bytes: u64| (space.total_bytes != u64::MAX).then_some(bytes);
+    json!({
+        "read_only": space.state != DiskSpaceState::Ample,
+        "free_bytes": known(space.free_bytes),
+        "kept_bytes": known(space.kept_bytes),
+        "total_bytes": known(space.total_bytes),
+        "free_inodes": inodes(measured.free().inodes),
+        "kept_inodes": inodes(measured.kept().inodes),
+        "total_inodes": inodes(measured.total.inodes),
+        "shortage": measured.shortage().map(Shortage::name),
+        "reason": measured.shortage().map(|_| measured.to_string()),
+    })
+}
+
+/// Returns the status of the node, its shards and its storage layers.
+pub(crate) fn status(context: &NodeContext) -> Value {
+    let mut shards = Vec::new();
+    if let Some(system) = context.system() {
+        let raft = &*system.raft;
+        let mut shard = replica(context, (SYSTEM_GROUP, raft.replica()), raft, Some(raft));
+        shard["collection"] = json!("@system");
+        shard["partition"] = json!(0);
+        shards.push(shard);
+    }
+    shards.extend(context.shards.visible().iter().map(|(group, running)| shard(context, *group, running)));
+    // Reading the replicas and the log may wait for the disk, so the snapshot is taken afterwards.
+    let log_bytes = context.stores.log.disk_bytes();
+    let node = NodeSnapshot::take(context);
+    let (map, reasons, cluster) = (&node.records, checks::reasons(&node), Availability::of(&node));
+    let versions: Map<String, Value> = map
+        .nodes
+        .values()
+        .map(|node| (node.record.name.clone(), json!(node.record.program.version)))
+        .collect();
+    let mut log = layer(&node.storage.log);
+    log["bytes"] = json!(log_bytes);
+    let health = json!({
+        "state": overall_state(&node, &cluster),
+        "cluster": cluster,
+        "log": log,
+        "snapshot": layer(&node.storage.snapshot),
+        "data": layer(&node.storage.data),
+        "disk": disk(&context.stores.storage.disk_measurement()),
+        "shards": node.failing.iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
+    });
+    json!({
+        "node": {
+            "name": node.name, "id": node.node, "zone": context.config.node.zone,
+            "version": env!("CARGO_PKG_VERSION"), "uptime_ms": node.now.as_millis() as u64,
+        },
+        "cluster": {
+            "name": context.config.cluster.name,
+            "id": node.cluster,
+            "peers": node.peers.values().collect::<Vec<_>>(),
+            "others_met": node.other_clusters,
+            // As last reported by each node; empty for nodes that never reported a version.
+            "versions": versions,
+            "formats": common_formats(map),
+            "formats_wait_for": held_back_by(map),
+        },
+        "ready": reasons.is_empty(),
+        "reasons": reasons,
+        "shards": shards,
+        "health": health,
+        "access": context.access.to_json(),
+        "consistency": context.consistency.status(node.now),
+        "restore": restore_status::status(&node.recovery, map),
+    })
+}
+
+/// Returns the worst state of the storage layers, or `degraded` if only the cluster has a problem.
+fn overall_state(node: &NodeSnapshot, cluster: &Availability) -> &'static str {
+    match node.storage.overall() {
+        Status::Healthy if !cluster.problems.is_empty() || !cluster.access_problems.is_empty() => "degraded",
+        overall => state(overall),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::snapshot::fixture::{Change, ready_node};
+
+    #[test]
+    fn the_overall_state_is_the_worst_of_storage_cluster_and_access() {
+        let cases: [(Change, &str); 5] = [
+            (|_| {}, "healthy"),
+            (|node| node.peers.clear(), "degraded"),
+            (|node| node.access_problems.push("expired certificate".into()), "degraded"),
+            (|node| node.storage.snapshot = Status::Degraded { reason: "full".into() }, "degraded"),
+            (
+                |node| (node.system, node.storage.log) = (None, Status::Unhealthy { error: "EIO".into() }),
+                "unhealthy",
+            ),
+        ];
+        for (change, expected) in cases {
+            let node = ready_node().with(change);
+            assert_eq!(overall_state(&node, &Availability::of(&node)), expected, "{node:?}");
+        }
+    }
+}

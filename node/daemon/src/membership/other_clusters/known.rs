@@ -1,0 +1,65 @@
+//! Other clusters with the same root that this node has seen on the client network.
+
+pub(crate) mod lineage;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
+
+use odgm_storage::unpoisoned::Unpoisoned;
+use tokio::sync::Notify;
+use uuid::Uuid;
+
+use self::lineage::Lineage;
+use crate::peers::messages::OtherCluster;
+
+/// Known other clusters, and the age of this cluster.
+#[derive(Debug, Default)]
+pub(crate) struct OtherClusters {
+    /// All current announcements: cluster, node name and, in some cases, process epoch.
+    pub(crate) present: Mutex<BTreeSet<(Uuid, String, Option<u64>)>>,
+    /// The other clusters seen since startup, with their nodes and the time when they were last seen.
+    met: Mutex<BTreeMap<Uuid, (BTreeSet<String>, Duration)>>,
+    /// How long this cluster had been serving clients when this node started.
+    pub(crate) inherited_ms: AtomicU64,
+    /// The lineage of the data directory when this node started.
+    pub(crate) lineage: OnceLock<Lineage>,
+    /// The epochs of the processes of a copy that must yield to this node.
+    pub(crate) displaced: Mutex<BTreeSet<u64>>,
+    pub(crate) changed: Notify,
+}
+
+impl OtherClusters {
+    /// Returns the other clusters seen since startup.
+    pub(crate) fn met(&self, now: Duration) -> Vec<OtherCluster> {
+        let met = self.met.lock().unpoisoned();
+        met.iter()
+            .map(|(cluster, (nodes, at))| OtherCluster {
+                cluster: *cluster,
+                nodes: nodes.clone(),
+                seen_ms_ago: millis(now.saturating_sub(*at)),
+            })
+            .collect()
+    }
+
+    /// Returns how long this cluster has been serving clients, in milliseconds.
+    pub(crate) fn age(&self, now: Duration) -> u64 {
+        self.inherited_ms.load(Ordering::Relaxed) + millis(now)
+    }
+
+    /// Records a node of another cluster, or of a copy of this cluster.
+    pub(crate) fn note(&self, cluster: Uuid, node: &str, now: Duration) {
+        let mut met = self.met.lock().unpoisoned();
+        let (nodes, at) = met.entry(cluster).or_insert_with(|| {
+            tracing::warn!(%cluster, node, "another cluster uses the same root on the client network");
+            (BTreeSet::new(), now)
+        });
+        nodes.insert(node.to_owned());
+        *at = now;
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,5 @@
+//! Requests between nodes, apart from the replication of shards.
+
+pub(crate) mod handler;
+pub(crate) mod messages;
+pub(crate) mod reports;

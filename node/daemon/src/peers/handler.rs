@@ -1,0 +1,278 @@
+//! Handles requests from other nodes, except for shard replication traffic.
+
+use std::sync::Arc;
+
+use odgm_shard_protocol::object::NodeId;
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::program::Program;
+use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, moves};
+use odgm_shard_server::replication::ShardState;
+use odgm_shard_server::replication::mst::MST_MESSAGE;
+use odgm_shard_server::replication::raft::RAFT_MESSAGE;
+use odgm_transport::link::{Incoming, PeerId};
+use tokio::sync::mpsc;
+use tokio_util::task::TaskTracker;
+use uuid::Uuid;
+
+use crate::clients::port::discovery;
+use crate::context::NodeContext;
+use crate::health::overview;
+use crate::membership::bootstrap;
+use crate::membership::system::{ChangeError, SystemShard};
+use crate::peers::messages::{self, Hello, LogEnd, NodeReply, NodeRequest, ask};
+use crate::{consistency, repartition};
+
+/// Capacity of the request queue. Excess requests are dropped, and their senders retry.
+const QUEUE: usize = 1024;
+
+/// Forwards shard messages to their routers, and enqueues node requests.
+pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
+    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (raft, mst) = (context.factory.raft_router.clone(), context.factory.mst_router.clone());
+    let volume = context.volume.clone();
+    let deliver = move |incoming: Incoming| match incoming.payload.first() {
+        Some(&RAFT_MESSAGE) => raft.receive(incoming),
+        Some(&MST_MESSAGE) => mst.receive(incoming),
+        Some(&(messages::FAMILY | repartition::messages::FAMILY)) => {
+            // If the queue is full, the message is dropped and its sender retries.
+            let _ = sender.try_send(incoming);
+        }
+        _ => tracing::debug!(from = %incoming.from, "dropping a message of an unknown family"),
+    };
+    context.links.serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
+    receiver
+}
+
+/// Handles the requests in the queue until the node stops.
+pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receiver<Incoming>) {
+    let tracker = TaskTracker::new();
+    loop {
+        let message = tokio::select! {
+            () = context.stop.cancelled() => break,
+            message = incoming.recv() => message,
+        };
+        let Some(message) = message else { break };
+        if message.payload.first() == Some(&repartition::messages::FAMILY) {
+            let (context, Some(reply)) = (context.clone(), message.reply) else { continue };
+            tracker.spawn(async move {
+                let answer = repartition::messages::answer(&context, &message.payload);
+                if let Some(answer) = context.stop.run_until_cancelled(answer).await {
+                    reply.send(answer);
+                }
+            });
+            continue;
+        }
+        let Some(request) = messages::decode::<NodeRequest>(&message.payload) else {
+            if let Some(reply) = message.reply {
+                reply.refuse("a message that this build does not understand".into());
+            }
+            continue;
+        };
+        let (from, now) = (NodeId(message.from.0), context.now());
+        if let NodeRequest::Serving { groups, ready } = &request {
+            context.update_reports(|reports| {
+                reports.record_serving(from, groups, now);
+                reports.record_ready(from, *ready);
+            });
+            continue;
+        }
+        if let NodeRequest::DiskSpace { low, behind } = request {
+            context.update_reports(|reports| reports.record_disk(from, low, behind, now));
+            continue;
+        }
+        let context = context.clone();
+        tracker.spawn(async move {
+            let reply = handle(&context, message.from, message.cluster, request).await;
+            if let Some(channel) = message.reply {
+                channel.send(messages::encode(&reply));
+            }
+        });
+    }
+    tracker.close();
+    tracker.wait().await;
+}
+
+/// Sends a request to the node that serves the system shard, which may be this one.
+///
+/// # Errors
+/// Describes the failure: no node serves the system shard, there was no reply, or the request was rejected.
+pub(crate) async fn ask_system_shard(context: &Arc<NodeContext>, request: NodeRequest) -> Result<(), String> {
+    let system = context.system().ok_or("this node is not a cluster member yet")?;
+    let reply = if system.serves() {
+        handle(context, PeerId(context.node.0), Uuid::nil(), request).await
+    } else {
+        let serving = system.raft.status().borrow().serving.ok_or("no node serves the system shard")?;
+        ask(&context.links, PeerId(serving.0), &request).await?
+    };
+    match reply {
+        NodeReply::Done => Ok(()),
+        NodeReply::Refused(reason) => Err(reason),
+        _ => Err("unexpected reply type".into()),
+    }
+}
+
+async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request: NodeRequest) -> NodeReply {
+    match request {
+        NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
+        NodeRequest::Ping => NodeReply::Done,
+        NodeRequest::Report { intervals } => {
+            NodeReply::Report(Box::new(overview::own::report(context, intervals).await))
+        }
+        NodeRequest::ClientEndpoint { own } => discovery::reply(context, cluster, own).await,
+        NodeRequest::Bootstrap { cluster, members } => {
+            if let Err(reason) = bootstrap::check_no_old_data(&context.stores, &context.enrolment) {
+                return NodeReply::Refused(reason);
+            }
+            let enrolment = context.enrolment.clone();
+            enrolled(tokio::task::spawn_blocking(move || enrolment.bootstrap(cluster, &members)).await)
+        }
+        NodeRequest::Join { cluster, record } => {
+            let enrolment = context.enrolment.clone();
+            enrolled(tokio::task::spawn_blocking(move || enrolment.join(cluster, &record)).await)
+        }
+        NodeRequest::CreateCollections { collections } => match serving_system(context) {
+            Ok(system) => changed(create_missing(context, &system, &collections).await),
+            Err(refused) => refused,
+        },
+        NodeRequest::KeepReplica { group, replica } => match serving_system(context) {
+            Ok(system) => {
+                let kept = ReplicaRecord { replica, node: NodeId(from.0) };
+                changed(system.change_if(|map| Ok((moves::keep_replica(map, group, kept), ()))).await)
+            }
+            Err(refused) => refused,
+        },
+        NodeRequest::PreferReplica { group, replica } => match serving_system(context) {
+            Ok(system) => {
+                let compute = |map: &ClusterMap| Ok((transaction::prefer_replica(map, group, replica), ()));
+                changed(system.change_if(compute).await)
+            }
+            Err(refused) => refused,
+        },
+        NodeRequest::RenewIncarnation { group, incarnation } => match serving_system(context) {
+            Ok(system) => {
+                let next = *Uuid::new_v4().as_bytes();
+                let compute = |map: &ClusterMap| Ok((renew_incarnation(map, group, &incarnation, next), ()));
+                changed(system.change_if(compute).await)
+            }
+            Err(refused) => refused,
+        },
+        NodeRequest::IsRemoved { group, replica } => match context.raft(group) {
+            Some(raft) if raft.is_without(replica) => NodeReply::Done,
+            _ => NodeReply::Refused(
+                "this node does not serve the group, or the group still depends on the replica".into(),
+            ),
+        },
+        NodeRequest::StandBy { group, term } => match context.shards.get(group) {
+            Some(running) if running.object.stand_by(term).await => NodeReply::Done,
+            _ => NodeReply::Refused("this node cannot stand by for the group".into()),
+        },
+        NodeRequest::Succeed { group, term, served } => match context.shards.get(group) {
+            Some(running) if running.object.succeed(term, &served) => NodeReply::Done,
+            _ => NodeReply::Refused("this node does not stand by for the group".into()),
+        },
+        NodeRequest::Log { group } => match context.raft(group) {
+            Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
+            None => NodeReply::Refused("no replica of the group runs on this node".into()),
+        },
+        NodeRequest::Consistency { group, request } => {
+            NodeReply::Consistency(consistency::answer::answer(context, group, request).await)
+        }
+        NodeRequest::Replicas => NodeReply::Replicas {
+            replicas: context.replica_reports(),
+            met: context.other_clusters.met(context.now()),
+        },
+        NodeRequest::Records => match serving_system(context) {
+            Ok(system) => {
+                records(&system).await.unwrap_or_else(|error| NodeReply::Refused(error.to_string()))
+            }
+            Err(refused) => refused,
+        },
+        NodeRequest::Serving { .. } | NodeRequest::DiskSpace { .. } => NodeReply::Done,
+    }
+}
+
+/// Creates the collections that do not exist and were not deleted.
+async fn create_missing(
+    context: &NodeContext,
+    system: &SystemShard,
+    descriptions: &[CollectionDescription],
+) -> Result<(), ChangeError> {
+    for description in descriptions {
+        let spec = &description.spec;
+        let incarnation = *Uuid::new_v4().as_bytes();
+        let per_node = context.config.limits.replicas_per_node as usize;
+        let created = system.change_if(|map| {
+            if map.lacking(std::slice::from_ref(spec)).next().is_none() {
+                return Ok((None, false));
+            }
+            Ok((Some(transaction::create_described(map, description, incarnation, per_node)?), true))
+        });
+        if created.await? {
+            tracing::info!(collection = spec.name, "created");
+        }
+    }
+    Ok(())
+}
+
+async fn records(system: &SystemShard) -> odgm_shard_server::Result<NodeReply> {
+    system.raft.read_barrier().await?;
+    Ok(NodeReply::Records(Box::new(ClusterMap::read(&system.raft.view())?)))
+}
+
+fn serving_system(context: &NodeContext) -> Result<Arc<SystemShard>, NodeReply> {
+    let system = context.system().filter(|system| system.serves());
+    system.ok_or_else(|| NodeReply::Refused("this node does not serve the system shard".into()))
+}
+
+fn changed(outcome: Result<(), ChangeError>) -> NodeReply {
+    match outcome {
+        Ok(()) => NodeReply::Done,
+        Err(error) => NodeReply::Refused(error.to_string()),
+    }
+}
+
+fn enrolled(outcome: Result<Result<(), String>, tokio::task::JoinError>) -> NodeReply {
+    match outcome {
+        Ok(Ok(())) => NodeReply::Done,
+        Ok(Err(reason)) => NodeReply::Refused(reason),
+        Err(error) => NodeReply::Refused(error.to_string()),
+    }
+}
+
+async fn hello(context: &NodeContext, from: PeerId, their_cluster: Uuid) -> Hello {
+    let cluster = context.enrolment.cluster();
+    let ours = cluster.is_some_and(|cluster| cluster == their_cluster);
+    Hello {
+        node: context.node,
+        name: context.config.node.name.clone(),
+        zone: context.config.node.zone.clone(),
+        cluster,
+        you_were_replaced: ours && was_removed(context, NodeId(from.0)).await,
+        you_are_member: ours && is_member(context, NodeId(from.0)),
+        holds_data: cluster.is_none() && context.stores.old_data.is_some(),
+        auto_join: cluster.is_none() && context.stores.old_data.is_none() && context.config.cluster.auto_join,
+        program: Program::this(),
+    }
+}
+
+fn is_member(context: &NodeContext, node: NodeId) -> bool {
+    let system = context.system().filter(|system| system.serves());
+    system.is_some_and(|system| system.map().borrow().nodes.contains_key(&node))
+}
+
+/// Whether a node was removed from this cluster. Only the leader of the system shard reports this, after a
+/// quorum has confirmed its leadership, because other nodes may not know about a new member yet.
+async fn was_removed(context: &NodeContext, node: NodeId) -> bool {
+    let Some(system) = context.system().filter(|system| system.serves()) else { return false };
+    if system.map().borrow().nodes.contains_key(&node) || system.raft.read_barrier().await.is_err() {
+        return false;
+    }
+    match ClusterMap::read(&system.raft.view()) {
+        Ok(map) => map.counters.is_some() && !map.nodes.contains_key(&node),
+        Err(error) => {
+            tracing::error!(%error, "failed to read the cluster records");
+            false
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! Messages between nodes outside of shard replication: identity, membership, and which node serves which
+//! shard.
+//!
+//! A message is one byte that distinguishes it from shard messages, followed by JSON. These messages are
+//! infrequent, and should be readable in a trace.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::program::Program;
+use odgm_shard_server::cluster::votes::Votes;
+use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_transport::link::{Class, Links, PeerId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::consistency::messages::{CheckReply, CheckRequest};
+use crate::health::report::NodeReport;
+
+/// Timeout for a node's reply.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The first byte of a node message.
+pub(crate) const FAMILY: u8 = 2;
+
+/// A request or notification from one node to another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NodeRequest {
+    /// Requests the receiver's identity and cluster.
+    Hello,
+    /// Makes the receiver an initial member of a new cluster. Idempotent.
+    #[serde(rename = "found")]
+    Bootstrap {
+        /// The cluster's id.
+        cluster: Uuid,
+        /// All initial members.
+        members: Vec<NodeRecord>,
+    },
+    /// Makes the receiver a new member of this cluster. Idempotent.
+    #[serde(rename = "adopt")]
+    Join {
+        /// The cluster's id.
+        cluster: Uuid,
+        /// The receiver's record.
+        record: NodeRecord,
+    },
+    /// Creates the listed collections that do not exist. Sent to the node that serves the system shard.
+    #[serde(rename = "ensure")]
+    CreateCollections {
+        /// The collections in the sender's configuration.
+        collections: Vec<CollectionDescription>,
+    },
+    /// Asks whether this replica was permanently removed from its group. Sent to the node that serves the
+    /// group.
+    #[serde(rename = "without")]
+    IsRemoved {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// The records assign a new replica of this group to the sender, which still has the old one. Requests
+    /// that the records list the old replica instead. Sent to the node that serves the system shard.
+    #[serde(rename = "keep")]
+    KeepReplica {
+        /// The group.
+        group: GroupId,
+        /// The sender's existing replica.
+        replica: ReplicaId,
+    },
+    /// Reports whether the sender's disk is nearly full. One-way.
+    #[serde(rename = "room")]
+    DiskSpace {
+        /// Whether the sender accepts only commands that free space.
+        #[serde(rename = "short")]
+        low: bool,
+        /// Absent while the sender's replicas accept everything that is sent to them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        behind: Option<Behind>,
+    },
+    /// Replaces this incarnation of the group's collection with a new one, because the group may have lost
+    /// acknowledged changes. Sent to the node that serves the system shard.
+    #[serde(rename = "renew")]
+    RenewIncarnation {
+        /// The group.
+        group: GroupId,
+        /// The incarnation known to the sender.
+        incarnation: String,
+    },
+    /// Lists this replica first, so that it serves its group from now on. Sent to the node that serves the
+    /// system shard.
+    PreferReplica {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// A step of a consistency check, or of the rebuild of a replica.
+    Consistency {
+        /// The group.
+        group: GroupId,
+        /// The step.
+        request: CheckRequest,
+    },
+    /// Makes the receiver's replica declare its keys and hold requests, because the leadership will move to it.
+    StandBy {
+        /// The group.
+        group: GroupId,
+        /// The sender's term.
+        term: u64,
+    },
+    /// Tells a replica that stands by which requests the sender has served. It serves no more.
+    Succeed {
+        /// The group.
+        group: GroupId,
+        /// The sender's term.
+        term: u64,
+        /// The fingerprints of the requests.
+        served: Vec<u64>,
+    },
+    /// Requests an immediate reply, to measure the round trip.
+    Ping,
+    /// Requests the receiver's part of an overview.
+    Report {
+        /// The number of intervals of traffic to include.
+        intervals: usize,
+    },
+    /// Requests the receiver's running replicas, and the voters of the groups that it serves.
+    Replicas,
+    /// Requests the endpoint at which the receiver serves clients.
+    ClientEndpoint {
+        /// The sender's own, if it is known.
+        own: Option<String>,
+    },
+    /// Requests the current cluster records. Sent to the node that serves the system shard by a removed node,
+    /// which no longer receives changes.
+    Records,
+    /// Reports the groups that the sender serves, with their terms. One-way.
+    Serving {
+        /// Groups with their terms.
+        groups: Vec<(GroupId, u64)>,
+        /// Whether the sender is ready. Earlier versions omit this field.
+        #[serde(default)]
+        ready: bool,
+    },
+    /// Requests the last log entry of the receiver's replica of this group, and whether acknowledged entries
+    /// may be missing.
+    Log {
+        /// The group.
+        group: GroupId,
+    },
+}
+
+/// The replicas of a node that lag for lack of disk space.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Behind {
+    /// The groups of these replicas.
+    pub(crate) groups: BTreeSet<GroupId>,
+    /// The largest snapshot size that would fit.
+    pub(crate) snapshot_bytes: u64,
+}
+
+/// The reply to a node request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum NodeReply {
+    /// The reply to a hello.
+    Hello(Hello),
+    /// The request succeeded and is durable.
+    Done,
+    /// The request was rejected.
+    Refused(String),
+    /// The reply to a step of a consistency check.
+    Consistency(CheckReply),
+    /// The log of a replica.
+    Log(LogEnd),
+    /// The reply to `Report`.
+    Report(Box<NodeReport>),
+    /// The replicas that a node runs, and the other clusters that it has seen.
+    Replicas {
+        /// The replicas.
+        replicas: Vec<ReplicaReport>,
+        /// The clusters.
+        met: Vec<OtherCluster>,
+    },
+    /// The cluster's records.
+    Records(Box<ClusterMap>),
+    /// The endpoint at which a node serves clients.
+    ClientEndpoint(String),
+}
+
+/// The end of a replica's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LogEnd {
+    /// Term and index of the last entry; `None` for an empty log.
+    pub(crate) last: Option<(u64, u64)>,
+    /// Whether entries that the replica acknowledged may be missing.
+    pub(crate) incomplete: bool,
+}
+
+impl LogEnd {
+    pub(crate) fn of(raft: &RaftShard<CoreRuntime>) -> Self {
+        let last = raft.last_entry().map(|last| (last.term, last.index));
+        LogEnd { last, incomplete: raft.is_incomplete() }
+    }
+}
+
+/// A replica on the replying node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ReplicaReport {
+    /// The group.
+    pub(crate) group: GroupId,
+    /// The replica.
+    pub(crate) replica: ReplicaId,
+    /// The voters of the group, if this replica is the leader.
+    pub(crate) votes: Option<Votes>,
+}
+
+/// A node's description of itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    /// The node id.
+    pub(crate) node: NodeId,
+    /// The configured name.
+    pub(crate) name: String,
+    /// The configured zone.
+    pub(crate) zone: String,
+    /// The cluster that the node belongs to.
+    pub(crate) cluster: Option<Uuid>,
+    /// Whether the requesting node was removed from this cluster.
+    pub(crate) you_were_replaced: bool,
+    /// Whether the node is the leader of the system shard and the records list the requesting node. Earlier
+    /// versions omit this field.
+    #[serde(default)]
+    pub(crate) you_are_member: bool,
+    /// Whether the node belongs to no cluster but its directory holds data of one. Earlier versions omit this
+    /// field.
+    #[serde(default)]
+    pub(crate) holds_data: bool,
+    /// Whether the node belongs to no cluster, has no data, and wants to join automatically.
+    #[serde(default)]
+    pub(crate) auto_join: bool,
+    /// The program that the node runs. Earlier versions omit this field.
+    #[serde(default)]
+    pub(crate) program: Program,
+}
+
+/// Another cluster with the same root, as seen by a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OtherCluster {
+    pub(crate) cluster: Uuid,
+    /// The nodes of that cluster that were seen.
+    pub(crate) nodes: BTreeSet<String>,
+    /// Time since the cluster was last seen.
+    pub(crate) seen_ms_ago: u64,
+}
+
+/// Encodes a message, prefixed with the family byte.
+pub(crate) fn encode<T: Serialize>(message: &T) -> Bytes {
+    let mut bytes = vec![FAMILY];
+    serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
+    bytes.into()
+}
+
+/// Decodes a message of the family.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    match bytes.split_first() {
+        Some((&FAMILY, json)) => serde_json::from_slice(json).ok(),
+        _ => None,
+    }
+}
+
+/// Sends a request to another node, and waits for the reply.
+///
+/// # Errors
+/// Describes the failure: there was no reply, or the request was rejected.
+pub(crate) async fn ask(links: &Links, peer: PeerId, request: &NodeRequest) -> Result<NodeReply, String> {
+    let answer = links.request(peer, Class::Control, encode(request), REQUEST_TIMEOUT);
+    let bytes = answer.await.map_err(|error| error.to_string())?;
+    decode(&bytes).ok_or_else(|| "an answer that this build does not understand".to_owned())
+}
+
+/// Sends a periodic report to all connected nodes, without waiting.
+pub(crate) fn broadcast(links: &Links, report: &NodeRequest) {
+    let message = encode(report);
+    for peer in links.peers().into_keys() {
+        // An unreachable node will receive the next report.
+        let _ = links.send(peer, Class::Control, message.clone());
+    }
+}
+
+async fn hello(links: &Links, peer: PeerId) -> Option<Hello> {
+    match ask(links, peer, &NodeRequest::Hello).await {
+        Ok(NodeReply::Hello(hello)) => Some(hello),
+        Ok(other) => {
+            tracing::warn!(%peer, ?other, "unexpected reply to a hello request");
+            None
+        }
+        Err(error) => {
+            tracing::debug!(%peer, error, "peer is not responding yet");
+            None
+        }
+    }
+}
+
+/// Sends a hello to all connected nodes and returns the replies.
+pub(crate) async fn hello_all(links: &Links) -> Vec<Hello> {
+    let peers: Vec<PeerId> = links.peers().keys().copied().collect();
+    let mut answers = Vec::with_capacity(peers.len());
+    for peer in peers {
+        answers.extend(hello(links, peer).await);
+    }
+    answers
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wire_names_of_earlier_versions_are_unchanged() {
+        let cluster = Uuid::nil();
+        let words = [
+            (NodeRequest::Bootstrap { cluster, members: Vec::new() }, r#"{"found":{"cluster":"#),
+            (NodeRequest::DiskSpace { low: true, behind: None }, r#"{"room":{"short":true}}"#),
+        ];
+        for (message, json) in words {
+            let text = serde_json::to_string(&message).unwrap();
+            assert!(text.starts_with(json), "{text}");
+        }
+        let earlier = r#"{"hello":{"node":1,"name":"a","zone":"","cluster":null,"you_were_replaced":false}}"#;
+        let Ok(NodeReply::Hello(hello)) = serde_json::from_str(earlier) else { panic!("{earlier}") };
+        assert_eq!(hello.program, Program { version: String::new(), formats: 1 });
+    }
+
+    #[test]
+    fn messages_round_trip_and_garbage_is_rejected() {
+        let bootstrap = NodeRequest::Bootstrap { cluster: Uuid::from_u128(1), members: Vec::new() };
+        assert_eq!(decode::<NodeRequest>(&encode(&bootstrap)), Some(bootstrap));
+        for garbage in [&b""[..], b"\x02", b"\x02{}", b"\x01{\"hello\":1}", b"\x02\"hell\""] {
+            assert_eq!(decode::<NodeRequest>(garbage), None);
+        }
+    }
+}

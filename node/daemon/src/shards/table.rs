@@ -1,0 +1,203 @@
+//! The data shard replicas that run on this node or are waiting to be started or deleted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, Partition, ReplicaId};
+use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, ReplicaRecord};
+use odgm_shard_server::repartition::ChangeTracker;
+use odgm_shard_server::replication::{Opened, Role, ShardStatus};
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::shard::{Limits, ObjectShard};
+use odgm_shard_server::state::{Retain, Settings};
+use odgm_storage::data::ApplicationDataStorage;
+use odgm_storage::unpoisoned::Unpoisoned;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use crate::repartition::progress::Sending;
+
+/// The history that a partition keeps while the disk is nearly full.
+const TRIMMED_HISTORY_BYTES: u64 = 1 << 20;
+
+/// A running replica.
+pub(crate) struct RunningReplica {
+    pub(crate) group: GroupId,
+    pub(crate) collection: CollectionName,
+    pub(crate) partition: Partition,
+    pub(crate) incarnation: String,
+    pub(crate) record: ReplicaRecord,
+    pub(crate) replica: Opened<CoreRuntime>,
+    pub(crate) data: Arc<dyn ApplicationDataStorage>,
+    /// The request id of the last compaction; locked while a compaction runs.
+    pub(crate) compacted: tokio::sync::Mutex<Option<String>>,
+    /// The request id of the last requested snapshot; locked while a snapshot is being written.
+    pub(crate) snapshotted: tokio::sync::Mutex<Option<String>>,
+    pub(crate) object: Arc<ObjectShard<CoreRuntime>>,
+    pub(crate) settings: watch::Sender<Settings>,
+    pub(crate) limits: watch::Sender<Limits>,
+    pub(crate) tracker: Arc<ChangeTracker>,
+    /// The progress of its copy into new partitions.
+    pub(crate) sending: Mutex<Option<Sending>>,
+    pub(crate) stop: CancellationToken,
+    pub(crate) tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl std::fmt::Debug for RunningReplica {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RunningReplica({}/{})", self.collection, self.partition)
+    }
+}
+
+impl RunningReplica {
+    /// Returns the node that serves the partition. Returns this node only once it responds to clients.
+    pub(crate) fn serving(&self) -> Option<NodeId> {
+        self.serving_in(&self.replica.state.status().borrow())
+    }
+
+    /// Like `serving`, for a status of this replica that the caller has already read.
+    pub(crate) fn serving_in(&self, status: &ShardStatus) -> Option<NodeId> {
+        status.serving.filter(|_| status.role != Role::Serving || self.object.answers())
+    }
+
+    /// Returns whether clients can reach the partition. During a repartition, one layout is hidden.
+    pub(crate) fn is_visible(&self) -> bool {
+        self.limits.borrow().mode.is_visible()
+    }
+
+    /// See [`ObjectShard::refuse_adds`].
+    pub(crate) fn refuse_adds(&self, reason: Option<&str>) {
+        self.object.refuse_adds(reason);
+    }
+
+    /// Updates the settings, and notifies the shard if they changed.
+    pub(crate) fn apply_settings(&self, wanted: Settings) {
+        self.settings.send_if_modified(|settings| {
+            let differ = *settings != wanted;
+            *settings = wanted;
+            differ
+        });
+    }
+
+    /// Stops the replica's tasks, then its client handlers, then replication.
+    pub(crate) async fn close(&self) {
+        self.stop.cancel();
+        let tasks = std::mem::take(&mut *self.tasks.lock().unpoisoned());
+        for task in tasks {
+            let _ = task.await;
+        }
+        self.object.close().await;
+        self.replica.state.close().await;
+    }
+}
+
+/// The replicas of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Shards {
+    running: Mutex<BTreeMap<GroupId, Arc<RunningReplica>>>,
+    /// Replicas that are assigned to this node but cannot run, with the reason.
+    failing: Mutex<BTreeMap<GroupId, String>>,
+    /// Replicas on disk that are no longer assigned to this node. They are deleted once their files are
+    /// closed.
+    to_delete: Mutex<BTreeSet<(GroupId, ReplicaId)>>,
+    /// Replicas on disk that are not assigned to this node, but that their groups had not released when this
+    /// node started. They run until they are released.
+    not_released: Mutex<BTreeMap<GroupId, ReplicaId>>,
+    /// Whether history is trimmed because the disk is nearly full.
+    trims_history: AtomicBool,
+    /// The last revision of the records that this node has fully reconciled.
+    pub(crate) reconciled: AtomicU64,
+}
+
+impl Shards {
+    pub(crate) fn to_delete(&self) -> MutexGuard<'_, BTreeSet<(GroupId, ReplicaId)>> {
+        self.to_delete.lock().unpoisoned()
+    }
+
+    pub(crate) fn not_released(&self) -> MutexGuard<'_, BTreeMap<GroupId, ReplicaId>> {
+        self.not_released.lock().unpoisoned()
+    }
+
+    /// Returns the last revision of the records for which no replica remains to be started or stopped.
+    pub(crate) fn reconciled(&self) -> u64 {
+        self.reconciled.load(Ordering::Relaxed)
+    }
+
+    /// Returns all running replicas.
+    pub(crate) fn all(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
+        let running = self.running.lock().unpoisoned();
+        running.iter().map(|(group, shard)| (*group, shard.clone())).collect()
+    }
+
+    /// Returns the running replicas of the partitions that clients can reach.
+    pub(crate) fn visible(&self) -> Vec<(GroupId, Arc<RunningReplica>)> {
+        self.all().into_iter().filter(|(_, running)| running.is_visible()).collect()
+    }
+
+    /// Returns the number of running replicas.
+    pub(crate) fn count(&self) -> usize {
+        self.running.lock().unpoisoned().len()
+    }
+
+    /// Returns the running replica of a group.
+    pub(crate) fn get(&self, group: GroupId) -> Option<Arc<RunningReplica>> {
+        self.running.lock().unpoisoned().get(&group).cloned()
+    }
+
+    /// Registers a running replica.
+    pub(crate) fn insert(&self, running: Arc<RunningReplica>) {
+        self.forget_failures(|group| *group == running.group);
+        self.running.lock().unpoisoned().insert(running.group, running);
+    }
+
+    /// Unregisters a closed replica.
+    pub(crate) fn remove(&self, group: GroupId) {
+        self.running.lock().unpoisoned().remove(&group);
+    }
+
+    /// Records why a replica assigned to this node cannot run.
+    pub(crate) fn note_failure(&self, group: GroupId, reason: String) {
+        self.failing.lock().unpoisoned().insert(group, reason);
+    }
+
+    /// Clears the recorded failures of the matching groups.
+    pub(crate) fn forget_failures(&self, of: impl Fn(&GroupId) -> bool) {
+        self.failing.lock().unpoisoned().retain(|group, _| !of(group));
+    }
+
+    /// Returns the replicas that are assigned to this node but cannot run, with the reason.
+    pub(crate) fn failing(&self) -> BTreeMap<GroupId, String> {
+        self.failing.lock().unpoisoned().clone()
+    }
+
+    /// Trims the history of all shards, or restores the retention configured for their collections.
+    pub(crate) fn trim_history(&self, map: &ClusterMap, trims: bool) {
+        self.trims_history.store(trims, Ordering::Relaxed);
+        for (_, running) in self.all() {
+            if let Some(collection) = map.collections.get(&running.collection) {
+                running.apply_settings(self.settings(&collection.record.spec));
+            }
+        }
+    }
+
+    /// Returns the settings of a collection, with reduced history while the disk is nearly full.
+    pub(crate) fn settings(&self, spec: &CollectionSpec) -> Settings {
+        let mut settings = spec.settings();
+        if self.trims_history.load(Ordering::Relaxed) {
+            settings.history = settings
+                .history
+                .map(|retain| Retain { bytes: retain.bytes.min(TRIMMED_HISTORY_BYTES), ..retain });
+        }
+        settings
+    }
+
+    /// Closes all replicas.
+    pub(crate) async fn close(&self) {
+        let running = std::mem::take(&mut *self.running.lock().unpoisoned());
+        let mut closing: JoinSet<()> =
+            running.into_values().map(|shard| async move { shard.close().await }).collect();
+        while closing.join_next().await.is_some() {}
+    }
+}

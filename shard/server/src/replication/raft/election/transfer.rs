@@ -1,0 +1,156 @@
+//! Leadership transfer (Raft dissertation, section 3.10). The target must be a responsive voter that has
+//! caught up, and the transfer has a deadline.
+//!
+//! The group remains available while the leader waits for a successor to qualify. Once openraft starts the
+//! transfer, it rejects reads and writes and sends no heartbeats for the rest of its term. This must not be
+//! undone: the successor is elected without waiting for leases, and the message that triggers its election
+//! may arrive at any later time. So a leader abandons a transfer by moving to the next term, where the late
+//! message has no effect, and campaigning again.
+
+use std::time::Duration;
+
+use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use openraft::RaftMetrics;
+use openraft::raft::VoteRequest;
+use openraft_rt::{Instant as _, WatchReceiver};
+
+use crate::replication::raft::RaftShard;
+use crate::replication::raft::metrics::wait_until;
+use crate::replication::raft::store::state_machine::Raft;
+use crate::replication::raft::types::{LogId, Term, Types, Vote};
+use crate::runtime::Runtime;
+use crate::{Error, Result};
+
+/// Number of election timeouts for which a leader waits for a successor to qualify.
+const QUALIFY_TIMEOUTS: u32 = 4;
+
+impl<R: Runtime> RaftShard<R> {
+    /// Transfers leadership to a voter and waits until that voter is the leader.
+    ///
+    /// # Errors
+    /// Same as [`RaftShard::transfer_leader_to_any`].
+    pub async fn transfer_leader(&self, to: ReplicaId) -> Result<()> {
+        self.transfer_leader_to_any(&[to]).await.map(drop)
+    }
+
+    /// Transfers leadership to the first candidate that responds and has all entries logged before the call.
+    /// Waits until a candidate is the leader, and returns it. Once started, a transfer completes or is
+    /// abandoned even if the future is dropped.
+    ///
+    /// # Errors
+    /// [`Error::NotLeader`]; [`Error::Invalid`] if a candidate is not a voter; [`Error::Unavailable`] if no
+    /// candidate qualifies, which changes nothing, or if the successor does not take over within
+    /// `election_max`, after which the group elects a leader as usual; [`Error::Timeout`] if the group has no
+    /// leader within the configured deadline.
+    pub async fn transfer_leader_to_any(&self, candidates: &[ReplicaId]) -> Result<ReplicaId> {
+        let (vote, last) = self.check_candidates(candidates)?;
+        if candidates.contains(&self.replica) {
+            return Ok(self.replica);
+        }
+        let successor = self.await_successor(candidates, vote, last).await?;
+        if let Some(to) = successor {
+            drop(R::spawn(hand_over::<R>(self.raft.clone(), to, self.options.election_max)));
+        }
+        let has_next_leader = move |metrics: &RaftMetrics<Types<R>>| {
+            metrics.current_term > vote.leader_id.term && metrics.current_leader.is_some()
+        };
+        wait_until(&self.raft, self.options.deadline, has_next_leader).await?;
+        let leader = self.raft.metrics().borrow_watched().current_leader.map(ReplicaId);
+        leader.filter(|leader| candidates.contains(leader)).ok_or_else(|| {
+            Error::Unavailable("leadership transfer failed: the target was not elected".to_owned())
+        })
+    }
+
+    /// Validates the candidates. Returns this leader's vote and last log index.
+    fn check_candidates(&self, candidates: &[ReplicaId]) -> Result<(Vote, Option<u64>)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        if metrics.current_leader != Some(self.replica.0) {
+            let serving = metrics.current_leader.and_then(|leader| membership.get_node(&leader));
+            return Err(Error::NotLeader { serving: serving.map(|member| NodeId(member.node)) });
+        }
+        match candidates.iter().find(|to| !membership.voter_ids().any(|voter| voter == to.0)) {
+            Some(to) => Err(Error::Invalid(format!("replica {to} is not a voter"))),
+            None => Ok((metrics.vote, metrics.last_log_index)),
+        }
+    }
+
+    /// Waits until a candidate has acknowledged a message sent after this call and has the log up to `last`.
+    /// Returns `None` if this replica loses leadership first.
+    async fn await_successor(
+        &self,
+        candidates: &[ReplicaId],
+        vote: Vote,
+        last: Option<u64>,
+    ) -> Result<Option<ReplicaId>> {
+        let unqualified = || {
+            let reason = "leadership was not transferred: the target is unreachable or has not caught up";
+            Error::Unavailable(reason.to_owned())
+        };
+        let peers = self.router.links().peers();
+        let is_connected = |to: &ReplicaId| {
+            self.member(*to).is_some_and(|member| peers.keys().any(|peer| peer.0 == member.node))
+        };
+        let connected: Vec<ReplicaId> = candidates.iter().copied().filter(is_connected).collect();
+        if connected.is_empty() {
+            return Err(unqualified());
+        }
+        let (_heartbeating, began) = (self.liveness.heartbeating(), R::Instant::now());
+        self.raft.trigger().heartbeat().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
+        let successor = |metrics: &RaftMetrics<Types<R>>| {
+            connected.iter().copied().find(|to| {
+                let answered = metrics.heartbeat.as_ref().and_then(|sent| *sent.get(&to.0)?);
+                let matched = metrics.replication.as_ref().and_then(|matched| *matched.get(&to.0)?);
+                answered.is_some_and(|sent| *sent >= began) && matched.map(|id| id.index) >= last
+            })
+        };
+        let timeout = self.options.deadline.min(self.options.election_max * QUALIFY_TIMEOUTS);
+        let is_decided =
+            |metrics: &RaftMetrics<Types<R>>| metrics.vote != vote || successor(metrics).is_some();
+        // The outcome is read from the metrics below.
+        let _ = wait_until(&self.raft, timeout, is_decided).await;
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        if metrics.vote != vote {
+            return Ok(None);
+        }
+        successor(&metrics).map(Some).ok_or_else(unqualified)
+    }
+}
+
+/// Notifies the voters that `to` is to become leader. Abandons the transfer if the term has not ended after
+/// `deadline`.
+async fn hand_over<R: Runtime>(raft: Raft<R>, to: ReplicaId, deadline: Duration) {
+    if raft.trigger().transfer_leader(to.0).await.is_err() {
+        return;
+    }
+    // openraft handles calls in order, so the transfer cannot belong to a later term than this one.
+    let Ok(vote) = raft.with_raft_state(|state| *state.vote_ref()).await else { return };
+    if !vote.committed || vote.leader_id.voted_for != raft.metrics().borrow_watched().id {
+        return;
+    }
+    let term = vote.leader_id.term;
+    if let Err(Error::Timeout(_)) = wait_until(&raft, deadline, |metrics| metrics.current_term > term).await {
+        tracing::warn!(term, %to, "leadership transfer timed out; starting an election");
+        abandon(&raft, term, to).await;
+    }
+}
+
+/// Steps down as the leader of `term` and campaigns.
+///
+/// openraft has no call that makes a leader step down, so the leader casts the vote that the successor would
+/// have requested. That vote alone elects no leader: the successor's own request is still checked against the
+/// log. If the replica has moved on in the meantime, the vote is rejected and nothing changes.
+async fn abandon<R: Runtime>(raft: &Raft<R>, term: u64, successor: ReplicaId) {
+    let request = VoteRequest {
+        vote: Vote::new(term + 1, successor.0),
+        last_log_id: Some(LogId { leader_id: Term::new(term), index: u64::MAX }),
+        leadership_transfer: true,
+    };
+    if raft.vote(request).await.is_ok_and(|response| response.vote_granted) {
+        // Use a pre-vote in case the other voters have elected a leader. Fails only if the replica is
+        // stopping.
+        let _ = raft.trigger().elect(true).await;
+    }
+}

@@ -1,0 +1,134 @@
+//! The wall clocks of the voters. The leader receives them with vote and heartbeat responses, and log time
+//! follows them.
+//!
+//! A clock that is far ahead of the majority does not advance log time. Otherwise one node with a wrong clock
+//! would change the event and expiry times of the whole group, and log time never goes back.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use odgm_storage::unpoisoned::Unpoisoned;
+use openraft_rt::Instant;
+
+use crate::replication::log_clock::{LogClock, LogTime};
+use crate::replication::raft::wire::encode::Malformed;
+use crate::replication::raft::wire::message;
+use crate::runtime::{Runtime, ntp64};
+
+/// How far ahead of the majority a leader's clock may be.
+const TOLERANCE: Duration = Duration::from_secs(1);
+/// While log time is ahead of the wall clocks, it runs slower by one part in this number. Keys expire
+/// correspondingly later.
+const SLOWDOWN: u32 = 1024;
+
+/// The log clock, and the last reading of each peer's clock with the local monotonic time of its receipt.
+pub(crate) struct VoterClocks<R: Runtime> {
+    heard: Mutex<BTreeMap<u64, (u64, R::Instant)>>,
+    log: LogClock,
+}
+
+impl<R: Runtime> VoterClocks<R> {
+    /// Creates the clocks for a replica whose data has this log time.
+    pub(crate) fn new(log_time: u64) -> Self {
+        VoterClocks { heard: Mutex::default(), log: LogClock::new(log_time, R::uptime(), SLOWDOWN) }
+    }
+
+    /// Records the clock that prefixes the response to a request sent at `sent`, and returns the rest of the
+    /// response.
+    pub(crate) fn take_clock(
+        &self,
+        replica: u64,
+        bytes: Bytes,
+        sent: R::Instant,
+    ) -> Result<Bytes, Malformed> {
+        let (wall, answer) = message::split_clock(bytes)?;
+        self.hear(replica, wall, sent);
+        Ok(answer)
+    }
+
+    /// Records a clock. A clock in a slow response would appear to lag, so it does not replace an earlier reading.
+    pub(crate) fn hear(&self, replica: u64, wall: u64, sent: R::Instant) {
+        let (mut heard, now) = (self.lock(), R::Instant::now());
+        if now - sent < TOLERANCE || !heard.contains_key(&replica) {
+            heard.insert(replica, (wall, now));
+        }
+    }
+
+    /// Records the log time of an applied entry.
+    pub(crate) fn applied(&self, log_time: u64) {
+        let (wall, uptime) = R::clocks();
+        self.log.follow(log_time, wall, uptime);
+    }
+
+    /// Returns the log time for a leader, or `None` until enough voters have been heard from.
+    pub(crate) fn log_time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<LogTime> {
+        let (wall, uptime) = R::clocks();
+        Some(self.log.log_time(self.wall_time(wall, own, voters)?, uptime))
+    }
+
+    /// Returns the log time for a replica that is not the leader.
+    pub(crate) fn followed(&self) -> LogTime {
+        let (wall, uptime) = R::clocks();
+        self.log.followed(wall, uptime)
+    }
+
+    /// Returns the time for a command, NTP64: log time without its steps.
+    pub(crate) fn time(&self, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
+        let (wall, uptime) = R::clocks();
+        Some(self.log.read(self.wall_time(wall, own, voters)?, uptime))
+    }
+
+    /// Returns the local wall-clock time, capped at the tolerance ahead of a majority of the voters.
+    fn wall_time(&self, wall: u64, own: u64, voters: impl Iterator<Item = u64>) -> Option<u64> {
+        let heard = self.lock();
+        let shows = |voter: u64| {
+            if voter == own {
+                return wall;
+            }
+            heard.get(&voter).map_or(0, |(then, at)| then.saturating_add(ntp64(at.elapsed())))
+        };
+        let clocks: Vec<u64> = voters.map(shows).collect();
+        limited(wall, clocks)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, R::Instant)>> {
+        self.heard.lock().unpoisoned()
+    }
+}
+
+/// Caps `wall` at the time that a majority of the clocks has reached, plus the tolerance.
+fn limited(wall: u64, mut clocks: Vec<u64>) -> Option<u64> {
+    clocks.sort_unstable_by(|one, other| other.cmp(one));
+    match clocks.get(clocks.len() / 2) {
+        None | Some(0) => None,
+        Some(reached) => Some(wall.min(reached.saturating_add(ntp64(TOLERANCE)))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: u64 = 1 << 32;
+
+    #[test]
+    fn a_clock_that_jumps_ahead_is_held_back_by_the_majority() {
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 100 * SECOND, 99 * SECOND]), Some(101 * SECOND));
+        // Two of three agree.
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 499 * SECOND, 99 * SECOND]), Some(500 * SECOND));
+    }
+
+    #[test]
+    fn clock_that_is_behind_is_not_adjusted() {
+        assert_eq!(limited(90 * SECOND, vec![90 * SECOND, 100 * SECOND, 99 * SECOND]), Some(90 * SECOND));
+    }
+
+    #[test]
+    fn the_time_is_unknown_until_a_majority_was_heard() {
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 0, 0]), None);
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND, 0]), None);
+        assert_eq!(limited(500 * SECOND, vec![500 * SECOND]), Some(500 * SECOND));
+    }
+}

@@ -1,0 +1,12 @@
+//! The three storage layers of a replica, as openraft uses them, and their disk space.
+
+pub(crate) mod admission;
+pub(crate) mod checkpoint_space;
+pub(crate) mod compaction;
+pub(crate) mod log;
+pub(crate) mod pull;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
+#[cfg(test)]
+mod suite;
+pub(crate) mod unapplied;

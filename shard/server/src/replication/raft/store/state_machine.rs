@@ -1,0 +1,409 @@
+//! The state machine of a group, driven by openraft. Each run of entries becomes one data layer batch.
+//!
+//! Calls that may block on disk I/O run off the runtime's threads. openraft serializes the calls, so entries
+//! are applied in order and a snapshot is taken between two entries.
+
+use std::collections::VecDeque;
+use std::io;
+use std::marker::PhantomData;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+
+use futures_util::{Stream, TryStreamExt};
+use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
+use odgm_storage::snapshot::SnapshotMeta as StoredMeta;
+use odgm_storage::unpoisoned::Unpoisoned;
+use openraft::OptionalSend;
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft_rt::Instant;
+use tokio::sync::Notify;
+use uuid::Uuid;
+
+use super::snapshot::{Frozen, SnapshotHandle, SnapshotSet};
+use super::unapplied::Unapplied;
+use crate::planted::{Bug, planted};
+use crate::replication::ChangeSink;
+use crate::replication::raft::heartbeats::clocks::VoterClocks;
+use crate::replication::raft::repair::pins::{MARKER, Pins};
+use crate::replication::raft::repair::quarantine::Quarantine;
+use crate::replication::raft::types::{
+    Entry, EntryPayload, LogId, Outcomes, Snapshot, SnapshotMeta, StoredMembership, Types, io_error, log_id,
+    position,
+};
+use crate::replication::raft::wire::encode::{decode_batch, decode_membership, encode_membership};
+use crate::replication::timeline::Timeline;
+use crate::runtime::{Runtime, unix_ms};
+use crate::state::counters::{encode_counters, read_counters};
+use crate::state::view::ViewSource;
+use crate::state::{Applied, Input, ObjectTable, ObjectView, Position, layout};
+
+/// Maximum number of entries in one data layer batch.
+const CHUNK_ENTRIES: usize = 512;
+/// Bytes of entries at which a data layer batch is full.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// openraft with the state machine and log of this crate.
+pub(crate) type Raft<R> = openraft::Raft<Types<R>, StateMachine<R>>;
+
+/// The state of a replica, shared between the state machine and readers.
+pub(crate) struct ReplicaState {
+    table: Mutex<ObjectTable>,
+    views: RwLock<ViewSource>,
+    /// The position visible in the views, cached so that reading it does not wait for a batch to be applied.
+    applied: Mutex<Option<Position>>,
+    pub(crate) snapshots: Arc<SnapshotSet>,
+    pub(crate) growth: Growth,
+    pub(crate) pins: Pins,
+    pub(crate) quarantine: Arc<Quarantine>,
+    pub(crate) timeline: Arc<Timeline>,
+    pub(crate) unapplied: Unapplied,
+}
+
+impl ReplicaState {
+    pub(crate) fn open(snapshots: Arc<SnapshotSet>, growth: Growth) -> crate::Result<Self> {
+        let table = ObjectTable::open(snapshots.data())?;
+        let views = RwLock::new(table.views());
+        let applied = Mutex::new(table.applied());
+        let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
+        quarantine.load(&*snapshots.data())?;
+        let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
+        Ok(ReplicaState { table, views, applied, snapshots, growth, pins, quarantine, timeline, unapplied })
+    }
+
+    /// Returns a view of the current state.
+    pub(crate) fn view(&self) -> ObjectView {
+        self.views.read().unpoisoned().view()
+    }
+
+    /// Returns the last position that is visible in the views.
+    pub(crate) fn applied(&self) -> Option<Position> {
+        *self.applied.lock().unpoisoned()
+    }
+
+    /// Returns the log time of the applied state (NTP64).
+    pub(crate) fn log_time(&self) -> u64 {
+        self.table().log_time()
+    }
+
+    /// Applies a prefix of the inputs and removes it from the queue.
+    fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
+        let mut table = self.table();
+        let applied = table.apply_some(inputs)?;
+        self.set_applied(table.applied());
+        Ok(applied)
+    }
+
+    fn set_applied(&self, applied: Option<Position>) {
+        *self.applied.lock().unpoisoned() = applied;
+        self.unapplied.release_through(applied);
+    }
+
+    fn table(&self) -> MutexGuard<'_, ObjectTable> {
+        self.table.lock().unpoisoned()
+    }
+
+    /// Reopens the table after the underlying data was replaced.
+    fn reopen(&self) -> crate::Result<Option<Position>> {
+        let table = ObjectTable::open(self.snapshots.data())?;
+        let applied = table.applied();
+        *self.views.write().unpoisoned() = table.views();
+        *self.table() = table;
+        self.set_applied(applied);
+        self.quarantine.load(&*self.snapshots.data())?;
+        Ok(applied)
+    }
+
+    fn applied_state(&self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        let table = self.table();
+        let membership = match table.membership() {
+            Some(bytes) => decode_membership(&bytes).map_err(io_error)?,
+            None => StoredMembership::default(),
+        };
+        Ok((table.applied().map(log_id), membership))
+    }
+}
+
+/// Tracks the entries applied since the last snapshot, and signals when the next snapshot is due.
+pub(crate) struct Growth {
+    entries: AtomicU64,
+    bytes: AtomicU64,
+    max_entries: u64,
+    max_bytes: u64,
+    due: Notify,
+}
+
+impl Growth {
+    pub(crate) fn new(max_entries: u64, max_bytes: u64) -> Self {
+        Growth {
+            entries: AtomicU64::new(0),
+            bytes: AtomicU64::new(0),
+            max_entries,
+            max_bytes,
+            due: Notify::new(),
+        }
+    }
+
+    fn add(&self, entries: u64, bytes: u64) {
+        let entries = self.entries.fetch_add(entries, Ordering::Relaxed) + entries;
+        let bytes = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if entries >= self.max_entries || bytes >= self.max_bytes {
+            self.due.notify_one();
+        }
+    }
+
+    /// Completes when a snapshot is due.
+    pub(crate) async fn due(&self) {
+        self.due.notified().await;
+    }
+
+    fn reset(&self) {
+        self.entries.store(0, Ordering::Relaxed);
+        self.bytes.store(0, Ordering::Relaxed);
+    }
+}
+
+/// The adapter to openraft.
+pub(crate) struct StateMachine<R: Runtime> {
+    state: Arc<ReplicaState>,
+    sink: ChangeSink,
+    clocks: Arc<VoterClocks<R>>,
+    /// The start time of the replica. Snapshot times are relative to it.
+    started: R::Instant,
+}
+
+impl<R: Runtime> StateMachine<R> {
+    pub(crate) fn new(
+        state: Arc<ReplicaState>,
+        sink: ChangeSink,
+        clocks: Arc<VoterClocks<R>>,
+        started: R::Instant,
+    ) -> Self {
+        StateMachine { state, sink, clocks, started }
+    }
+
+    async fn apply_chunk(&self, chunk: &mut Chunk<R>) -> io::Result<()> {
+        let Chunk { entries, responders, bytes } = std::mem::take(chunk);
+        let Some(last) = entries.last() else { return Ok(()) };
+        self.state.timeline.committed(last.log_id.index);
+        let count = entries.len() as u64;
+        let (mut entries, mut inputs, mut responders) = (entries, VecDeque::new(), responders.into_iter());
+        while responders.len() > 0 {
+            let (state, undecoded) = (self.state.clone(), std::mem::take(&mut entries));
+            let applied;
+            (applied, inputs) = R::in_place(move || {
+                for entry in undecoded {
+                    inputs.push_back(input(entry)?);
+                }
+                Ok::<_, io::Error>((state.apply(&mut inputs).map_err(io_error)?, inputs))
+            })
+            .await?;
+            self.clocks.applied(self.state.log_time());
+            if applied.outcomes.len() + inputs.len() != responders.len() {
+                return Err(io::Error::other(
+                    "state machine returned the wrong number of outcomes for its entries",
+                ));
+            }
+            for (outcomes, responder) in applied.outcomes.into_iter().zip(responders.by_ref()) {
+                if let Some(responder) = responder {
+                    responder.send(Outcomes(outcomes));
+                }
+            }
+            if !applied.changes.is_empty() {
+                (self.sink)(applied.changes);
+            }
+        }
+        self.state.growth.add(count, bytes as u64);
+        Ok(())
+    }
+}
+
+/// Entries that are applied together.
+struct Chunk<R: Runtime> {
+    entries: Vec<Entry>,
+    responders: Vec<Option<openraft::storage::ApplyResponder<Types<R>>>>,
+    bytes: usize,
+}
+
+impl<R: Runtime> Default for Chunk<R> {
+    fn default() -> Self {
+        Chunk { entries: Vec::new(), responders: Vec::new(), bytes: 0 }
+    }
+}
+
+pub(crate) fn input(entry: Entry) -> io::Result<(Position, Input)> {
+    let at = position(&entry.log_id);
+    let input = match entry.payload {
+        EntryPayload::Blank => Input::Blank,
+        EntryPayload::Normal(payload) => Input::Batch(decode_batch(&payload).map_err(io_error)?),
+        EntryPayload::Membership(membership) => {
+            let stored = StoredMembership::new(Some(entry.log_id), membership);
+            Input::Membership(encode_membership(&stored))
+        }
+    };
+    Ok((at, input))
+}
+
+impl<R: Runtime> RaftStateMachine<Types<R>> for StateMachine<R> {
+    type SnapshotData = SnapshotHandle;
+    type SnapshotBuilder = Builder<R>;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
+        self.state.applied_state()
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types<R>>>> + Unpin + OptionalSend,
+    {
+        let mut chunk = Chunk::<R>::default();
+        while let Some((entry, responder)) = entries.try_next().await? {
+            let mut marker = None;
+            if let EntryPayload::Normal(payload) = &entry.payload {
+                chunk.bytes += payload.0.len();
+                marker = (*payload == *MARKER).then(|| position(&entry.log_id));
+            }
+            chunk.entries.push(entry);
+            chunk.responders.push(responder);
+            if marker.is_some() || chunk.entries.len() >= CHUNK_ENTRIES || chunk.bytes >= CHUNK_BYTES {
+                self.apply_chunk(&mut chunk).await?;
+            }
+            if let Some(marker) = marker {
+                let state = self.state.clone();
+                R::in_place(move || state.pins.marker_applied(marker, &*state.snapshots.data())).await;
+            }
+        }
+        self.apply_chunk(&mut chunk).await
+    }
+
+    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<Builder<R>> {
+        match self.freeze().await {
+            Ok(builder) => Some(builder),
+            Err(error) => {
+                // The group keeps its older snapshot, and the log grows until a new one succeeds.
+                tracing::error!(%error, "failed to take snapshot");
+                None
+            }
+        }
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Builder<R> {
+        let frozen = self.freeze().await;
+        frozen.unwrap_or_else(|error| Builder {
+            frozen: Err(error),
+            state: self.state.clone(),
+            started: self.started,
+            runtime: PhantomData,
+        })
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, handle: SnapshotHandle) -> io::Result<()> {
+        let (state, expected, now) = (self.state.clone(), meta.last_log_id, self.started.elapsed());
+        let installed = R::blocking(move || {
+            handle.install(&state.snapshots.data()).map_err(io_error)?;
+            if planted(Bug::ForgetRequestIds) {
+                forget_requests(&*state.snapshots.data()).map_err(io_error)?;
+            }
+            let applied = state.reopen().map_err(io_error)?;
+            if applied != expected.as_ref().map(position) {
+                return Err(io::Error::other(format!(
+                    "snapshot is at position {applied:?}, expected {expected:?}"
+                )));
+            }
+            state.snapshots.adopt(&handle, now).map_err(io_error)?;
+            state.growth.reset();
+            Ok(())
+        })
+        .await;
+        self.clocks.applied(self.state.log_time());
+        installed
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let Some(stored) = self.state.snapshots.current() else { return Ok(None) };
+        let meta = meta(&stored)?;
+        let snapshot = SnapshotHandle::new(self.state.snapshots.clone(), stored);
+        Ok(Some(Snapshot { meta, snapshot }))
+    }
+}
+
+/// The planted bug [`Bug::ForgetRequestIds`].
+fn forget_requests(data: &dyn ApplicationDataStorage) -> crate::Result<()> {
+    let mut counters = read_counters(&*data.view())?;
+    let mut batch = WriteBatch::default();
+    counters.requests_start = counters.requests_end;
+    batch.put(Keyspace::Meta, layout::COUNTERS, encode_counters(&counters));
+    Ok(data.write(batch, Durability::Now)?)
+}
+
+/// Converts stored snapshot metadata to openraft's representation.
+fn meta(stored: &StoredMeta) -> io::Result<SnapshotMeta> {
+    let last_membership = decode_membership(&stored.membership).map_err(io_error)?;
+    Ok(SnapshotMeta { last_log_id: stored.position.map(log_id), last_membership })
+}
+
+impl<R: Runtime> StateMachine<R> {
+    /// Takes a snapshot of all applied entries, so that the log can be purged up to that position.
+    ///
+    /// # Errors
+    /// Fails if the snapshot cannot be stored.
+    pub(crate) async fn store_applied(&mut self) -> crate::Result<()> {
+        let failed = |error: io::Error| {
+            crate::Error::Internal(format!("failed to persist the applied state: {error}"))
+        };
+        self.freeze().await.map_err(failed)?.build_snapshot().await.map_err(failed)?;
+        let stored = self.state.snapshots.restorable().get();
+        if stored.map(|at| at.index) < self.state.applied().map(|at| at.index) {
+            return Err(crate::Error::Internal("failed to persist the applied state".to_owned()));
+        }
+        Ok(())
+    }
+
+    async fn freeze(&mut self) -> Result<Builder<R>, io::Error> {
+        let (last_log_id, membership) = self.state.applied_state()?;
+        let stored = StoredMeta {
+            id: random_id::<R>(),
+            position: last_log_id.as_ref().map(position),
+            membership: encode_membership(&membership),
+        };
+        let snapshots = self.state.snapshots.clone();
+        let frozen = R::blocking(move || snapshots.freeze(stored)).await.map_err(io_error)?;
+        self.state.growth.reset();
+        let state = self.state.clone();
+        Ok(Builder { frozen: Ok(frozen), state, started: self.started, runtime: PhantomData })
+    }
+}
+
+/// Generates a snapshot id from the runtime's random source, so that a simulation derives it from its seed.
+fn random_id<R: Runtime>() -> Uuid {
+    let bits = u128::from(R::random()) << 64 | u128::from(R::random());
+    uuid::Builder::from_random_bytes(bits.to_le_bytes()).into_uuid()
+}
+
+/// Completes a snapshot while further entries are applied.
+pub(crate) struct Builder<R: Runtime> {
+    frozen: io::Result<Frozen>,
+    state: Arc<ReplicaState>,
+    started: R::Instant,
+    runtime: PhantomData<fn() -> R>,
+}
+
+impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
+    type SnapshotData = SnapshotHandle;
+
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
+        let taken = Err(io::Error::other("snapshot builder was already used"));
+        let frozen = std::mem::replace(&mut self.frozen, taken)?;
+        let (now, created) = (self.started.elapsed(), unix_ms(R::wall_clock()));
+        let finished = R::blocking(move || frozen.finish(now, created)).await;
+        let handle = match (finished, self.state.snapshots.current()) {
+            (Ok(handle), _) => handle,
+            // A full disk need not stop the group as long as an older snapshot exists.
+            (Err(error), Some(older)) => {
+                tracing::error!(%error, "failed to write snapshot");
+                SnapshotHandle::new(self.state.snapshots.clone(), older)
+            }
+            (Err(error), None) => return Err(io_error(error)),
+        };
+        Ok(Snapshot { meta: meta(&handle.meta)?, snapshot: handle })
+    }
+}
