@@ -1,5 +1,5 @@
 //! Decodes text files: UTF-8 with or without a byte-order mark, or UTF-16 as written by Notepad and
-//! PowerShell. All code that reads a text file uses this module.
+//! PowerShell.
 
 use std::borrow::Cow;
 
