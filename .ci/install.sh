@@ -13,14 +13,17 @@ node=
 trap '[[ -z $node ]] || { kill "$node" && wait "$node"; } || true; rm -rf "$work"' EXIT
 
 cd "$work"
-# The workspace optimizes two crates for its tests, which would only slow this build down.
-cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm \
-    --config profile.dev.package.odgm-shard.opt-level=0 --config profile.dev.package.odgm-storage.opt-level=0
+# The workspace optimizes libraries and some crates for its tests, which would only slow this build down.
+unoptimized=()
+for package in '"*"' odgm-{storage,transport,shard-protocol,shard-server}; do
+    unoptimized+=(--config "profile.dev.package.$package.opt-level=0")
+done
+cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm "${unoptimized[@]}"
 from-git/bin/odgm --version
 
 git clone --quiet "$root" clone
 rm -f "$CARGO_TARGET_DIR"/package/*.crate
-cargo package --quiet --locked --workspace --exclude odgm-examples --no-verify --manifest-path clone/Cargo.toml
+cargo package --quiet --locked --workspace --exclude odgm-examples --exclude odgm-features --no-verify --manifest-path clone/Cargo.toml
 mkdir packages
 # The packages are not in a registry, so they find each other through patches.
 settings=()
