@@ -23,9 +23,6 @@ const ANSWER: Duration = Duration::from_secs(2);
 /// Number of log lines shown to explain how a node exited.
 const LAST_LINES: usize = 30;
 
-/// With the default size, each new node writes 200 MB of zeros. A later `--set` overrides this one.
-const SMALL_LOG: &str = "storage.log.segment_bytes=1MiB";
-
 /// A node process. It is killed on drop.
 #[derive(Debug)]
 pub struct Node {
@@ -70,7 +67,7 @@ impl Node {
     /// Prepares a node without starting it.
     pub(crate) fn prepare(name: String, program: PathBuf, data: PathBuf, log: PathBuf) -> Self {
         let [clients, cluster, http] = std::array::from_fn(|_| HeldPort::any());
-        let (arguments, environment) = (vec!["start".to_owned(), format!("--set={SMALL_LOG}")], Vec::new());
+        let (arguments, environment) = (vec!["start".to_owned()], Vec::new());
         let (child, own) = (None, None);
         let endpoint = clients.endpoint().to_owned();
         let mut node = Node {

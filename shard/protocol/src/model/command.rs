@@ -196,10 +196,10 @@ pub enum Upkeep {
     /// Add the next objects to an index that is being built, or remove them from one that is being dropped.
     IndexStep,
     /// From now on, records that are written together share a row. Requires that all nodes read
-    /// [`COMBINED_ROWS`](odgm_shard_server::cluster::program::COMBINED_ROWS).
+    /// `COMBINED_ROWS`.
     CombineRows,
     /// From now on, a command that would exceed this share is rejected, and a large object is deleted in
-    /// steps. Requires that all nodes read [`BOUNDED_COMMANDS`](odgm_shard_server::cluster::program::BOUNDED_COMMANDS).
+    /// steps. Requires that all nodes read `BOUNDED_COMMANDS`.
     Limit(Share),
     /// Remove the next entries of deleted objects.
     RemoveEntries,
@@ -288,7 +288,7 @@ impl Operation {
     }
 
     /// Returns whether only nodes that read
-    /// [`APPLICATION_COMMANDS`](odgm_shard_server::cluster::program::APPLICATION_COMMANDS) can apply the operation.
+    /// `APPLICATION_COMMANDS` can apply the operation.
     pub fn is_application_command(&self) -> bool {
         match self {
             Operation::Conditional { .. }

@@ -5,7 +5,7 @@ use serde_json::value::RawValue;
 /// Maximum nesting depth of a patch. Each level parses the text below it again.
 pub(crate) const MAX_DEPTH: usize = 32;
 
-/// Checks that a patch is JSON within [`MAX_DEPTH`]. The error describes the problem.
+/// Checks that a patch is JSON within `MAX_DEPTH`. The error describes the problem.
 pub fn check(patch: &[u8]) -> Result<&RawValue, String> {
     let parsed = serde_json::from_slice(patch).map_err(|error| format!("the patch is not JSON: {error}"))?;
     if depth(patch) > MAX_DEPTH {

@@ -5,19 +5,19 @@
 //! | `Data` | object `00 00` | head: version byte 2, then bincode of [`Head`] |
 //! | `Data` | object `00 01` | own value: version byte 2, bincode of the record's header, then the payload |
 //! | `Data` | object `00 02` entry | an entry's value, with the same layout |
-//! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of the [outcome](super::requests), in order of age |
+//! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of the outcome, in order of age |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
-//! | `Index` | `63` … | locks and work queues, see [`coordination`](super::coordination) |
+//! | `Index` | `63` … | locks and work queues, see `coordination` |
 //! | `Index` | `72` … | the last [handoff](super::handoff) from each old partition |
 //! | `Meta` | `counters` | version byte 2, then bincode of the [counters](super::counters) |
 //! | `Meta` | `usage` | version byte 2, then bincode of a revision and the [usage](super::usage) at that revision |
-//! | `Meta` | `deletion/` object | version byte 2, then bincode of a [deletion](super::deletion) |
+//! | `Meta` | `deletion/` object | version byte 2, then bincode of a deletion |
 //! | `Meta` | `settings` | version byte 2, then bincode of [`Settings`](crate::state::Settings) |
-//! | `History`, `Meta` | | see [`history`](super::history) |
+//! | `History`, `Meta` | | see `history` |
 //! | `Meta` | `membership` | the log's last membership, opaque |
 //!
-//! With [`RowFormat::Combined`], some records share a row that starts with the byte 3: a head with a small
-//! own value, and the records of a [sequence](super::sequence). Rows of both formats can coexist.
+//! With `RowFormat::Combined`, some records share a row that starts with the byte 3: a head with a small
+//! own value, and the records of a sequence. Rows of both formats can coexist.
 //!
 //! Order: an id has no control characters, so none of its bytes is 0, and `00` sorts below every byte that
 //! can follow a shorter id. Objects therefore sort by the bytes of their ids, and the rows of one object are
