@@ -1,8 +1,8 @@
 //! The consistency check: compares the replicas of a shard, and rebuilds one that differs from the majority.
 //!
-//! The serving replica coordinates the check ([`compare`]), on request or in the [`background`]. Every
-//! replica computes a digest at the same log position ([`answer`]) and receives the [`report`]. A replica
-//! named in the report is quarantined, and its own node initiates the rebuild ([`rebuild`]).
+//! The serving replica coordinates the check (`compare`), on request or in the `background`. Every
+//! replica computes a digest at the same log position (`answer`) and receives the [`report`]. A replica
+//! named in the report is quarantined, and its own node initiates the rebuild (`rebuild`).
 
 pub(crate) mod answer;
 pub(crate) mod background;

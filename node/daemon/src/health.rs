@@ -1,6 +1,6 @@
 //! The state of this node and of its cluster: readiness, status and metrics.
 //!
-//! The [`tick`] observes the node and never waits. Tasks that wait for the disk or the network run on their own
+//! The `tick` observes the node and never waits. Tasks that wait for the disk or the network run on their own
 //! schedules, and the tick reads only their results.
 
 pub(crate) mod activity;
