@@ -3,7 +3,7 @@
 //!
 //! zenoh authenticates only inbound connections, and its rules deny everything to an unauthenticated peer. A
 //! node with access control therefore has two client sessions: one that enforces the rules and accepts
-//! clients and other nodes, and one with which the node logs in to the other nodes (`GuardedSession`).
+//! clients and other nodes, and one with which the node logs in to the other nodes.
 
 mod aliases;
 mod captured;

@@ -51,9 +51,10 @@ mod tests {
             let _ = held.unwrap().join();
             std::process::exit(0);
         }
-        let name = "crash::tests::panic_in_any_thread_exits_the_process_and_reports_its_location";
+        let module = module_path!().split_once("::").unwrap().1;
+        let name = format!("{module}::panic_in_any_thread_exits_the_process_and_reports_its_location");
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", name, "--nocapture"])
+            .args(["--exact", &name, "--nocapture"])
             .env(CHILD, "1")
             .output()
             .unwrap();

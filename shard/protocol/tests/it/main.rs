@@ -1,6 +1,5 @@
 //! Protocol encoding and decoding: keys, parameters, payloads and replies as specified by the contract.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod attachment;
 mod command;
