@@ -170,7 +170,7 @@ impl AppendLog {
                     Err(Error::Full { .. }) => segments.prepare_small()?,
                     prepared => drop(prepared?),
                 }
-                let fresh = segments.take().expect("a segment is ready after preparation succeeded");
+                let fresh = segments.take(0).expect("a segment is ready after preparation succeeded");
                 (fresh, frame::BLOCK as u64)
             }
         };

@@ -4,6 +4,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
 
+/// The size of the largest segment, which also limits an append.
+pub(super) const MAX_SEGMENT_BYTES: u64 = 1 << 30;
+
 /// When an append counts as durable. Votes, membership changes, truncations, removals and all writes of the
 /// system shard are always synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -25,7 +28,8 @@ pub enum SyncPolicy {
 pub struct AppendLogOptions {
     /// When an append counts as durable; default `batch`.
     pub sync: SyncPolicy,
-    /// Size of a segment file in bytes, 16 KiB to 1 GiB. Each append must fit in one segment. Default 64 MiB.
+    /// Size of a segment file in bytes, 16 KiB to 1 GiB. An append that does not fit gets a larger segment.
+    /// Default 64 MiB.
     pub segment_bytes: u64,
     /// Segments kept ready in addition to the active one, 1 to 16. They can still be written when the disk is
     /// full. Default 2.
@@ -56,7 +60,9 @@ impl AppendLogOptions {
     /// # Errors
     /// [`Error::Options`], naming the field.
     pub fn validate(&self) -> Result<()> {
-        if !(16 << 10..=1 << 30).contains(&self.segment_bytes) || !self.segment_bytes.is_multiple_of(4096) {
+        if !(16 << 10..=MAX_SEGMENT_BYTES).contains(&self.segment_bytes)
+            || !self.segment_bytes.is_multiple_of(4096)
+        {
             return Err(Error::Options {
                 option: "segment_bytes",
                 reason: format!("{} is not a multiple of 4096 between 16 KiB and 1 GiB", self.segment_bytes),

@@ -61,7 +61,17 @@ fn points(seed: u64, sync: SyncPolicy, sampled: usize, calls: &[Call]) -> Vec<u6
 }
 
 fn strike_everywhere(seed: u64, sync: SyncPolicy, fault: Fault, sampled: usize, counts: fn(&Call) -> bool) {
-    let calls = script(seed, CALLS);
+    strike(script(seed, CALLS), seed, sync, fault, sampled, counts);
+}
+
+fn strike(
+    calls: Vec<Call>,
+    seed: u64,
+    sync: SyncPolicy,
+    fault: Fault,
+    sampled: usize,
+    counts: fn(&Call) -> bool,
+) {
     let history = history(&calls);
     for at in points(seed, sync, sampled, &calls) {
         let context = format!("seed {seed}, {sync:?}, {fault:?} at call {at}");
@@ -110,6 +120,19 @@ fn votes_survive_power_loss_even_when_appends_are_not_synced() {
     strike_everywhere(3, SyncPolicy::None, Fault::PowerLoss, 41, |call| {
         matches!(call, Call::Vote { .. } | Call::Truncate { .. } | Call::Remove { .. })
     });
+}
+
+#[test]
+fn appends_larger_than_a_segment_survive_power_loss_and_a_full_disk() {
+    for (seed, fault) in [(11, Fault::PowerLoss), (12, Fault::Full)] {
+        let mut calls = script(seed, CALLS / 2);
+        for (n, call) in calls.iter_mut().enumerate().step_by(9) {
+            if let Call::Append { bytes, .. } = call {
+                *bytes = 8_000 + 20 * n;
+            }
+        }
+        strike(calls, seed, SyncPolicy::Batch, fault, 37, |_| true);
+    }
 }
 
 #[test]

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use super::group::Group;
 use super::queue::{Change, Queued};
 use super::shared::LogShared;
-use super::{frame, reader, record, writer};
+use super::{reader, record, writer};
 use crate::log::cache::cost;
+use crate::log::options::MAX_SEGMENT_BYTES;
 use crate::log::window::check_truncates;
 use crate::log::{Durable, LogEntry, LogPosition, LogState, LogStatistics, RaftLogStorage};
 use crate::{Error, Result};
@@ -28,10 +29,9 @@ impl GroupLog {
 
     fn item(&self, change: Change, durable: Option<Durable>) -> Result<Queued> {
         let item = Queued::new(Some(Arc::clone(&self.group)), change, durable);
-        let capacity = self.shared.options.segment_bytes - writer::MARK_RESERVE_BYTES - frame::BLOCK as u64;
-        let limit = capacity - frame::FrameHeader::frame_bytes(item.slots, 0).min(capacity as usize) as u64;
-        if item.bytes as u64 > limit {
-            return Err(Error::TooLarge { what: "an append or vote", found: item.bytes as u64, limit });
+        let (found, limit) = (writer::segment_bytes_for(&item), MAX_SEGMENT_BYTES);
+        if found > limit {
+            return Err(Error::TooLarge { what: "an append or vote", found, limit });
         }
         if item.slots > record::SLOTS {
             let reason = format!("it spans {} terms, exceeding the limit of {}", item.slots, record::SLOTS);

@@ -98,6 +98,15 @@ struct Pool {
     next_sequence: u64,
     /// The last attempt to prepare a segment failed because the disk was full.
     full: bool,
+    /// The size of segment that the writer is waiting for; zero if it is not waiting.
+    needed_bytes: u64,
+}
+
+impl Pool {
+    /// Returns whether the writer can continue in the next segment.
+    fn has_next(&self) -> bool {
+        self.ready.front().is_some_and(|next| next.bytes >= self.needed_bytes)
+    }
 }
 
 /// The log files in a directory.
@@ -200,9 +209,14 @@ impl Segments {
         used + (pool.ready.len() + pool.spares.len() + pool.retired.len()) as u64 * self.bytes
     }
 
-    /// Activates the next prepared segment.
-    pub(super) fn take(&self) -> Option<Arc<Segment>> {
-        let segment = self.pool().ready.pop_front()?;
+    /// Activates the next prepared segment, if it has at least `bytes`. Otherwise the next preparation provides
+    /// one, and the caller must ask for the same size until it succeeds.
+    pub(super) fn take(&self, bytes: u64) -> Option<Arc<Segment>> {
+        let mut pool = self.pool();
+        pool.needed_bytes = bytes;
+        let segment = pool.has_next().then(|| pool.ready.pop_front())??;
+        pool.needed_bytes = 0;
+        drop(pool);
         let mut used = self.used.write().unpoisoned();
         used.insert(segment.sequence, Arc::clone(&segment));
         Some(segment)
@@ -220,7 +234,7 @@ impl Segments {
     /// Waits up to `moment` for a prepared segment.
     pub(super) fn wait_ready(&self, moment: Duration) {
         let pool = self.pool();
-        if pool.ready.is_empty() {
+        if !pool.has_next() {
             drop(self.ready.wait_timeout(pool, moment));
         }
     }
@@ -238,11 +252,7 @@ impl Segments {
     /// Like `prepare`, but for a stalled writer. May use the space kept for other writers: while the writer
     /// is stalled, no purge or delete is written, so no space could ever be reclaimed.
     pub(super) fn prepare_for_writer(&self) -> Result<bool> {
-        if self.pool().ready.is_empty() {
-            self.prepare_leaving(Margin::Log.space().bytes)
-        } else {
-            self.prepare()
-        }
+        if !self.pool().has_next() { self.prepare_leaving(Margin::Log.space().bytes) } else { self.prepare() }
     }
 
     fn prepare_leaving(&self, keep: u64) -> Result<bool> {
@@ -253,18 +263,23 @@ impl Segments {
     }
 
     fn prepare_next(&self, keep: u64) -> Result<bool> {
-        let (sequence, spare) = {
+        let (sequence, spare, bytes) = {
             let mut pool = self.pool();
-            if pool.ready.len() >= self.reserve {
+            if !pool.has_next() && pool.needed_bytes > self.bytes {
+                // A frame never spans segments, so a larger file takes the place of the next one.
+                let next = pool.ready.front().map_or(pool.next_sequence, |next| next.sequence);
+                (next, None, pool.needed_bytes)
+            } else if pool.ready.len() < self.reserve {
+                (pool.next_sequence, pool.spares.pop(), self.bytes)
+            } else {
                 return Ok(false);
             }
-            (pool.next_sequence, pool.spares.pop())
         };
         let spare = match spare {
             Some(spare) => spare,
-            None => self.fill_new(self.bytes, keep)?,
+            None => self.fill_new(bytes, keep)?,
         };
-        self.make_ready(sequence, &spare, self.bytes)?;
+        self.make_ready(sequence, &spare, bytes)?;
         Ok(true)
     }
 
@@ -286,9 +301,13 @@ impl Segments {
         self.disk.rename(spare, &path)?;
         self.disk.sync_dir(&self.dir)?;
         let file = self.disk.open(&path, self.mode)?;
+        let segment = Arc::new(Segment { sequence, nonce, bytes, path, file, spoiled: false });
         let mut pool = self.pool();
-        pool.next_sequence = sequence + 1;
-        pool.ready.push_back(Arc::new(Segment { sequence, nonce, bytes, path, file, spoiled: false }));
+        pool.next_sequence = pool.next_sequence.max(sequence + 1);
+        match pool.ready.front_mut().filter(|next| next.sequence == sequence) {
+            Some(replaced) => *replaced = segment,
+            None => pool.ready.push_back(segment),
+        }
         drop(pool);
         self.ready.notify_all();
         Ok(())

@@ -25,6 +25,12 @@ pub(super) const MARK_RESERVE_BYTES: u64 = 4096;
 /// No more items are added to a frame beyond this size.
 const FRAME_TARGET: usize = 8 << 20;
 
+/// Returns the size of the smallest segment that can hold an item.
+pub(super) fn segment_bytes_for(item: &Queued) -> u64 {
+    let frame = super::frame::BLOCK + FrameHeader::frame_bytes(item.slots, item.bytes);
+    (frame as u64 + MARK_RESERVE_BYTES).next_multiple_of(4096)
+}
+
 /// The single writer of a log.
 #[derive(Debug)]
 pub(super) struct Writer {
@@ -101,13 +107,13 @@ impl Writer {
         let policy = shared.options.sync;
         let mut count = self.fitting(policy);
         if count == 0 {
-            let Some(next) = shared.segments.take() else {
+            let Some(next) = shared.segments.take(segment_bytes_for(&self.backlog[0])) else {
                 return Ok(Step { stalled: true, ..Step::default() });
             };
             self.rotate(next)?;
             shared.janitor_wanted();
             count = self.fitting(policy);
-            assert!(count > 0, "items larger than a segment are rejected when queued");
+            assert!(count > 0, "the new segment has space for the first item");
         }
         self.current.extend(self.backlog.drain(..count));
         let sync = idle
