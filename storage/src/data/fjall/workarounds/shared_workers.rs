@@ -107,13 +107,43 @@ fn work(jobs: &Mutex<Receiver<Arc<Job>>>) {
 fn flush_and_merge(trees: &Trees) -> Result<()> {
     trees.forget_versions();
     trees.keyspaces.iter().try_for_each(|keyspace| trees.flush_sealed(keyspace))?;
-    trees.keyspaces.iter().try_for_each(|keyspace| trees.merge(keyspace))
+    match trees.keyspaces.iter().try_for_each(|keyspace| trees.merge(keyspace)) {
+        // The tree keeps its version and its tables (lsm-tree, `compaction/worker.rs`), so the merge is repeated
+        // after the next flush.
+        Err(error @ Error::Full { .. }) => {
+            tracing::warn!(%error, "postponing a merge of tables until the disk has free space");
+            Ok(())
+        }
+        merged => merged,
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use fjall::AbstractTree;
+
     use super::super::fixture;
     use super::*;
+
+    #[test]
+    fn a_merge_that_meets_a_full_disk_is_repeated_later() {
+        let dir = tempfile::tempdir().unwrap();
+        let trees = fixture::open(dir.path());
+        let keyspace = &trees.keyspaces[0];
+        // The first table is moved, and the later ones are rewritten.
+        for tables in [1, MERGE_TABLES] {
+            (0..tables).for_each(|_| fixture::put_table(&trees, "key"));
+            let next_version = keyspace.path().join(format!("v{}", keyspace.tree.current_version().id() + 1));
+            std::os::unix::fs::symlink("/dev/full", &next_version).unwrap();
+            flush_and_merge(&trees).unwrap();
+            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (tables, true));
+            std::fs::remove_file(next_version).unwrap();
+            flush_and_merge(&trees).unwrap();
+            assert_eq!((keyspace.l0_table_count(), fixture::has(&trees, "key")), (0, true));
+        }
+        drop(trees);
+        assert!(fixture::has(&fixture::open(dir.path()), "key"));
+    }
 
     #[test]
     fn fjall_merges_overlapping_tables_at_the_expected_count() {
