@@ -62,12 +62,12 @@ fn an_acknowledgement_before_the_fsync_is_detected() {
 
 #[test]
 fn a_vote_before_its_fsync_is_detected() {
-    finds(Bug::VoteBeforeFsync, 7, "durable votes");
+    finds(Bug::VoteBeforeFsync, 8, "durable votes");
 }
 
 #[test]
 fn a_snapshot_without_request_ids_is_detected() {
-    finds(Bug::ForgetRequestIds, 7, "state machine safety");
+    finds(Bug::ForgetRequestIds, 11, "state machine safety");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 53, "time to live");
+    finds(Bug::StandingLogTime, 61, "time to live");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn trusting_a_restored_volume_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 247, "read barrier");
+    finds(Bug::NoVoteDelay, 292, "read barrier");
 }
 
 #[test]

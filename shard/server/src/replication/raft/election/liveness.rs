@@ -7,13 +7,13 @@
 mod follower;
 mod leader;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::{Links, PeerId};
+use odgm_transport::link::Links;
 use openraft::{RaftMetrics, ServerState};
 use openraft_rt::Instant;
 use tokio::sync::Notify;
@@ -62,10 +62,8 @@ struct State {
     /// See [`Facts::Follower`].
     suspects_leader: bool,
     promise: Promise,
-    /// The node of an older leader with which this replica hibernates.
-    hibernating_leader: Option<PeerId>,
-    /// The followers that the node heartbeats do not cover.
-    needs: BTreeMap<u64, Need>,
+    /// The followers that need a heartbeat of the group, because the node heartbeats do not cover them.
+    needs: BTreeSet<u64>,
     /// The number of [`Heartbeating`] guards.
     heartbeating: usize,
 }
@@ -89,16 +87,6 @@ enum RaftRole {
         is_voter: bool,
     },
     Stopped,
-}
-
-/// What a leader owes a follower.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Need {
-    Heartbeat,
-    /// The follower is on an older node, and should be asked to hibernate.
-    Hibernation,
-    /// Nothing, because the follower hibernates on this older node.
-    Hibernates(PeerId),
 }
 
 /// What happens to a heartbeat of openraft.
@@ -137,8 +125,7 @@ impl<R: Runtime> Liveness<R> {
             heard: Duration::ZERO,
             suspects_leader: true,
             promise: Promise::default(),
-            hibernating_leader: None,
-            needs: BTreeMap::new(),
+            needs: BTreeSet::new(),
             heartbeating: 0,
         };
         Arc::new(Liveness {
@@ -186,7 +173,6 @@ impl<R: Runtime> Liveness<R> {
         let mut state = self.lock();
         let before = std::mem::replace(&mut state.role, role);
         if before.led_term() != state.role.led_term() {
-            self.wake_hibernating(&mut state);
             self.request_heartbeats(&mut state);
         }
         // openraft's own changes take effect at once. Only timeouts are rationed.
@@ -227,9 +213,6 @@ impl<R: Runtime> Liveness<R> {
         }
         if state.standing.campaigns() && !standing.campaigns() {
             self.turns.leave(self.group);
-        }
-        if !standing.sends_heartbeats() {
-            self.wake_hibernating(state);
         }
         state.standing = standing;
         state.ticks =

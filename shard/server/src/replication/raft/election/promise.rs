@@ -47,14 +47,9 @@ impl Promise {
     pub(crate) fn renew(&mut self, leader: Leader, until: Duration) -> bool {
         let follows = self.leader == Some(leader);
         if follows {
-            self.extend(until);
+            self.until = self.until.max(until);
         }
         follows
-    }
-
-    /// Extends the promise, whoever it was made to. That is always safe.
-    pub(crate) fn extend(&mut self, until: Duration) {
-        self.until = self.until.max(until);
     }
 
     /// Returns whether a vote request may be sent or handled. A leader transfers its leadership only after it has

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use openraft::RaftMetrics;
 use openraft_rt::{Instant, WatchReceiver};
 
-use super::older_nodes;
 use crate::replication::raft::election::liveness::Liveness;
 use crate::replication::raft::election::standing::Standing;
 use crate::replication::raft::metrics::wait_until;
@@ -18,7 +17,6 @@ use crate::runtime::Runtime;
 pub(crate) async fn run<R: Runtime>(raft: Raft<R>, liveness: Arc<Liveness<R>>) {
     loop {
         liveness.heartbeat_due.notified().await;
-        older_nodes::propose_hibernation(&raft, &liveness).await;
         if liveness.needs_heartbeat() && raft.trigger().heartbeat().await.is_err() {
             return;
         }

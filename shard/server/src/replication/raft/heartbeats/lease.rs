@@ -112,13 +112,6 @@ impl<R: Runtime> Acknowledgements<R> {
         }
     }
 
-    /// Records that no reply from a follower is due. That confirms no read.
-    pub(crate) fn excuse(&self, follower: u64, term: u64) {
-        if let Some(follower) = self.record.lock().unpoisoned().entry(follower, term) {
-            follower.expected = None;
-        }
-    }
-
     /// Returns how long the leader has been waiting for the replies that complete a majority of each voter set.
     pub(crate) fn unanswered(&self, term: u64, voters: &[BTreeSet<u64>]) -> Duration {
         self.record.lock().unpoisoned().unanswered(term, voters, self.now())

@@ -5,7 +5,7 @@
 //! interval. A group sends its own heartbeat only when a follower asks for one. The same task evaluates the
 //! [standing](crate::replication::raft::election::standing) of every replica, so a healthy replica runs no timer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
@@ -23,7 +23,6 @@ use tokio::sync::mpsc;
 
 use super::lease::Stamp;
 use crate::replication::raft::election::liveness::Liveness;
-use crate::replication::raft::wire::message::{Header, Kind};
 use crate::replication::raft::wire::node_message::{Leadership, NodeHeartbeat, NodeReply, Support};
 use crate::runtime::Runtime;
 
@@ -33,13 +32,11 @@ const QUEUE: usize = 256;
 /// thousands of partitions that withdraw their keys at once would slow it further.
 const LOSSES: usize = 64;
 
-/// A message for the node rather than for one of its replicas.
-pub(crate) enum Received {
-    Heartbeat(PeerId, NodeHeartbeat, ReplyToken),
-    /// See [`older_nodes`](super::older_nodes).
-    Pulse(PeerId),
-    /// A group, and the replica that wakes it.
-    Wake(GroupId, u64),
+/// The heartbeat of another node.
+pub(crate) struct Received {
+    pub(crate) from: PeerId,
+    pub(crate) heartbeat: NodeHeartbeat,
+    pub(crate) reply: ReplyToken,
 }
 
 /// Sends and answers the node heartbeats while the node has replicas.
@@ -144,14 +141,8 @@ impl<R: Runtime> Task<R> {
             });
             match event.await {
                 Event::Answered(answered) => self.record(answered),
-                Event::Received(Received::Heartbeat(from, heartbeat, reply)) => {
+                Event::Received(Received { from, heartbeat, reply }) => {
                     reply.send(NodeReply::encode(self.answer(from, heartbeat).as_ref()));
-                }
-                Event::Received(Received::Pulse(from)) => {
-                    self.node.replicas().values().for_each(|replica| replica.hear_pulse(from));
-                }
-                Event::Received(Received::Wake(group, sender)) => {
-                    self.node.replicas().get(&group).inspect(|replica| replica.end_hibernation(sender));
                 }
                 Event::Interval if !self.node.is_needed() => return,
                 Event::Interval => {
@@ -164,16 +155,14 @@ impl<R: Runtime> Task<R> {
 
     /// Updates the standing of every replica, and returns what to ask of each node.
     fn evaluate(&self) -> BTreeMap<PeerId, Vec<Asked<R>>> {
-        let (mut asked, mut pulsed) = (BTreeMap::<PeerId, Vec<_>>::new(), BTreeSet::new());
+        let mut asked = BTreeMap::<PeerId, Vec<_>>::new();
         let mut losses = LOSSES;
         for replica in self.node.replicas().values() {
             replica.evaluate(&mut losses);
             replica.ask_followers(|node, leadership, stamp| {
                 asked.entry(node).or_default().push(Asked { leader: replica.clone(), leadership, stamp });
             });
-            pulsed.extend(replica.hibernating_leader());
         }
-        pulsed.into_iter().for_each(|node| self.pulse(node));
         asked
     }
 
@@ -182,12 +171,6 @@ impl<R: Runtime> Task<R> {
         let (heartbeat, sent) = (NodeHeartbeat::of(list, self.known.get(&node).copied()), R::Instant::now());
         let reply = self.node.links.request(node, Class::Control, heartbeat.encode(), self.timeout);
         Box::pin(async move { Answered { node, hash: heartbeat.hash, asked, sent, reply: reply.await } })
-    }
-
-    fn pulse(&self, node: PeerId) {
-        let pulse = Header { kind: Kind::Pulse, group: GroupId(0), target: 0, sender: 0 };
-        // An unreachable node misses the pulse and wakes its replicas.
-        let _ = self.node.links.send(node, Class::Control, pulse.alone());
     }
 
     fn answer(&mut self, from: PeerId, heartbeat: NodeHeartbeat) -> Option<NodeReply> {
@@ -215,8 +198,8 @@ impl<R: Runtime> Task<R> {
             Ok(bytes) => NodeReply::decode(&bytes),
             // The node runs an older version, or is starting.
             Err(odgm_transport::Error::Refused(_)) => {
-                asked.iter().for_each(|asked| asked.leader.hear_refusal(asked.leadership));
-                return self.pulse(node);
+                asked.iter().for_each(|asked| asked.leader.request_heartbeat(asked.leadership.replica));
+                None
             }
             Err(_) => None,
         };

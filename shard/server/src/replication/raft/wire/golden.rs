@@ -131,19 +131,14 @@ fn other_messages_round_trip() {
 }
 
 #[test]
-fn hibernation_message_encoding_is_stable() {
-    let vote = Vote::new_committed(3, 1);
-    let bytes = message::encode_hibernate(header(Kind::Hibernate), &vote, &at(2, 9));
-    let body = "0300000000000000010000000000000001\
-                02000000000000000900000000000000";
-    assert_eq!(hex(&bytes[27..]), body);
-    let (decoded, body) = Header::decode(bytes).unwrap();
-    assert_eq!(decoded, header(Kind::Hibernate));
-    assert_eq!(message::decode_hibernate(body).unwrap(), (vote, at(2, 9)));
-    for (kind, number) in [(Kind::Pulse, 9), (Kind::Wake, 10)] {
-        let bytes = header(kind).alone();
-        assert_eq!((bytes.len(), bytes[2]), (27, number));
-        assert_eq!(Header::decode(bytes).unwrap().0, header(kind));
+fn wake_message_encoding_is_stable_and_requests_to_hibernate_are_rejected() {
+    let bytes = header(Kind::Wake).alone();
+    assert_eq!((bytes.len(), bytes[2]), (27, 10));
+    assert_eq!(Header::decode(bytes.clone()).unwrap().0, header(Kind::Wake));
+    for kind in [8, 9] {
+        let mut bytes = bytes.to_vec();
+        bytes[2] = kind;
+        assert!(Header::decode(bytes.into()).is_err());
     }
 }
 
@@ -183,6 +178,10 @@ proptest! {
         let mut bytes = vec![1, 1, kind];
         bytes.extend([0; 24]);
         bytes.extend(&body);
+        if matches!(kind, 8 | 9) {
+            prop_assert!(Header::decode(bytes.into()).is_err());
+            return Ok(());
+        }
         let reader = || Header::decode(Bytes::from(bytes.clone())).unwrap().1;
         let body = || Bytes::from(body.clone());
         // The results are irrelevant; the decoders only must not panic.
@@ -191,7 +190,6 @@ proptest! {
         let _ = message::decode_transfer::<Rt>(reader());
         let _ = message::decode_install(reader()).map(drop);
         let _ = message::decode_pull(reader()).map(drop);
-        let _ = message::decode_hibernate(reader()).map(drop);
         let _ = message::decode_append_result::<Rt>(body());
         let _ = message::split_clock(body()).map(drop);
         let _ = message::decode_vote_response::<Rt>(body());

@@ -18,7 +18,6 @@ use tokio::sync::mpsc;
 use super::message::{self, Kind};
 use super::router::Request;
 use crate::replication::raft::election::liveness::Liveness;
-use crate::replication::raft::heartbeats::older_nodes;
 use crate::replication::raft::heartbeats::replies::Heartbeats;
 use crate::replication::raft::repair::fork::ForkCheck;
 use crate::replication::raft::repair::incomplete::{Part, Recovery};
@@ -199,9 +198,7 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::Vote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(header.sender, &request) => {
-                    Err("vote withheld".to_owned())
-                }
+                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
                 Ok(request) => match self.raft.vote(request).await {
                     Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
                     Err(error) => Err(error.to_string()),
@@ -209,9 +206,7 @@ impl<R: Runtime> RpcHandler<R> {
                 Err(malformed) => Err(malformed.to_string()),
             },
             Kind::PreVote => match message::decode_vote_request(body) {
-                Ok(request) if self.withholds_vote(header.sender, &request) => {
-                    Err("vote withheld".to_owned())
-                }
+                Ok(request) if self.withholds_vote(&request) => Err("vote withheld".to_owned()),
                 Ok(request) => match self.raft.pre_vote(request).await {
                     Ok(response) => Ok(with_own_clock::<R>(&message::encode_vote_response(&response))),
                     Err(error) => Err(error.to_string()),
@@ -239,17 +234,7 @@ impl<R: Runtime> RpcHandler<R> {
                 }
                 Err(malformed) => Err(malformed.to_string()),
             },
-            Kind::Hibernate => match message::decode_hibernate(body) {
-                Ok((vote, last)) => {
-                    let agreed = older_nodes::check_proposal(&self.raft, &self.recovery, &vote, &last);
-                    agreed
-                        .map(|()| self.liveness.hibernate_with(from))
-                        .map(|()| Bytes::new())
-                        .map_err(str::to_owned)
-                }
-                Err(malformed) => Err(malformed.to_string()),
-            },
-            Kind::Pulse | Kind::Wake | Kind::NodeHeartbeat => Err("not a request for a replica".to_owned()),
+            Kind::Wake | Kind::NodeHeartbeat => Err("not a request for a replica".to_owned()),
             Kind::Pull => match message::decode_pull(body) {
                 Ok(pull) => {
                     let (set, now) = (self.snapshots.clone(), self.started.elapsed());
@@ -268,10 +253,10 @@ impl<R: Runtime> RpcHandler<R> {
 
     /// Leases granted before startup are not persisted, so the replica honors them by not voting until they
     /// would have expired. A replica that may be missing entries does not vote at all.
-    fn withholds_vote(&self, candidate: u64, request: &VoteRequest<Types<R>>) -> bool {
+    fn withholds_vote(&self, request: &VoteRequest<Types<R>>) -> bool {
         let holds_lease = self.votes_from.is_some_and(|start| R::Instant::now() < start);
         self.recovery.part() < Part::Votes
             || (holds_lease && !request.leadership_transfer)
-            || !self.liveness.may_vote(candidate, request.leadership_transfer)
+            || !self.liveness.may_vote(request.leadership_transfer)
     }
 }

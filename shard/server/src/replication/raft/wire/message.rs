@@ -45,11 +45,7 @@ pub(crate) enum Kind {
     Install = 6,
     /// Requests a byte range of a snapshot.
     Pull = 7,
-    /// Asks a follower to hibernate together with the leader. Kinds 8 to 10 are used only with older nodes.
-    Hibernate = 8,
-    /// Shows that the node is alive, on behalf of all its hibernating groups. One-way.
-    Pulse = 9,
-    /// Ends hibernation because the leader is stopping or a replica has not heard from it. One-way.
+    /// Makes a leader of cluster format 3 resume its heartbeats. One-way. That format also uses kinds 8 and 9.
     Wake = 10,
     /// Asks a node for the promises of its followers, for all groups that the sender leads.
     NodeHeartbeat = 11,
@@ -95,8 +91,6 @@ impl Header {
             5 => Kind::Transfer,
             6 => Kind::Install,
             7 => Kind::Pull,
-            8 => Kind::Hibernate,
-            9 => Kind::Pulse,
             10 => Kind::Wake,
             11 => Kind::NodeHeartbeat,
             _ => return Err(Malformed("message kind")),
@@ -222,19 +216,6 @@ pub(crate) fn decode_vote_request<R: Runtime>(mut body: Reader) -> Result<VoteRe
     };
     body.finish()?;
     Ok(request)
-}
-
-pub(crate) fn encode_hibernate(header: Header, vote: &Vote, last: &LogId) -> Bytes {
-    let mut bytes = header.start(33);
-    put_vote(&mut bytes, vote);
-    put_log_id(&mut bytes, last);
-    bytes.freeze()
-}
-
-pub(crate) fn decode_hibernate(mut body: Reader) -> Result<(Vote, LogId), Malformed> {
-    let decoded = (body.vote()?, body.log_id()?);
-    body.finish()?;
-    Ok(decoded)
 }
 
 pub(crate) fn encode_vote_response<R: Runtime>(response: &VoteResponse<Types<R>>) -> Bytes {

@@ -198,7 +198,7 @@ impl<R: Runtime> NetStreamAppend<Types<R>> for Peer<R> {
             let (liveness, target, term) = (peer.liveness.clone(), peer.target, request.vote.leader_id.term);
             let unsent = |answer| Sent { bytes: 0, answer: Box::pin(std::future::ready(answer)) };
             match beats.then(|| liveness.route_heartbeat(target, term)) {
-                None => liveness.note_append(target),
+                None => liveness.note_append(),
                 Some(HeartbeatRoute::Send) => {}
                 Some(HeartbeatRoute::Answer) => return unsent(Ok(Ok(request.prev_log_id))),
                 Some(HeartbeatRoute::Drop) => {

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use odgm_shard_protocol::object::GroupId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Incoming, Links, PeerId, ReplyToken};
@@ -138,18 +137,15 @@ impl<R: Runtime> RaftRouter<R> {
     /// Handles a message whose payload starts with [`RAFT_MESSAGE`](crate::replication::raft::RAFT_MESSAGE). Never blocks: the
     /// message is rejected if its queue is full, its group is unknown, or it targets a different replica.
     pub fn receive(&self, incoming: Incoming) {
-        let Some(reply) = incoming.reply else {
-            return self.receive_one_way(incoming.from, incoming.payload);
-        };
+        // One-way messages concern only earlier versions.
+        let Some(reply) = incoming.reply else { return };
         let (header, body) = match Header::decode(incoming.payload) {
             Ok(decoded) => decoded,
             Err(malformed) => return reply.refuse(malformed.to_string()),
         };
         if header.kind == Kind::NodeHeartbeat {
             return match NodeHeartbeat::decode(&body) {
-                Ok(heartbeat) => {
-                    self.heartbeats.receive(Received::Heartbeat(incoming.from, heartbeat, reply))
-                }
+                Ok(heartbeat) => self.heartbeats.receive(Received { from: incoming.from, heartbeat, reply }),
                 Err(malformed) => reply.refuse(malformed.to_string()),
             };
         }
@@ -166,17 +162,6 @@ impl<R: Runtime> RaftRouter<R> {
         let request = Box::new(Request { header, body, from: incoming.from, reply });
         if let Err(refused) = queue.try_send(request) {
             refused.into_inner().reply.refuse("the replica is busy".to_owned());
-        }
-    }
-
-    /// Handles a one-way message.
-    fn receive_one_way(&self, from: PeerId, payload: Bytes) {
-        match Header::decode(payload) {
-            Ok((Header { kind: Kind::Pulse, .. }, _)) => self.heartbeats.receive(Received::Pulse(from)),
-            Ok((Header { kind: Kind::Wake, group, sender, .. }, _)) => {
-                self.heartbeats.receive(Received::Wake(group, sender))
-            }
-            _ => {}
         }
     }
 

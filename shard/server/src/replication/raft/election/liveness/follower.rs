@@ -11,7 +11,7 @@ impl<R: Runtime> Liveness<R> {
     /// Records an append or a heartbeat of the group. Call it before the message is passed to openraft.
     pub(crate) fn hear_leader(&self) -> Ballots {
         let mut state = self.lock();
-        (state.active, state.hibernating_leader) = (self.now(), None);
+        state.active = self.now();
         self.note_contact(&mut state);
         state.promise.ballots()
     }
@@ -41,9 +41,8 @@ impl<R: Runtime> Liveness<R> {
         is_renewed
     }
 
-    /// Returns whether this replica may handle a vote request of `candidate`.
-    pub(crate) fn may_vote(&self, candidate: u64, is_transfer: bool) -> bool {
-        self.end_hibernation(candidate);
+    /// Returns whether this replica may handle a vote request.
+    pub(crate) fn may_vote(&self, is_transfer: bool) -> bool {
         let mut state = self.lock();
         // A leader that a majority follows is not replaced against its will.
         (is_transfer || state.standing != Standing::Leading)
@@ -65,24 +64,6 @@ impl<R: Runtime> Liveness<R> {
         self.lock().suspects_leader = true;
         self.evaluate(&mut 0);
         self.lock().ticks
-    }
-
-    /// Starts to treat the pulses of an older leader's node as its heartbeats.
-    pub(crate) fn hibernate_with(&self, node: PeerId) {
-        self.lock().hibernating_leader = Some(node);
-        self.hear_pulse(node);
-    }
-
-    pub(crate) fn hibernating_leader(&self) -> Option<PeerId> {
-        self.lock().hibernating_leader
-    }
-
-    pub(crate) fn hear_pulse(&self, node: PeerId) {
-        let mut state = self.lock();
-        if state.hibernating_leader == Some(node) && state.standing == Standing::Following {
-            state.promise.extend(self.now() + self.options.election_max);
-            self.note_contact(&mut state);
-        }
     }
 
     fn note_contact(&self, state: &mut State) {
