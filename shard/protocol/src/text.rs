@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-const UTF_8_MARK: &[u8] = b"\xef\xbb\xbf";
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 /// The error returned for bytes that are not valid text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,36 +20,35 @@ pub struct NoText {
 /// # Errors
 /// Reports the first line that cannot be decoded. Legacy code pages are not guessed.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, NoText> {
-    let unit: Option<fn([u8; 2]) -> u16> = match bytes {
-        [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
-        // Without a byte-order mark, assume that the input starts with an ASCII character.
-        [1..=255, 0, ..] => Some(u16::from_le_bytes),
-        [0, 1..=255, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    if let Some(unit) = unit {
-        return utf_16(bytes, unit).map(Cow::Owned);
-    }
-    let bytes = bytes.strip_prefix(UTF_8_MARK).unwrap_or(bytes);
-    std::str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        NoText { line: 1 + before.iter().filter(|byte| **byte == b'\n').count(), encoding: "UTF-8" }
+    let encoding = detect(bytes);
+    let text = encoding.decode_without_bom_handling_and_without_replacement(without_marks(bytes, encoding));
+    // UTF-32 reads as UTF-16 with null characters.
+    text.filter(|text| encoding == UTF_8 || !text.contains('\0')).ok_or_else(|| {
+        let mut valid = String::with_capacity(2 * bytes.len() + 4);
+        let mut decoder = encoding.new_decoder_with_bom_removal();
+        let _ = decoder.decode_to_string_without_replacement(bytes, &mut valid, true);
+        let before = valid.chars().take_while(|character| encoding == UTF_8 || *character != '\0');
+        let line = 1 + before.filter(|character| *character == '\n').count();
+        NoText { line, encoding: if encoding == UTF_8 { "UTF-8" } else { "UTF-16" } }
     })
 }
 
-fn utf_16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NoText> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let mut text = String::with_capacity(bytes.len() / 2);
-    let broken = |text: &str| NoText { line: 1 + text.matches('\n').count(), encoding: "UTF-16" };
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        match character {
-            Ok('\u{feff}') if text.is_empty() => {}
-            Ok(character) if character != '\0' => text.push(character),
-            _ => return Err(broken(&text)),
-        }
+/// Returns the encoding of a file that starts with these bytes: UTF-16 in either byte order, or else UTF-8.
+pub fn detect(head: &[u8]) -> &'static Encoding {
+    // Without a byte-order mark, assume that the input starts with an ASCII character.
+    match head {
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => UTF_16LE,
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => UTF_16BE,
+        _ => UTF_8,
     }
-    if rest.is_empty() { Ok(text) } else { Err(broken(&text)) }
+}
+
+/// A tool that converts a file may add a mark before the existing one.
+fn without_marks<'a>(mut bytes: &'a [u8], encoding: &Encoding) -> &'a [u8] {
+    while let Some((_, mark)) = Encoding::for_bom(bytes).filter(|(marked, _)| *marked == encoding) {
+        bytes = &bytes[mark..];
+    }
+    bytes
 }
 
 #[cfg(test)]
@@ -69,6 +68,7 @@ mod tests {
             marked.as_bytes().to_vec(),
             utf_16_of(&marked, u16::to_le_bytes),
             utf_16_of(&marked, u16::to_be_bytes),
+            utf_16_of(&format!("\u{feff}{marked}"), u16::to_le_bytes),
             utf_16_of(text, u16::to_le_bytes),
             utf_16_of(text, u16::to_be_bytes),
         ] {

@@ -2,15 +2,16 @@
 //! and never guesses a legacy code page, but it does not hold the file in memory.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
+
+use encoding_rs::{DecoderResult, Encoding, UTF_8, WINDOWS_1252};
+use odgm_shard_protocol::text;
 
 use super::record::Problem;
 use crate::commands::arguments::Charset;
 
 pub(super) const BYTE_ORDER_MARK: &str = "\u{feff}";
-const CHUNK_BYTES: u64 = 256 << 10;
-/// The characters of Windows-1252 from 0x80 to 0x9f. All others are those of ISO 8859-1.
-const WINDOWS_1252: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// A file of valid UTF-8.
 pub(super) struct Text {
@@ -25,6 +26,7 @@ impl Text {
     pub(super) fn decode(mut file: File, charset: Option<Charset>) -> Result<Self, Problem> {
         let refuse = |cause: &str| Err(Problem::File(cause.to_owned()));
         let head = head_of(&mut file)?;
+        let encoding = text::detect(&head);
         let mut file = match head.as_slice() {
             b"PK\x03\x04" | b"\xd0\xcf\x11\xe0" => {
                 return refuse("this is a workbook or an archive, not text; save the sheet as CSV");
@@ -33,14 +35,13 @@ impl Text {
             [0xff, 0xfe, 0, 0] | [0, 0, ..] | [_, 0, 0, 0] => {
                 return refuse("the file is binary or UTF-32; save it as UTF-8");
             }
-            [0xff, 0xfe, ..] | [_, 0, ..] => from_utf_16(&file, u16::from_le_bytes)?,
-            [0xfe, 0xff, ..] | [0, _, ..] => from_utf_16(&file, u16::from_be_bytes)?,
-            _ => match (first_invalid_line(&file)?, charset) {
+            _ if encoding != UTF_8 => converted(&file, encoding)?,
+            _ => match (convert(&file, UTF_8, io::sink())?, charset) {
                 (None, _) => file,
                 (Some(line), _) if head.starts_with(BYTE_ORDER_MARK.as_bytes()) => {
                     return Err(Problem::Line(line, "invalid UTF-8".to_owned()));
                 }
-                (Some(_), Some(Charset::Latin1)) => from_latin_1(&file)?,
+                (Some(_), Some(Charset::Latin1)) => converted(&file, WINDOWS_1252)?,
                 (Some(line), None) => {
                     let cause = "the text is not UTF-8; save the file as UTF-8, or pass --charset latin-1 if it \
                                  is Latin-1 or Windows-1252";
@@ -98,48 +99,31 @@ fn head_of(file: &mut File) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-fn first_invalid_line(file: &File) -> io::Result<Option<u64>> {
-    let (mut chunk, mut lines) = (Vec::new(), Lines::default());
-    while file.take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
-        let error = std::str::from_utf8(&chunk).err();
-        let valid = error.map_or(chunk.len(), |error| error.valid_up_to());
-        lines.advance(&chunk[..valid]);
-        chunk.drain(..valid);
-        // Without a length, the character continues in the next chunk.
-        if error.is_some_and(|error| error.error_len().is_some()) {
-            break;
-        }
-    }
-    Ok((!chunk.is_empty()).then(|| lines.current()))
-}
-
-fn from_utf_16(file: &File, unit: fn([u8; 2]) -> u16) -> Result<File, Problem> {
-    let (mut converted, mut chunk, mut lines) = (tempfile::tempfile()?, Vec::new(), Lines::default());
-    let invalid = |lines: &Lines| Problem::Line(lines.current(), "invalid UTF-16".to_owned());
-    while file.take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
-        let mut units = Vec::from_iter(chunk.as_chunks::<2>().0.iter().copied().map(unit));
-        // The second half of a surrogate pair is in the next chunk.
-        units.pop_if(|last| (0xd800..0xdc00).contains(&*last));
-        chunk.drain(..units.len() * 2);
-        let mut is_valid = true;
-        let characters = char::decode_utf16(units);
-        let text: String = characters.map_while(|next| next.inspect_err(|_| is_valid = false).ok()).collect();
-        lines.advance(text.as_bytes());
-        if !is_valid {
-            return Err(invalid(&lines));
-        }
-        converted.write_all(text.as_bytes())?;
-    }
-    if chunk.is_empty() { Ok(converted) } else { Err(invalid(&lines)) }
-}
-
-fn from_latin_1(mut file: &File) -> io::Result<File> {
-    let mut characters = Vec::from_iter((0..=u8::MAX).map(char::from));
-    characters.splice(0x80..0xa0, WINDOWS_1252.chars());
-    let mut converted = BufWriter::new(tempfile::tempfile()?);
+/// Writes a file as UTF-8. Stops at the first invalid sequence, and returns its line.
+fn convert(mut file: &File, encoding: &'static Encoding, mut to: impl Write) -> io::Result<Option<u64>> {
     file.rewind()?;
-    for byte in io::BufReader::new(file).bytes() {
-        converted.write_all(characters[usize::from(byte?)].encode_utf8(&mut [0; 4]).as_bytes())?;
+    let (mut input, mut output) = (BufReader::with_capacity(CHUNK_BYTES, file), vec![0; CHUNK_BYTES]);
+    let (mut decoder, mut lines) = (encoding.new_decoder_without_bom_handling(), Lines::default());
+    loop {
+        let chunk = input.fill_buf()?;
+        let is_last = chunk.is_empty();
+        let (result, read, written) = decoder.decode_to_utf8_without_replacement(chunk, &mut output, is_last);
+        input.consume(read);
+        lines.advance(&output[..written]);
+        to.write_all(&output[..written])?;
+        match result {
+            DecoderResult::Malformed(..) => return Ok(Some(lines.current())),
+            DecoderResult::InputEmpty if is_last => return Ok(None),
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => {}
+        }
     }
-    Ok(converted.into_inner()?)
+}
+
+fn converted(file: &File, encoding: &'static Encoding) -> Result<File, Problem> {
+    let temporary = tempfile::tempfile()?;
+    match convert(file, encoding, &temporary)? {
+        None => Ok(temporary),
+        // Every byte is valid in Windows-1252.
+        Some(line) => Err(Problem::Line(line, "invalid UTF-16".to_owned())),
+    }
 }

@@ -5,16 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use axum::body::Body;
-use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use reqwest::{Client, Method, StatusCode, header, redirect};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use serde_json::Value;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::WebPkiServerVerifier;
-use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio_rustls::rustls::{self, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 
 /// Where Kubernetes mounts the token, the namespace and the CA certificate.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -39,10 +36,10 @@ pub(super) struct Denied(String);
 
 #[derive(Debug)]
 pub(super) struct Api {
-    host: String,
-    port: u16,
+    /// `https://host:port`.
+    server: String,
     namespace: String,
-    tls: Arc<ClientConfig>,
+    client: Client,
 }
 
 impl Api {
@@ -56,7 +53,8 @@ impl Api {
             std::env::var(name).with_context(|| format!("{name} is not set: not running in a Kubernetes pod"))
         };
         let (host, port) =
-            (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
+            (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse::<u16>()?);
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
         let trusted =
             CertificateDer::pem_slice_iter(read("ca.crt")?.as_bytes()).collect::<Result<Vec<_>, _>>()?;
         let mut roots = RootCertStore::empty();
@@ -69,7 +67,14 @@ impl Api {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Trust { trusted, signed }))
             .with_no_client_auth();
-        Ok(Api { host, port, namespace: read("namespace")?.trim().to_owned(), tls: Arc::new(tls) })
+        // The token is for the API server alone, which is reached inside the cluster.
+        let client = Client::builder().no_proxy().redirect(redirect::Policy::none());
+        let client = client.tls_backend_preconfigured(tls).user_agent("odgm").timeout(TIMEOUT).build()?;
+        Ok(Api {
+            server: format!("https://{host}:{port}"),
+            namespace: read("namespace")?.trim().to_owned(),
+            client,
+        })
     }
 
     /// Returns `None` if the object does not exist.
@@ -108,8 +113,7 @@ impl Api {
     ) -> anyhow::Result<Option<Value>> {
         let mut attempt = 1;
         let (status, answer) = loop {
-            let sent = tokio::time::timeout(TIMEOUT, self.send(&method, path, body)).await;
-            match sent.unwrap_or_else(|_| bail!("no response within {TIMEOUT:?}")) {
+            match self.send(&method, path, body).await {
                 Ok((status, answer)) if !status.is_server_error() || attempt == ATTEMPTS => {
                     break (status, answer);
                 }
@@ -136,28 +140,21 @@ impl Api {
         path: &str,
         body: Option<&Value>,
     ) -> anyhow::Result<(StatusCode, Value)> {
-        let socket = tokio::net::TcpStream::connect((self.host.as_str(), self.port)).await?;
-        let server = socket.peer_addr()?;
-        let name = ServerName::try_from(self.host.clone())?;
-        let secured = TlsConnector::from(self.tls.clone()).connect(name, socket).await?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(secured)).await?;
-        let _connection = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(connection));
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, server.to_string())
-            .header(header::USER_AGENT, "odgm")
-            // Read the token for each request, because the kubelet renews it.
-            .header(header::AUTHORIZATION, format!("Bearer {}", read("token")?.trim()))
-            .header(
-                header::CONTENT_TYPE,
-                if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" },
-            )
-            .body(body.map(Value::to_string).unwrap_or_default())?;
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        let bytes = axum::body::to_bytes(Body::new(response.into_body()), MAX_RESPONSE_BYTES).await?;
-        Ok((status, serde_json::from_slice(&bytes).unwrap_or_default()))
+        let format =
+            if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let request = self.client.request(method.clone(), format!("{}{path}", self.server));
+        // Read the token for each request, because the kubelet renews it.
+        let request = request.bearer_auth(read("token")?.trim()).header(header::CONTENT_TYPE, format);
+        let mut response = request.body(body.map(Value::to_string).unwrap_or_default()).send().await?;
+        let mut bytes = Vec::new();
+        while let Some(chunk) = response.chunk().await? {
+            bytes.extend_from_slice(&chunk);
+            anyhow::ensure!(
+                bytes.len() <= MAX_RESPONSE_BYTES,
+                "the response exceeds {MAX_RESPONSE_BYTES} bytes"
+            );
+        }
+        Ok((response.status(), serde_json::from_slice(&bytes).unwrap_or_default()))
     }
 }
 
