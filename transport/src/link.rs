@@ -28,6 +28,7 @@ mod outbox;
 mod peers;
 mod pending;
 mod queue;
+mod rpc;
 mod sender;
 mod stats;
 mod waiting;
@@ -53,6 +54,7 @@ pub use self::options::LinkOptions;
 use self::peers::Peers;
 use self::pending::Pending;
 use self::queue::Line;
+pub use self::rpc::{Rpc, RpcError};
 use self::stats::Counters;
 pub use self::stats::LinkStats;
 use self::waiting::Waiting;
@@ -169,6 +171,16 @@ impl Links {
             }
         });
         async move { queued?.wait(inner.timer.as_ref(), timeout).await }
+    }
+
+    /// Like [`Links::request`], for a typed request.
+    ///
+    /// # Errors
+    /// See [`RpcError`].
+    pub async fn ask<R: Rpc>(&self, to: PeerId, request: &R) -> Result<R::Reply, RpcError> {
+        let message = request.encode();
+        let (class, timeout) = request.delivery(message.len());
+        R::decode_reply(&self.request(to, class, message, timeout).await?)
     }
 
     /// Returns the present peers and their names, excluding this node. This is a hint, not the membership.

@@ -3,3 +3,4 @@
 pub(crate) mod handler;
 pub(crate) mod messages;
 pub(crate) mod reports;
+pub(crate) mod system_requests;

@@ -9,6 +9,7 @@ use super::frame::PARTS_VERSION;
 use super::inner::Inner;
 use super::joiner::Joined;
 use super::queue::Line;
+use super::rpc::OTHER_CLUSTER;
 use super::{Class, Decoded, Header, Incoming, Kind, Malformed, Message, PeerId, ReplyToken, decode, key};
 use crate::session::{Declaration, LivenessHandler, SampleHandler};
 use crate::{Error, Result, Session};
@@ -171,7 +172,7 @@ impl Inner {
             match message.kind {
                 Kind::Request => self
                     .token(&decoded.header, message.correlation)
-                    .refuse(format!("another cluster: {}", self.cluster())),
+                    .refuse(format!("{OTHER_CLUSTER}{}", self.cluster())),
                 Kind::Refusal => self.refused(decoded.header.from, message),
                 Kind::Mark => self.answer_mark(decoded.header.from, message.correlation),
                 Kind::Taken => self.lanes.taken(decoded.header.from, message.correlation),

@@ -15,6 +15,7 @@ use super::options::LinkOptions;
 use super::peers::Peers;
 use super::pending::Pending;
 use super::queue::{Line, SMALL};
+use super::rpc;
 use super::stats::Counters;
 use crate::timer::Timer;
 use crate::unpoisoned::Unpoisoned;
@@ -105,6 +106,11 @@ impl ReplyToken {
         self.answer(Kind::Refusal, Bytes::from(reason));
     }
 
+    /// Refuses a request that this version does not know: see [`RpcError::Unsupported`](rpc::RpcError::Unsupported).
+    pub fn unsupported(self) {
+        self.refuse(rpc::UNSUPPORTED.to_owned());
+    }
+
     fn answer(&mut self, kind: Kind, body: Bytes) {
         self.answered = true;
         let line = if body.len() > SMALL { Line::Answer(self.correlation) } else { Line::Answers };
@@ -118,7 +124,7 @@ impl ReplyToken {
 impl Drop for ReplyToken {
     fn drop(&mut self) {
         if !self.answered {
-            self.answer(Kind::Refusal, Bytes::from_static(b"the request was dropped"));
+            self.answer(Kind::Refusal, Bytes::from_static(rpc::DROPPED.as_bytes()));
         }
     }
 }

@@ -8,8 +8,8 @@ use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
 use crate::context::NodeContext;
-use crate::peers::handler::ask_system_shard;
 use crate::peers::messages::NodeRequest;
+use crate::peers::system_requests::ask_system_shard;
 
 /// How long to wait before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -58,7 +58,7 @@ fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<St
 pub(crate) async fn create(context: Arc<NodeContext>) {
     let Some(system) = context.system() else { return };
     let config = &context.config;
-    let mut last_logged = String::new();
+    let mut last_logged = None;
     let mut records = system.map();
     loop {
         let map = records.borrow_and_update().clone();
@@ -73,10 +73,10 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
             }
             if let Err(reason) =
                 ask_system_shard(&context, NodeRequest::CreateCollections { collections }).await
-                && reason != last_logged
+                && last_logged.as_ref() != Some(&reason)
             {
-                tracing::warn!(reason, "failed to create configured collections; retrying");
-                last_logged = reason;
+                tracing::warn!(%reason, "failed to create configured collections; retrying");
+                last_logged = Some(reason);
             }
         }
         tokio::select! {

@@ -9,7 +9,7 @@ use odgm_shard_server::cluster::votes::{PlacementLimits, Standing, Votes};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 
 use crate::context::NodeContext;
-use crate::peers::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport, ask};
+use crate::peers::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport};
 
 /// The nodes that replied, and the replicas that they run.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl ReplicaSurvey {
     pub(crate) async fn take(context: &NodeContext) -> Self {
         let peers = context.links.peers();
         let asked = peers.into_iter().map(async |(peer, name)| {
-            match ask(&context.links, peer, &NodeRequest::Replicas).await {
+            match context.links.ask(peer, &NodeRequest::Replicas).await {
                 Ok(NodeReply::Replicas { replicas, met }) => Some((NodeId(peer.0), name, replicas, met)),
                 other => {
                     tracing::debug!(%peer, ?other, "failed to list the replicas of a node");

@@ -20,8 +20,8 @@ use crate::admin::check::check;
 use crate::admin::request::{self, AdminRequest};
 use crate::context::NodeContext;
 use crate::health::status;
-use crate::peers::handler::ask_system_shard;
 use crate::peers::messages::NodeRequest;
+use crate::peers::system_requests::ask_system_shard;
 use crate::shards::handover;
 use crate::shards::table::RunningReplica;
 
@@ -191,6 +191,6 @@ async fn transfer(
 /// Records the replica chosen by the operator as preferred. Otherwise leadership would move back.
 async fn prefer(context: &Arc<NodeContext>, group: GroupId, replica: ReplicaId) {
     if let Err(reason) = ask_system_shard(context, NodeRequest::PreferReplica { group, replica }).await {
-        tracing::warn!(%group, reason, "failed to record the preferred replica; leadership may move away from it again");
+        tracing::warn!(%group, %reason, "failed to record the preferred replica; leadership may move away from it again");
     }
 }

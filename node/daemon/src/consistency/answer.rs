@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
-use odgm_transport::link::PeerId;
+use odgm_transport::link::{PeerId, RpcError};
 
 use super::digest;
 use super::messages::{CheckReply, CheckRequest};
@@ -11,33 +11,31 @@ use super::replica::LocalReplica;
 use super::report::Report;
 use super::state::Received;
 use crate::context::NodeContext;
-use crate::peers::messages::{self, NodeReply, NodeRequest};
+use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Sends a request to a node, which may be this one.
 ///
 /// # Errors
-/// Returns a description of the failure if there is no reply. A node that cannot participate replies
-/// [`CheckReply::Refused`].
+/// Fails if there is no reply. A node that cannot participate replies [`CheckReply::Refused`].
 pub(super) async fn ask(
     context: &Arc<NodeContext>,
     node: NodeId,
     group: GroupId,
     request: CheckRequest,
-) -> Result<CheckReply, String> {
+) -> Result<CheckReply, RpcError> {
     if node == context.node {
         return Ok(answer(context, group, request).await);
     }
     if !context.links.peers().contains_key(&PeerId(node.0)) {
         return Ok(CheckReply::Refused("the node is not connected".to_owned()));
     }
-    match messages::ask(&context.links, PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
+    match context.links.ask(PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
         Ok(NodeReply::Consistency(reply)) => Ok(reply),
         Ok(other) => Ok(CheckReply::Refused(format!("unexpected reply {other:?}"))),
-        // This matches the message of the released versions.
-        Err(error) if error.contains("this build does not understand") => {
+        Err(RpcError::Unsupported) => {
             Ok(CheckReply::Refused("the node runs a version without consistency checks".to_owned()))
         }
-        Err(error) => Err(format!("the node did not respond: {error}")),
+        Err(error) => Err(error),
     }
 }
 

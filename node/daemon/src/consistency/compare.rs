@@ -119,7 +119,9 @@ impl Check<'_> {
             attempts += 1;
             match ask(self.context, node, self.group, request.clone()).await {
                 Ok(reply) => return reply,
-                Err(reason) if attempts == ATTEMPTS => return CheckReply::Refused(reason),
+                Err(error) if attempts == ATTEMPTS => {
+                    return CheckReply::Refused(format!("the node did not respond: {error}"));
+                }
                 Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
             }
         }

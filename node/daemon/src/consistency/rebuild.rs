@@ -102,7 +102,10 @@ async fn request(
     group: GroupId,
     request: CheckRequest,
 ) -> Result<CheckReply, String> {
-    match ask(context, leader, group, request).await? {
+    match ask(context, leader, group, request)
+        .await
+        .map_err(|error| format!("the leader did not respond: {error}"))?
+    {
         CheckReply::Refused(reason) => Err(reason),
         reply => Ok(reply),
     }

@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::shard::traffic::{Interval, Latencies};
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::Class;
 use serde_json::{Value, json};
 
 use crate::context::NodeContext;
@@ -20,23 +19,16 @@ use crate::health::activity::INTERVAL;
 use crate::health::availability::Availability;
 use crate::health::report::{NodeReport, Problem};
 use crate::health::snapshot::NodeSnapshot;
-use crate::peers::messages::{self, NodeReply, NodeRequest};
-
-/// How long the overview waits for the report of another node.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
+use crate::peers::messages::{NodeReply, NodeRequest};
 
 type Reports = BTreeMap<NodeId, NodeReport>;
 
 /// Returns the overview, with the traffic of the last `intervals` intervals.
 pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Value {
-    let request = messages::encode(&NodeRequest::Report { intervals });
-    let others = context.links.peers().into_keys().map(|peer| {
-        let reply = context.links.request(peer, Class::Log, request.clone(), REPORT_TIMEOUT);
-        async move {
-            match messages::decode(&reply.await.ok()?)? {
-                NodeReply::Report(report) => Some((NodeId(peer.0), *report)),
-                _ => None,
-            }
+    let others = context.links.peers().into_keys().map(|peer| async move {
+        match context.links.ask(peer, &NodeRequest::Report { intervals }).await {
+            Ok(NodeReply::Report(report)) => Some((NodeId(peer.0), *report)),
+            _ => None,
         }
     });
     let (own, others) = tokio::join!(own::report(context, intervals), join_all(others));

@@ -10,7 +10,7 @@ use tokio::time::MissedTickBehavior;
 
 use crate::context::NodeContext;
 use crate::health::activity::INTERVAL;
-use crate::peers::messages::{self, NodeRequest};
+use crate::peers::messages::NodeRequest;
 
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -33,7 +33,7 @@ async fn ping(context: &NodeContext) {
         tokio::time::sleep(PING_INTERVAL).await;
         let pings = context.links.peers().into_iter().map(|(peer, name)| async move {
             let sent = Instant::now();
-            messages::ask(&context.links, peer, &NodeRequest::Ping).await.ok()?;
+            context.links.ask(peer, &NodeRequest::Ping).await.ok()?;
             metrics::histogram!("odgm_peer_round_trip_seconds", "peer" => name).record(sent.elapsed());
             Some((NodeId(peer.0), sent.elapsed()))
         });

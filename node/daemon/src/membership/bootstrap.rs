@@ -16,7 +16,7 @@ use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord, transaction};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::Command;
-use odgm_transport::link::{Links, PeerId};
+use odgm_transport::link::{Links, PeerId, RpcError};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
@@ -25,7 +25,7 @@ use crate::disk::stores::Stores;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Membership;
 use crate::membership::system::SystemShard;
-use crate::peers::messages::{Hello, NodeReply, NodeRequest, ask, hello_all};
+use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 /// Delay before the next attempt.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -161,9 +161,9 @@ pub(crate) async fn notify_initial_members(links: &Links, me: NodeId, membership
     while !missing.is_empty() {
         let mut still = Vec::new();
         for member in missing {
-            match ask(links, PeerId(member.id.0), &request).await {
+            match links.ask(PeerId(member.id.0), &request).await {
                 Ok(NodeReply::Done) => {}
-                Ok(NodeReply::Refused(reason)) => {
+                Err(RpcError::Rejected(reason)) => {
                     tracing::error!(node = member.name, reason, "an initial member refused to join");
                 }
                 Ok(_) | Err(_) => still.push(member),
@@ -179,7 +179,7 @@ async fn notify_new_members(links: &Links, cluster: Uuid, map: &ClusterMap) {
     for hello in hello_all(links).await.into_iter().filter(|hello| hello.cluster.is_none()) {
         let Some(node) = map.nodes.get(&hello.node) else { continue };
         let request = NodeRequest::Join { cluster, record: node.record.clone() };
-        match ask(links, PeerId(hello.node.0), &request).await {
+        match links.ask(PeerId(hello.node.0), &request).await {
             Ok(NodeReply::Done) => tracing::info!(node = hello.name, "a new node joined"),
             other => tracing::warn!(node = hello.name, ?other, "a new node has not joined yet"),
         }

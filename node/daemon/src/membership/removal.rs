@@ -12,7 +12,7 @@ use odgm_transport::link::PeerId;
 use crate::context::NodeContext;
 use crate::membership::installation;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::peers::messages::{Hello, NodeReply, NodeRequest, ask, hello_all};
+use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -77,8 +77,8 @@ async fn note_installation(context: &NodeContext) {
 /// Describes what still needs this node.
 async fn check_unused(context: &NodeContext, system: &SystemShard, leader: &Hello) -> Result<(), String> {
     let leader = PeerId(leader.node.0);
-    match ask(&context.links, leader, &NodeRequest::Records).await? {
-        NodeReply::Records(map) => system.update(*map),
+    match context.links.ask(leader, &NodeRequest::Records).await {
+        Ok(NodeReply::Records(map)) => system.update(*map),
         other => return Err(format!("failed to fetch the cluster records: {other:?}")),
     }
     let left = context.shards.count();
@@ -86,8 +86,8 @@ async fn check_unused(context: &NodeContext, system: &SystemShard, leader: &Hell
         return Err(format!("{left} local replicas have not moved yet"));
     }
     let without = NodeRequest::IsRemoved { group: SYSTEM_GROUP, replica: system.raft.replica() };
-    match ask(&context.links, leader, &without).await? {
-        NodeReply::Done => Ok(()),
+    match context.links.ask(leader, &without).await {
+        Ok(NodeReply::Done) => Ok(()),
         _ => Err("this node's vote in the system shard has not moved yet".to_owned()),
     }
 }

@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use odgm_shard_protocol::object::NodeId;
-use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::program::Program;
-use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, moves};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::replication::mst::MST_MESSAGE;
 use odgm_shard_server::replication::raft::RAFT_MESSAGE;
@@ -19,8 +17,8 @@ use crate::clients::port::discovery;
 use crate::context::NodeContext;
 use crate::health::overview;
 use crate::membership::bootstrap;
-use crate::membership::system::{ChangeError, SystemShard};
-use crate::peers::messages::{self, Hello, LogEnd, NodeReply, NodeRequest, ask};
+use crate::peers::messages::{self, Hello, LogEnd, NodeReply, NodeRequest};
+use crate::peers::system_requests;
 use crate::{consistency, repartition};
 
 /// Capacity of the request queue. Excess requests are dropped, and their senders retry.
@@ -65,7 +63,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
         }
         let Some(request) = messages::decode::<NodeRequest>(&message.payload) else {
             if let Some(reply) = message.reply {
-                reply.refuse("a message that this build does not understand".into());
+                reply.unsupported();
             }
             continue;
         };
@@ -93,25 +91,6 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
     tracker.wait().await;
 }
 
-/// Sends a request to the node that serves the system shard, which may be this one.
-///
-/// # Errors
-/// Describes the failure: no node serves the system shard, there was no reply, or the request was rejected.
-pub(crate) async fn ask_system_shard(context: &Arc<NodeContext>, request: NodeRequest) -> Result<(), String> {
-    let system = context.system().ok_or("this node is not a cluster member yet")?;
-    let reply = if system.serves() {
-        handle(context, PeerId(context.node.0), Uuid::nil(), request).await
-    } else {
-        let serving = system.raft.status().borrow().serving.ok_or("no node serves the system shard")?;
-        ask(&context.links, PeerId(serving.0), &request).await?
-    };
-    match reply {
-        NodeReply::Done => Ok(()),
-        NodeReply::Refused(reason) => Err(reason),
-        _ => Err("unexpected reply type".into()),
-    }
-}
-
 async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request: NodeRequest) -> NodeReply {
     match request {
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
@@ -131,32 +110,11 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
             let enrolment = context.enrolment.clone();
             enrolled(tokio::task::spawn_blocking(move || enrolment.join(cluster, &record)).await)
         }
-        NodeRequest::CreateCollections { collections } => match serving_system(context) {
-            Ok(system) => changed(create_missing(context, &system, &collections).await),
-            Err(refused) => refused,
-        },
-        NodeRequest::KeepReplica { group, replica } => match serving_system(context) {
-            Ok(system) => {
-                let kept = ReplicaRecord { replica, node: NodeId(from.0) };
-                changed(system.change_if(|map| Ok((moves::keep_replica(map, group, kept), ()))).await)
-            }
-            Err(refused) => refused,
-        },
-        NodeRequest::PreferReplica { group, replica } => match serving_system(context) {
-            Ok(system) => {
-                let compute = |map: &ClusterMap| Ok((transaction::prefer_replica(map, group, replica), ()));
-                changed(system.change_if(compute).await)
-            }
-            Err(refused) => refused,
-        },
-        NodeRequest::RenewIncarnation { group, incarnation } => match serving_system(context) {
-            Ok(system) => {
-                let next = *Uuid::new_v4().as_bytes();
-                let compute = |map: &ClusterMap| Ok((renew_incarnation(map, group, &incarnation, next), ()));
-                changed(system.change_if(compute).await)
-            }
-            Err(refused) => refused,
-        },
+        NodeRequest::CreateCollections { .. }
+        | NodeRequest::KeepReplica { .. }
+        | NodeRequest::PreferReplica { .. }
+        | NodeRequest::RenewIncarnation { .. }
+        | NodeRequest::Records => system_requests::answer(context, NodeId(from.0), request).await,
         NodeRequest::IsRemoved { group, replica } => match context.raft(group) {
             Some(raft) if raft.is_without(replica) => NodeReply::Done,
             _ => NodeReply::Refused(
@@ -182,53 +140,7 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
             replicas: context.replica_reports(),
             met: context.other_clusters.met(context.now()),
         },
-        NodeRequest::Records => match serving_system(context) {
-            Ok(system) => {
-                records(&system).await.unwrap_or_else(|error| NodeReply::Refused(error.to_string()))
-            }
-            Err(refused) => refused,
-        },
         NodeRequest::Serving { .. } | NodeRequest::DiskSpace { .. } => NodeReply::Done,
-    }
-}
-
-/// Creates the collections that do not exist and were not deleted.
-async fn create_missing(
-    context: &NodeContext,
-    system: &SystemShard,
-    descriptions: &[CollectionDescription],
-) -> Result<(), ChangeError> {
-    for description in descriptions {
-        let spec = &description.spec;
-        let incarnation = *Uuid::new_v4().as_bytes();
-        let per_node = context.config.limits.replicas_per_node as usize;
-        let created = system.change_if(|map| {
-            if map.lacking(std::slice::from_ref(spec)).next().is_none() {
-                return Ok((None, false));
-            }
-            Ok((Some(transaction::create_described(map, description, incarnation, per_node)?), true))
-        });
-        if created.await? {
-            tracing::info!(collection = spec.name, "created");
-        }
-    }
-    Ok(())
-}
-
-async fn records(system: &SystemShard) -> odgm_shard_server::Result<NodeReply> {
-    system.raft.read_barrier().await?;
-    Ok(NodeReply::Records(Box::new(ClusterMap::read(&system.raft.view())?)))
-}
-
-fn serving_system(context: &NodeContext) -> Result<Arc<SystemShard>, NodeReply> {
-    let system = context.system().filter(|system| system.serves());
-    system.ok_or_else(|| NodeReply::Refused("this node does not serve the system shard".into()))
-}
-
-fn changed(outcome: Result<(), ChangeError>) -> NodeReply {
-    match outcome {
-        Ok(()) => NodeReply::Done,
-        Err(error) => NodeReply::Refused(error.to_string()),
     }
 }
 

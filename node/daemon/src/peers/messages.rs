@@ -15,7 +15,7 @@ use odgm_shard_server::cluster::votes::Votes;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
-use odgm_transport::link::{Class, Links, PeerId};
+use odgm_transport::link::{Class, Links, PeerId, Rpc, RpcError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -25,6 +25,8 @@ use crate::health::report::NodeReport;
 
 /// Timeout for a node's reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an overview waits for the report of another node.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
 /// The first byte of a node message.
 pub(crate) const FAMILY: u8 = 2;
 
@@ -276,14 +278,33 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     }
 }
 
-/// Sends a request to another node, and waits for the reply.
-///
-/// # Errors
-/// Describes the failure: there was no reply, or the request was rejected.
-pub(crate) async fn ask(links: &Links, peer: PeerId, request: &NodeRequest) -> Result<NodeReply, String> {
-    let answer = links.request(peer, Class::Control, encode(request), REQUEST_TIMEOUT);
-    let bytes = answer.await.map_err(|error| error.to_string())?;
-    decode(&bytes).ok_or_else(|| "an answer that this build does not understand".to_owned())
+impl Rpc for NodeRequest {
+    type Reply = NodeReply;
+
+    fn encode(&self) -> Bytes {
+        encode(self)
+    }
+
+    fn decode_reply(response: &[u8]) -> Result<NodeReply, RpcError> {
+        decode::<NodeReply>(response).ok_or(RpcError::Malformed)?.accepted()
+    }
+
+    fn delivery(&self, _: usize) -> (Class, Duration) {
+        match self {
+            NodeRequest::Report { .. } => (Class::Log, REPORT_TIMEOUT),
+            _ => (Class::Control, REQUEST_TIMEOUT),
+        }
+    }
+}
+
+impl NodeReply {
+    /// Turns a refusal into an error.
+    pub(crate) fn accepted(self) -> Result<Self, RpcError> {
+        match self {
+            NodeReply::Refused(reason) => Err(RpcError::Rejected(reason)),
+            reply => Ok(reply),
+        }
+    }
 }
 
 /// Sends a periodic report to all connected nodes, without waiting.
@@ -296,14 +317,14 @@ pub(crate) fn broadcast(links: &Links, report: &NodeRequest) {
 }
 
 async fn hello(links: &Links, peer: PeerId) -> Option<Hello> {
-    match ask(links, peer, &NodeRequest::Hello).await {
+    match links.ask(peer, &NodeRequest::Hello).await {
         Ok(NodeReply::Hello(hello)) => Some(hello),
         Ok(other) => {
             tracing::warn!(%peer, ?other, "unexpected reply to a hello request");
             None
         }
         Err(error) => {
-            tracing::debug!(%peer, error, "peer is not responding yet");
+            tracing::debug!(%peer, %error, "peer is not responding yet");
             None
         }
     }

@@ -11,7 +11,7 @@ use odgm_shard_server::repartition::{AdoptedKeys, Mark, keys_of};
 use odgm_shard_server::replication::Role;
 use odgm_shard_server::state::{Gate, Handoff, Outcome, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::{Class, PeerId, longest_way};
+use odgm_transport::link::{Class, PeerId, Rpc, RpcError, longest_way};
 use serde::{Deserialize, Serialize};
 
 use crate::context::NodeContext;
@@ -42,12 +42,12 @@ pub(super) enum Reply {
     /// The handoff does not follow the last one, so the copy must start again.
     OutOfOrder,
     Keys(AdoptedKeys),
-    Report(Vec<ReplicaReport>),
+    Report(Vec<ReplicaProgress>),
 }
 
 /// The state of one replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct ReplicaReport {
+pub(super) struct ReplicaProgress {
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(super) is_serving: bool,
@@ -67,24 +67,38 @@ pub(super) struct ReplicaReport {
     pub(super) is_delivered: bool,
 }
 
+impl Rpc for Request {
+    type Reply = Reply;
+
+    fn encode(&self) -> Bytes {
+        codec::encode_versioned(FAMILY, self).into()
+    }
+
+    fn decode_reply(response: &[u8]) -> Result<Reply, RpcError> {
+        let reply: Option<Result<Reply, String>> = codec::decode_versioned(FAMILY, response);
+        reply.ok_or(RpcError::Malformed)?.map_err(RpcError::Rejected)
+    }
+
+    fn delivery(&self, message_bytes: usize) -> (Class, Duration) {
+        match self {
+            Request::Report(_) => (Class::Log, REPORT_TIMEOUT),
+            Request::Adopt(..) | Request::Keys { .. } => {
+                (Class::Bulk, TRANSFER_TIMEOUT + longest_way(message_bytes))
+            }
+        }
+    }
+}
+
 /// Sends a request to a node, which may be this one.
 pub(super) async fn ask(
     context: &Arc<NodeContext>,
     node: NodeId,
     request: &Request,
-) -> Result<Reply, String> {
+) -> Result<Reply, RpcError> {
     if node == context.node {
-        return handle(context, request.clone()).await;
+        return handle(context, request.clone()).await.map_err(RpcError::Rejected);
     }
-    let message = Bytes::from(codec::encode_versioned(FAMILY, request));
-    let (class, timeout) = match request {
-        Request::Report(_) => (Class::Log, REPORT_TIMEOUT),
-        Request::Adopt(..) | Request::Keys { .. } => {
-            (Class::Bulk, TRANSFER_TIMEOUT + longest_way(message.len()))
-        }
-    };
-    let reply = context.links.request(PeerId(node.0), class, message, timeout).await;
-    codec::decode_versioned(FAMILY, &reply.map_err(|error| error.to_string())?).ok_or("malformed reply")?
+    context.links.ask(PeerId(node.0), request).await
 }
 
 /// Returns the reply to a message from another node.
@@ -126,12 +140,12 @@ async fn handle(context: &Arc<NodeContext>, request: Request) -> Result<Reply, S
     }
 }
 
-fn report(running: &RunningReplica) -> odgm_shard_server::Result<ReplicaReport> {
+fn report(running: &RunningReplica) -> odgm_shard_server::Result<ReplicaProgress> {
     let sending = running.sending.lock().unpoisoned().clone();
     let (view, digest) = (running.replica.state.view(), running.replica.mst.as_ref().map(|mst| mst.digest()));
     let (usage, mark) = (view.usage()?, Mark::of(&view)?);
     let is_serving = running.replica.state.status().borrow().role == Role::Serving;
-    Ok(ReplicaReport {
+    Ok(ReplicaProgress {
         group: running.group,
         replica: running.record.replica,
         is_serving,

@@ -12,7 +12,7 @@ use odgm_transport::link::PeerId;
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::peers::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Timeout of a request to the successor.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +50,7 @@ async fn prepare(
             (has_caught_up && peers.contains_key(&PeerId(node.0))).then_some((*candidate, PeerId(node.0)))
         })?;
     let agrees = async |request: NodeRequest| {
-        let reply = tokio::time::timeout(TIMEOUT, ask(&context.links, node, &request)).await;
+        let reply = tokio::time::timeout(TIMEOUT, context.links.ask(node, &request)).await;
         matches!(reply, Ok(Ok(NodeReply::Done))).then_some(())
     };
     let (departure, began) = (context.shards.get(group)?.object.depart()?, Instant::now());

@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::NodeContext;
 use crate::health::readiness::Readiness;
-use crate::peers::handler::ask_system_shard;
-use crate::peers::messages::{LogEnd, NodeReply, NodeRequest, ask};
+use crate::peers::messages::{LogEnd, NodeReply, NodeRequest};
+use crate::peers::system_requests::ask_system_shard;
 
 /// How long a majority of incomplete replicas waits for the remaining replicas, one of which may have a
 /// longer log.
@@ -162,7 +162,7 @@ async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
 async fn renew_incarnation(context: &Arc<NodeContext>, group: GroupId, incarnation: &str) {
     let request = NodeRequest::RenewIncarnation { group, incarnation: incarnation.to_owned() };
     while let Err(reason) = ask_system_shard(context, request.clone()).await {
-        tracing::debug!(%group, reason, "failed to renew the incarnation; retrying");
+        tracing::debug!(%group, %reason, "failed to renew the incarnation; retrying");
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
@@ -175,7 +175,7 @@ async fn logs(
 ) -> BTreeMap<ReplicaId, LogEnd> {
     let request = NodeRequest::Log { group: raft.group() };
     let others = voters.iter().filter(|(voter, _)| *voter != raft.replica());
-    let asked = others.map(async |(voter, node)| match ask(&context.links, PeerId(node.0), &request).await {
+    let asked = others.map(async |(voter, node)| match context.links.ask(PeerId(node.0), &request).await {
         Ok(NodeReply::Log(end)) => Some((*voter, end)),
         _ => None,
     });

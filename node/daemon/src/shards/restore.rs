@@ -31,8 +31,8 @@ use super::incomplete;
 use crate::context::{Failure, NodeContext};
 use crate::membership::abandoned_records;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
-use crate::peers::handler::ask_system_shard;
 use crate::peers::messages::NodeRequest;
+use crate::peers::system_requests::ask_system_shard;
 use crate::shards::table::RunningReplica;
 
 /// How long a starting node waits for the first comparison with the other nodes.
@@ -347,7 +347,7 @@ pub(super) async fn after_reconcile(
                 renumbered.into_iter().for_each(|group| volume.set_renewed(group));
             }
             Err(reason) => {
-                tracing::debug!(collection = %name, reason, "failed to renew the incarnation, retrying")
+                tracing::debug!(collection = %name, %reason, "failed to renew the incarnation, retrying")
             }
         }
     }

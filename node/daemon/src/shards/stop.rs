@@ -12,8 +12,8 @@ use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
 use odgm_transport::link::PeerId;
 
 use crate::context::NodeContext;
-use crate::peers::handler::ask_system_shard;
-use crate::peers::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::messages::{NodeReply, NodeRequest};
+use crate::peers::system_requests::ask_system_shard;
 use crate::shards::table::RunningReplica;
 
 /// Requests that the records keep the old replica when they assign a new replica of the same group to this
@@ -23,7 +23,7 @@ pub(super) async fn keep_replica(context: &Arc<NodeContext>, running: &RunningRe
     match ask_system_shard(context, NodeRequest::KeepReplica { group, replica }).await {
         Ok(()) => tracing::info!(%group, %replica, "cancelled replica removal"),
         Err(reason) => {
-            tracing::warn!(%group, %replica, reason, "failed to cancel replica removal")
+            tracing::warn!(%group, %replica, %reason, "failed to cancel replica removal")
         }
     }
 }
@@ -130,5 +130,5 @@ async fn is_released(context: &NodeContext, shard: &ShardRecord, running: &Runni
 pub(super) async fn is_removed_from_group(context: &NodeContext, group: GroupId, replica: ReplicaId) -> bool {
     let Some(serving) = context.reports().server(group, context.now()) else { return false };
     let request = NodeRequest::IsRemoved { group, replica };
-    ask(&context.links, PeerId(serving.0), &request).await == Ok(NodeReply::Done)
+    context.links.ask(PeerId(serving.0), &request).await == Ok(NodeReply::Done)
 }

@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::ClientPort;
 use crate::config::NodeConfig;
 use crate::context::NodeContext;
-use crate::peers::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Interval between requests to a node whose endpoint is not known, and between checks for restarted and removed
 /// nodes.
@@ -83,7 +83,7 @@ async fn request(
     own: Option<String>,
 ) -> Option<(PeerId, Known)> {
     let epoch = context.links.epoch_of(peer);
-    let endpoint = match ask(&context.links, peer, &NodeRequest::ClientEndpoint { own }).await {
+    let endpoint = match context.links.ask(peer, &NodeRequest::ClientEndpoint { own }).await {
         Ok(NodeReply::ClientEndpoint(endpoint)) if is_plain(&endpoint) => endpoint,
         _ => return None,
     };

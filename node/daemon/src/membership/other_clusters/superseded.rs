@@ -7,17 +7,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_shard_protocol::object::NodeId;
-use odgm_transport::link::PeerId;
+use odgm_transport::link::{PeerId, RpcError};
 use uuid::Uuid;
 
 use crate::context::{Failure, NodeContext};
 use crate::membership::succession;
-use crate::peers::messages::{NodeReply, NodeRequest, ask};
+use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Interval at which connected nodes that are not members are queried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// What precedes the cluster id when a link refuses a request from another cluster.
-const FOREIGN: &str = "another cluster: ";
 
 /// Stops the node once a successor of its cluster appears on the cluster port.
 pub(super) async fn watch(context: &NodeContext, cluster: Uuid) {
@@ -43,10 +41,10 @@ pub(super) async fn find_successor(context: &NodeContext, cluster: Uuid) -> Opti
 }
 
 async fn cluster_of(context: &NodeContext, peer: PeerId) -> Option<Uuid> {
-    match ask(&context.links, peer, &NodeRequest::Hello).await {
+    match context.links.ask(peer, &NodeRequest::Hello).await {
         Ok(NodeReply::Hello(hello)) => hello.cluster,
-        Ok(_) => None,
-        Err(reason) => reason.rsplit_once(FOREIGN)?.1.parse().ok(),
+        Err(RpcError::OtherCluster(cluster)) => Some(cluster),
+        _ => None,
     }
 }
 

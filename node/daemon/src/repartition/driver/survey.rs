@@ -8,7 +8,7 @@ use odgm_shard_server::cluster::repartition::Phase;
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, Replication, ShardRecord};
 use odgm_shard_server::state::Mode;
 
-use crate::repartition::messages::ReplicaReport;
+use crate::repartition::messages::ReplicaProgress;
 use crate::repartition::progress::Progress;
 
 /// `Err` if the phase is not complete, with the reason unless it is making progress.
@@ -23,7 +23,7 @@ pub(super) struct Survey<'a> {
     is_divergent: bool,
     old: &'a [ShardRecord],
     new: &'a [ShardRecord],
-    reports: BTreeMap<GroupId, Vec<ReplicaReport>>,
+    reports: BTreeMap<GroupId, Vec<ReplicaProgress>>,
 }
 
 impl<'a> Survey<'a> {
@@ -31,7 +31,7 @@ impl<'a> Survey<'a> {
     pub(super) fn new(
         map: &'a ClusterMap,
         Revised { revision, record }: &'a Revised<CollectionRecord>,
-        all: impl Iterator<Item = ReplicaReport>,
+        all: impl Iterator<Item = ReplicaProgress>,
     ) -> Option<Self> {
         let (running, mut reports) = (record.repartitioning()?, BTreeMap::<_, Vec<_>>::new());
         all.for_each(|report| reports.entry(report.group).or_default().push(report));
@@ -42,7 +42,7 @@ impl<'a> Survey<'a> {
     }
 
     pub(super) fn check_phase(&self) -> Checked {
-        let is_sealed = |report: &ReplicaReport| {
+        let is_sealed = |report: &ReplicaProgress| {
             (report.gate.mode, report.gate.revision) == (Mode::Sealed, self.revision)
         };
         match self.phase {
@@ -113,18 +113,18 @@ impl<'a> Survey<'a> {
         Ok(())
     }
 
-    fn each(&self, shards: &[ShardRecord], holds: impl Fn(&[ReplicaReport]) -> bool) -> Checked {
+    fn each(&self, shards: &[ShardRecord], holds: impl Fn(&[ReplicaProgress]) -> bool) -> Checked {
         let Some(partition) = shards.iter().position(|shard| !holds(self.of(shard))) else { return Ok(()) };
         let is_served = self.of(&shards[partition]).iter().any(|report| report.is_serving);
         let layout = if shards == self.old { "old" } else { "new" };
         Err((!is_served).then(|| format!("no replica serves {layout} partition {partition}")))
     }
 
-    fn of(&self, shard: &ShardRecord) -> &[ReplicaReport] {
+    fn of(&self, shard: &ShardRecord) -> &[ReplicaProgress] {
         self.reports.get(&shard.group).map_or(&[], Vec::as_slice)
     }
 }
 
-fn have_one_root(reports: &[ReplicaReport]) -> bool {
+fn have_one_root(reports: &[ReplicaProgress]) -> bool {
     reports.iter().all(|report| report.root.is_some() && report.root == reports[0].root)
 }

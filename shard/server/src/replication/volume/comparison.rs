@@ -10,13 +10,13 @@ use futures_util::future::{join_all, join3};
 use futures_util::stream::FuturesUnordered;
 use odgm_shard_protocol::object::GroupId;
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::PeerId;
+use odgm_transport::link::{PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
 use openraft_rt::Instant as _;
 
 use super::generation::Generation;
 use super::guard::VolumeGuard;
-use super::message::{self, Compared, NoReply, Probe, ReplicaState, Request, TIMEOUT};
+use super::message::{self, Compared, Probe, ReplicaState, TIMEOUT};
 use crate::replication::mst::MstShard;
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
@@ -148,8 +148,7 @@ impl VolumeGuard {
     async fn compare_with(&self, peer: PeerId) -> bool {
         // The reply can only vouch for an epoch that was seen before the request was sent.
         let unchecked = self.peers.read().unpoisoned().get(&peer).and_then(|peer| peer.unchecked);
-        let request = Request::Compare(self.generations(peer));
-        let is_legacy = match message::ask(&self.links, peer, request).await {
+        let is_legacy = match self.links.ask(peer, &self.generations(peer)).await {
             Ok(Compared { generations, safe }) => {
                 if !(self.check(peer, generations.yours) && safe) {
                     return false;
@@ -157,7 +156,8 @@ impl VolumeGuard {
                 self.remember(peer, generations.mine);
                 false
             }
-            Err(NoReply::Unsupported) if self.check(peer, None) => true,
+            // An earlier version does not know this family of messages.
+            Err(RpcError::Dropped) if self.check(peer, None) => true,
             Err(_) => return false,
         };
         let mut peers = self.peers.write().unpoisoned();

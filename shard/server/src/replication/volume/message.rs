@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
-use odgm_transport::link::{Class, Links, PeerId};
+use odgm_transport::link::{Class, Rpc, RpcError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -16,8 +16,6 @@ pub const VOLUME_MESSAGE: u8 = 7;
 
 /// Timeout of a request to a peer.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
-/// The reason with which an earlier version rejects a message of an unknown family.
-const UNKNOWN_FAMILY: &str = "the request was dropped";
 
 /// A request from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,15 +74,6 @@ pub(super) enum ReplicaState {
     Restored { clock: u64 },
 }
 
-/// The reason why a request got no reply.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NoReply {
-    /// The peer runs a version without these messages.
-    Unsupported,
-    /// The request failed, but a retry may succeed.
-    Failed,
-}
-
 pub(super) fn encode<T: Serialize>(message: &T) -> Bytes {
     let mut bytes = vec![VOLUME_MESSAGE];
     serde_json::to_writer(&mut bytes, message).expect("messages are plain data: encoding them cannot fail");
@@ -95,16 +84,35 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     serde_json::from_slice(bytes.strip_prefix(&[VOLUME_MESSAGE])?).ok()
 }
 
-/// Sends a request, and waits for the reply.
-pub(super) async fn ask<T: DeserializeOwned>(
-    links: &Links,
-    peer: PeerId,
-    request: Request,
-) -> Result<T, NoReply> {
-    match links.request(peer, Class::Control, encode(&request), TIMEOUT).await {
-        Ok(reply) => decode(&reply).ok_or(NoReply::Failed),
-        Err(odgm_transport::Error::Refused(reason)) if reason == UNKNOWN_FAMILY => Err(NoReply::Unsupported),
-        Err(_) => Err(NoReply::Failed),
+impl Rpc for Generations {
+    type Reply = Compared;
+
+    fn encode(&self) -> Bytes {
+        encode(&Request::Compare(*self))
+    }
+
+    fn decode_reply(response: &[u8]) -> Result<Compared, RpcError> {
+        decode(response).ok_or(RpcError::Malformed)
+    }
+
+    fn delivery(&self, _: usize) -> (Class, Duration) {
+        (Class::Control, TIMEOUT)
+    }
+}
+
+impl Rpc for Probe {
+    type Reply = ReplicaState;
+
+    fn encode(&self) -> Bytes {
+        encode(&Request::Probe(*self))
+    }
+
+    fn decode_reply(response: &[u8]) -> Result<ReplicaState, RpcError> {
+        decode(response).ok_or(RpcError::Malformed)
+    }
+
+    fn delivery(&self, _: usize) -> (Class, Duration) {
+        (Class::Control, TIMEOUT)
     }
 }
 

@@ -17,7 +17,7 @@ use odgm_transport::link::PeerId;
 use odgm_transport::timer::BoxFuture;
 
 use super::guard::VolumeGuard;
-use super::message::{self, Probe, ReplicaState, Request};
+use super::message::{Probe, ReplicaState};
 use crate::cluster::ReplicaRecord;
 use crate::replication::ShardState;
 use crate::replication::mst::{MstRouter, RestoredTable};
@@ -191,7 +191,7 @@ impl VolumeGuard {
     }
 
     async fn probe(&self, peer: PeerId, probe: Probe) -> Option<ReplicaState> {
-        message::ask(&self.links, peer, Request::Probe(probe)).await.ok()
+        self.links.ask(peer, &probe).await.ok()
     }
 
     fn is_legacy(&self, peer: PeerId) -> bool {

@@ -1,0 +1,88 @@
+//! The requests that the node which serves the system shard answers: they read or change the cluster's records.
+
+use odgm_shard_protocol::object::NodeId;
+use odgm_shard_server::cluster::description::CollectionDescription;
+use odgm_shard_server::cluster::transaction::{self, renew_incarnation};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, moves};
+use odgm_shard_server::replication::ShardState;
+use odgm_transport::link::{PeerId, RpcError};
+use uuid::Uuid;
+
+use crate::context::NodeContext;
+use crate::membership::system::{ChangeError, SystemShard};
+use crate::peers::messages::{NodeReply, NodeRequest};
+
+/// Sends a request to the node that serves the system shard, which may be this one.
+///
+/// # Errors
+/// Fails if no node serves the system shard, there was no reply, or the request was rejected.
+pub(crate) async fn ask_system_shard(context: &NodeContext, request: NodeRequest) -> Result<(), RpcError> {
+    let reply = match context.system().and_then(|system| system.raft.status().borrow().serving) {
+        None => return Err(RpcError::Rejected("no node serves the system shard".into())),
+        Some(node) if node == context.node => answer(context, node, request).await.accepted()?,
+        Some(node) => context.links.ask(PeerId(node.0), &request).await?,
+    };
+    if reply == NodeReply::Done { Ok(()) } else { Err(RpcError::Malformed) }
+}
+
+pub(super) async fn answer(context: &NodeContext, from: NodeId, request: NodeRequest) -> NodeReply {
+    let Some(system) = context.system().filter(|system| system.serves()) else {
+        return NodeReply::Refused("this node does not serve the system shard".into());
+    };
+    execute(context, &system, from, request)
+        .await
+        .unwrap_or_else(|error| NodeReply::Refused(error.to_string()))
+}
+
+async fn execute(
+    context: &NodeContext,
+    system: &SystemShard,
+    from: NodeId,
+    request: NodeRequest,
+) -> Result<NodeReply, ChangeError> {
+    match request {
+        NodeRequest::Records => {
+            system.raft.read_barrier().await?;
+            return Ok(NodeReply::Records(Box::new(ClusterMap::read(&system.raft.view())?)));
+        }
+        NodeRequest::CreateCollections { collections } => {
+            create_missing(context, system, &collections).await?
+        }
+        NodeRequest::KeepReplica { group, replica } => {
+            let kept = ReplicaRecord { replica, node: from };
+            system.change_if(|map| Ok((moves::keep_replica(map, group, kept), ()))).await?;
+        }
+        NodeRequest::PreferReplica { group, replica } => {
+            system.change_if(|map| Ok((transaction::prefer_replica(map, group, replica), ()))).await?;
+        }
+        NodeRequest::RenewIncarnation { group, incarnation } => {
+            let next = *Uuid::new_v4().as_bytes();
+            system.change_if(|map| Ok((renew_incarnation(map, group, &incarnation, next), ()))).await?;
+        }
+        _ => return Ok(NodeReply::Refused("not a request for the system shard".into())),
+    }
+    Ok(NodeReply::Done)
+}
+
+/// Creates the collections that do not exist and were not deleted.
+async fn create_missing(
+    context: &NodeContext,
+    system: &SystemShard,
+    descriptions: &[CollectionDescription],
+) -> Result<(), ChangeError> {
+    for description in descriptions {
+        let spec = &description.spec;
+        let incarnation = *Uuid::new_v4().as_bytes();
+        let per_node = context.config.limits.replicas_per_node as usize;
+        let created = system.change_if(|map| {
+            if map.lacking(std::slice::from_ref(spec)).next().is_none() {
+                return Ok((None, false));
+            }
+            Ok((Some(transaction::create_described(map, description, incarnation, per_node)?), true))
+        });
+        if created.await? {
+            tracing::info!(collection = spec.name, "created");
+        }
+    }
+    Ok(())
+}
