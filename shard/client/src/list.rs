@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use odgm_shard_protocol::model::{Accumulator, Aggregates, Comparison, Number, Operator, Pointer};
 use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
-use odgm_shard_protocol::protocol::{Code, cursor};
+use odgm_shard_protocol::protocol::{Cause, Code, cursor};
 
 use super::ordered::Ordered;
 use super::page::{Find, Page, Pages, Selected};
@@ -191,7 +191,7 @@ impl Lister<'_> {
                         Err(ClientError::Refused(refused))
                             if *is_unstarted
                                 && refused.code == Code::InvalidParameter
-                                && refused.message.contains("\"indexed\"") =>
+                                && refused.cause() == Some(Cause::UnknownParameter("indexed")) =>
                         {
                             tracing::warn!(
                                 "a node runs an earlier version; listing each partition in its own index order"

@@ -7,6 +7,7 @@
 pub mod attachment;
 pub mod batch;
 pub mod bulk;
+mod cause;
 pub mod command;
 pub mod cursor;
 pub mod encode;
@@ -25,6 +26,7 @@ mod txn;
 mod wildcards;
 
 pub use attachment::Attachment;
+pub use cause::Cause;
 pub use encode::{Encoded, encode_command};
 pub use keys::{CommandTarget, DataQuery, Keys, PartitionChunk, Plane, ShardAddress, partition_clock};
 pub use refusal::{Code, Effect, Refusal};

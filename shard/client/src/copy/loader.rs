@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
 use odgm_shard_protocol::protocol::parameters::millis;
-use odgm_shard_protocol::protocol::{Body, Code, Plane, bulk, pack};
+use odgm_shard_protocol::protocol::{Body, Cause, Code, Plane, bulk, pack};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -218,7 +218,7 @@ impl Target {
                     if matches!(refused.code, Code::Busy | Code::NotLeader)
                         && outage_since.elapsed() < self.options.max_outage => {}
                 Err(ClientError::Refused(mut refused))
-                    if refused.message.starts_with("unknown parameter") =>
+                    if matches!(refused.cause(), Some(Cause::UnknownParameter(_))) =>
                 {
                     refused.message =
                         "a node runs a version that cannot write in bulk; upgrade it".to_owned();

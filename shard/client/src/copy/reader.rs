@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::tally::Tally;
-use odgm_shard_protocol::protocol::{Code, End};
+use odgm_shard_protocol::protocol::{Cause, Code, End};
 
 use super::CopyOptions;
 use super::pace::Pace;
@@ -105,7 +105,7 @@ impl Reader {
                 Err(ClientError::Refused(mut refused)) => {
                     if refused.code == Code::Compacted {
                         self.view = None;
-                    } else if refused.message.starts_with("unknown parameter") {
+                    } else if matches!(refused.cause(), Some(Cause::UnknownParameter(_))) {
                         refused.message =
                             "a node runs a version that cannot copy partitions; upgrade it".to_owned();
                     }

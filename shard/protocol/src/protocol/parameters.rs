@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::cause::Cause;
 use super::refusal::{Refusal, too_large};
 
 /// Added by zenoh for getters that accept replies on any key. Ignored, because our replies always match the
@@ -154,8 +155,8 @@ impl ParameterParser {
         match self.left.keys().next() {
             None => Ok(()),
             Some(unknown) => Err(Refusal::parameter(format!(
-                "unknown parameter {} for {of}, expected one of {}",
-                shown(unknown),
+                "{} for {of}, expected one of {}",
+                Cause::UnknownParameter(unknown),
                 self.asked.join(", ")
             ))),
         }

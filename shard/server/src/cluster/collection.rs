@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use odgm_shard_protocol::protocol::Cause;
 use serde::{Deserialize, Serialize};
 
 use super::capture::CaptureSpec;
@@ -274,7 +275,7 @@ impl CollectionSpec {
         let usual = if self.replication == Replication::None { 1 } else { 3 };
         let replicas = self.replicas.map_or_else(|| nodes.min(usual), |asked| asked as usize);
         if replicas == 0 || replicas > nodes {
-            return Err(SpecError::Invalid(format!("replicas is {replicas}, the cluster has {nodes} nodes")));
+            return Err(SpecError::Invalid(Cause::TooFewNodes { replicas, nodes }.to_string()));
         }
         Ok(replicas)
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use odgm_shard_client::copy::{CopyOptions, Reader};
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::{CollectionName, Partition};
-use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_shard_protocol::protocol::{Cause, Code, Plane, Refusal};
 use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_transport::session::Call;
 use serde_json::{Value, json};
@@ -127,7 +127,9 @@ impl Target {
             // The write rate is a limit on clients, and applies from `open` on.
             description.spec.limits.writes_per_second = None;
             let mut closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
-            if closed.as_ref().is_err_and(|error| error.to_string().contains("replicas is")) {
+            if let Err(ClientError::Refused(refused)) = &closed
+                && let Some(Cause::TooFewNodes { .. }) = refused.cause()
+            {
                 output::say(&format!(
                     "the cluster has fewer nodes than {} had replicas; using the default",
                     self.name
