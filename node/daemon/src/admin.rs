@@ -8,6 +8,7 @@ mod check;
 mod collections;
 pub(crate) mod configured_collections;
 pub(crate) mod fuzz;
+pub(crate) mod handles;
 pub(crate) mod health;
 pub(crate) mod idempotent_request;
 pub(crate) mod meta;
@@ -22,42 +23,42 @@ use std::sync::Arc;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::{ClusterMap, moves};
 use odgm_shard_server::replication::{Role, ShardState};
-use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Query};
+use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use self::request::AdminRequest;
-use crate::context::NodeContext;
+use crate::admin::handles::Admin;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
 /// Maximum number of queued requests. Further requests are rejected as busy.
 const QUEUE: usize = 64;
 
 /// Declares the keys and handles requests while this node serves the system shard. Runs until the node stops.
-pub(crate) async fn serve(context: Arc<NodeContext>) {
-    let Some(system) = context.system() else { return };
+pub(crate) async fn serve(admin: Arc<Admin>) {
+    let Some(system) = admin.member.system() else { return };
     let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
     let mut status = system.raft.status();
     let mut declared: Option<Box<dyn Declaration>> = None;
     loop {
         let serves = status.borrow_and_update().role == Role::Serving;
         if serves && declared.is_none() {
-            declared = declare(&context, &sender);
+            declared = declare(&admin, &sender);
         } else if !serves {
             declared = None;
         }
         tokio::select! {
-            () = context.stop.cancelled() => return,
+            () = admin.member.stop.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return },
             query = queries.recv() => if let Some(query) = query {
-                let (context, system) = (context.clone(), system.clone());
-                if health::answers(&context, &query) || is_shard(&context, &system.map().borrow(), &query) {
+                let (admin, system) = (admin.clone(), system.clone());
+                if health::answers(&admin.member, &query) || is_shard(&admin, &system.map().borrow(), &query) {
                     continue;
                 }
                 tokio::spawn(async move {
-                    let answer = async |request: &AdminRequest| answer(&context, &system, request).await;
-                    request::serve(&context.config.cluster.root, query, answer).await;
+                    let answer = async |request: &AdminRequest| answer(&admin, &system, request).await;
+                    request::serve(&admin.member.config.cluster.root, query, answer).await;
                 });
             },
         }
@@ -65,67 +66,63 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
 }
 
 /// Declares all of `@admin`, so that keys that do not exist are also rejected.
-fn declare(context: &NodeContext, sender: &mpsc::Sender<Query>) -> Option<Box<dyn Declaration>> {
-    let key = KeyExpr::try_from(format!("{}/@admin/**", context.config.cluster.root));
+fn declare(admin: &Admin, sender: &mpsc::Sender<Query>) -> Option<Box<dyn Declaration>> {
+    let key = KeyExpr::try_from(format!("{}/@admin/**", admin.member.config.cluster.root));
     let handler = request::queueing(sender.clone());
     let served = key.map_err(|error| error.to_string());
     let served =
-        served.and_then(|key| context.client.serve(&key, false, handler).map_err(|error| error.to_string()));
+        served.and_then(|key| admin.clients.serve(&key, false, handler).map_err(|error| error.to_string()));
     served.inspect_err(|error| tracing::error!(error, "failed to serve @admin")).ok()
 }
 
 /// Returns whether a query is for an existing shard, in which case the node that serves the shard answers it.
-fn is_shard(context: &NodeContext, map: &ClusterMap, query: &Query) -> bool {
+fn is_shard(admin: &Admin, map: &ClusterMap, query: &Query) -> bool {
     map.shards().any(|(collection, _, partition, _)| {
         query.key.as_str()
-            == format!("{}/@admin/shards/{collection}/{partition}", context.config.cluster.root)
+            == format!("{}/@admin/shards/{collection}/{partition}", admin.member.config.cluster.root)
     })
 }
 
-async fn answer(
-    context: &Arc<NodeContext>,
-    system: &SystemShard,
-    request: &AdminRequest,
-) -> Result<Value, Refusal> {
+async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest) -> Result<Value, Refusal> {
     let path: Vec<&str> = request.path.iter().map(String::as_str).collect();
     system.raft.read_barrier().await?;
     match (path.as_slice(), request.op.as_deref()) {
         (["collections"], None | Some("list")) => {
-            Ok(collections::list(context, &ClusterMap::read(&system.raft.view())?))
+            Ok(collections::list(admin, &ClusterMap::read(&system.raft.view())?))
         }
-        (["collections", name], None) => collections::describe(context, system, name),
+        (["collections", name], None) => collections::describe(admin, system, name),
         (["collections", name], Some("create" | "restore")) => {
-            collections::create(context, system, name, request).await
+            collections::create(admin, system, name, request).await
         }
-        (["collections", name], Some("delete")) => collections::delete(context, system, name, request).await,
+        (["collections", name], Some("delete")) => collections::delete(admin, system, name, request).await,
         (["collections", name], Some("update" | "restored")) => {
-            collections::update(context, system, name, request).await
+            collections::update(admin, system, name, request).await
         }
         (["collections", name], Some("repartition")) => {
-            collections::repartition(context, system, name, request).await
+            collections::repartition(admin, system, name, request).await
         }
-        (["cluster"], None | Some("status")) => Ok(nodes::cluster(context).await),
-        (["system"], Some("check")) => check::check(context, SYSTEM_GROUP, request.parameter("rid")).await,
+        (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
+        (["system"], Some("check")) => {
+            check::check(&admin.consistency, SYSTEM_GROUP, request.parameter("rid")).await
+        }
         (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
         (["nodes"], None | Some("list")) => {
-            Ok(nodes::list(context, &ClusterMap::read(&system.raft.view())?).await)
+            Ok(nodes::list(admin, &ClusterMap::read(&system.raft.view())?).await)
         }
-        (["nodes", name], None) => nodes::describe(context, system, name).await,
-        (["nodes", name], Some("replace")) => nodes::replace(context, system, name, request).await,
+        (["nodes", name], None) => nodes::describe(admin, system, name).await,
+        (["nodes", name], Some("replace")) => nodes::replace(admin, system, name, request).await,
         (["nodes", name], Some("drain")) => {
             let state = json!({"node": name, "drained": true});
-            nodes::change(context, system, request, state, |map, limits| {
+            nodes::change(admin, system, request, state, |map, limits| {
                 moves::drain_node(map, name, true, limits)
             })
             .await
         }
-        (["nodes", name], Some("undrain")) => nodes::undrain(context, system, name, request).await,
+        (["nodes", name], Some("undrain")) => nodes::undrain(admin, system, name, request).await,
         (["nodes", name], Some("remove")) => {
             let state = json!({"removed": name});
-            nodes::change(context, system, request, state, |map, limits| {
-                moves::remove_node(map, name, limits)
-            })
-            .await
+            nodes::change(admin, system, request, state, |map, limits| moves::remove_node(map, name, limits))
+                .await
         }
         (["collections", _], Some(op)) => {
             Err(request::unknown_op(op, "create, update, delete, repartition, restore or restored"))

@@ -115,12 +115,12 @@ impl HttpServer {
     /// Serves the views, the console and the data of a node.
     pub async fn start_for(node: &Node, views: Views, mut settings: Settings) -> std::io::Result<Self> {
         let (context, access) = node.parts();
-        let listener = connection::bind(&context.config.http.listen).await?;
+        let listener = connection::bind(&context.member.config.http.listen).await?;
         if settings.data == DataAccess::ReadOnly && !listener.local_addr()?.ip().is_loopback() {
             settings.data = DataAccess::Off;
         }
-        context.config.http_port(settings.data).log();
-        let mut limits = context.config.http.limits;
+        context.member.config.http_port(settings.data).log();
+        let mut limits = context.member.config.http.limits;
         if settings.data == DataAccess::Off {
             (limits.event_streams, limits.lists, limits.waits) = (1, 1, 1);
         }

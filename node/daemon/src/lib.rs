@@ -21,6 +21,7 @@ pub mod clients;
 pub mod config;
 mod context;
 mod disk;
+mod member;
 pub mod membership;
 mod peers;
 pub mod process;

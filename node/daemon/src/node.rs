@@ -25,7 +25,6 @@ use crate::clients::access::Access;
 use crate::clients::port::{ClientPort, LoadAccess, discovery};
 use crate::config::{NodeConfig, ReloadedAccess};
 use crate::consistency::{background, rebuild};
-pub use crate::context::Failure;
 use crate::context::NodeContext;
 use crate::disk::stores::Stores;
 use crate::disk::{probe, reclaim, space, storage_health};
@@ -34,6 +33,8 @@ use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
 use crate::health::{checks, status};
 use crate::health::{sampling, tick};
+pub use crate::member::Failure;
+use crate::member::Member;
 use crate::membership::identity::{Identity, Membership};
 use crate::membership::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
@@ -115,16 +116,17 @@ impl Node {
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
         options.secrets = secrets;
         let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
+        let member = Arc::new(Member::new(config, links));
         let context =
-            Arc::new(NodeContext::new(config, stores, identity, port.endpoint(), links, promise.earlier())?);
+            Arc::new(NodeContext::new(member, stores, identity, port.endpoint(), promise.earlier())?);
         let tasks = Tasks::default();
         tasks.spawn(handler::serve(context.clone(), handler::receive(&context)));
         let is_announced = Arc::new(AtomicBool::new(false));
         tasks.spawn(tick::run(context.clone(), is_announced.clone()));
         spawn_monitors(&context, &tasks, presence);
-        tasks.spawn(context.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
-        let dialing = discovery::dial_peers(context.clone(), port.clone());
-        tasks.spawn(context.stop.clone().run_until_cancelled_owned(dialing));
+        tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
+        let dialing = discovery::dial_peers(context.member.clone(), port.clone());
+        tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced));
         Ok(Node { context, cluster, port, tasks })
     }
@@ -134,7 +136,7 @@ impl Node {
     /// # Errors
     /// Fails if the node fails before it is ready.
     pub async fn ready(&self) -> Result<(), Failure> {
-        let mut ticks = self.context.readiness.subscribe();
+        let mut ticks = self.context.host.readiness.subscribe();
         // The last tick may be a second old, so a new snapshot confirms it.
         let is_ready = |readiness: Readiness| {
             let node = (readiness == Readiness::Ready).then(|| NodeSnapshot::take(&self.context));
@@ -197,7 +199,7 @@ impl Node {
 
     /// Completes when the node has failed and must stop.
     pub async fn failed(&self) -> Failure {
-        let mut failure = self.context.failure.subscribe();
+        let mut failure = self.context.member.failure.subscribe();
         let failed = failure.wait_for(Option::is_some).await.map(|failed| failed.clone());
         failed.ok().flatten().unwrap_or_else(|| Failure::Start("the node has stopped".into()))
     }
@@ -205,8 +207,8 @@ impl Node {
     /// Whether the node failed only because it must rebuild its copy of the cluster records. If so, stop it
     /// and start it again.
     pub fn needs_restart(&self) -> bool {
-        let has_failed = matches!(*self.context.failure.borrow(), Some(Failure::Start(_)));
-        has_failed && self.context.volume.recovery().discard.contains(&SYSTEM_GROUP)
+        let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
+        has_failed && self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP)
     }
 
     /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.
@@ -223,32 +225,32 @@ impl Node {
 
     /// `closing` limits only the wait for the sessions.
     async fn stop_within(self, closing: Duration) {
-        self.context.stores.storage.stop_waiting();
-        let failed = self.context.failure.borrow().is_some();
+        self.context.host.stores.storage.stop_waiting();
+        let failed = self.context.member.failure.borrow().is_some();
         if !failed {
             tracing::info!("transferring leadership to other nodes");
-            leadership::transfer_all_leadership(&self.context).await;
+            leadership::transfer_all_leadership(&self.context.member).await;
         }
 
         tracing::info!("closing the shards");
-        self.context.stop.cancel();
-        self.context.shards.close().await;
+        self.context.member.stop.cancel();
+        self.context.member.shards.close().await;
         self.tasks.wait().await;
-        if let Some(system) = self.context.system() {
+        if let Some(system) = self.context.member.system() {
             system.raft.close().await;
         }
         if !failed {
-            self.context.volume.flush::<CoreRuntime>().await;
+            self.context.host.volume.flush::<CoreRuntime>().await;
         }
 
         tracing::info!("closing the log and the sessions");
         let Node { context, cluster, port, .. } = self;
-        let client = context.client.clone();
+        let client = context.host.client.clone();
         let closed = tokio::task::spawn_blocking(move || {
-            if !failed && let Err(error) = context.stores.log.close() {
+            if !failed && let Err(error) = context.host.stores.log.close() {
                 tracing::error!(%error, "failed to close the log cleanly");
             }
-            context.links.close();
+            context.member.links.close();
         });
         if let Err(error) = closed.await {
             tracing::error!(%error, "shutdown task failed");
@@ -296,14 +298,18 @@ fn new_epoch() -> u64 {
 
 /// Starts the monitoring tasks, which run whether or not the node is a member.
 fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
-    tasks.spawn(watchdog::watch(context.clone(), presence));
-    tasks.spawn(restore::watch(context.clone()));
-    tasks.spawn(storage_health::watch(context.clone()));
-    tasks.spawn(space::watch(context.clone()));
-    tasks.spawn(reclaim::follow(context.clone()));
-    tasks.spawn(full_followers::follow(context.clone()));
-    tasks.spawn(probe::watch(context.clone()));
-    tasks.spawn(sampling::watch(context.clone()));
+    tasks.spawn(watchdog::watch(context.member.clone(), context.host.stores.clone(), presence));
+    tasks.spawn(restore::watch(context.host.clone()));
+    tasks.spawn(storage_health::watch(context.member.clone(), context.host.stores.clone()));
+    tasks.spawn(space::watch(context.disk.clone()));
+    tasks.spawn(reclaim::follow(context.disk.clone()));
+    tasks.spawn(full_followers::follow(context.disk.clone()));
+    tasks.spawn(probe::watch(context.disk.clone()));
+    tasks.spawn(sampling::watch(
+        context.member.clone(),
+        context.host.budget.clone(),
+        context.activity.clone(),
+    ));
     tasks.spawn(admin::health::serve(context.clone()));
 }
 
@@ -314,62 +320,73 @@ async fn join_cluster(
     tasks: Tasks,
     is_announced: Arc<AtomicBool>,
 ) {
-    let joining = context.stop.run_until_cancelled(start_system_shard(&context));
+    let joining = context.member.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
         None => return,
         Some(Ok(joined)) => joined,
-        Some(Err(error)) => return context.fail(Failure::Start(format!("{error:#}"))),
+        Some(Err(error)) => return context.member.fail(Failure::Start(format!("{error:#}"))),
     };
-    let (following, stop) = (system.clone(), context.stop.clone());
+    let (following, stop) = (system.clone(), context.member.stop.clone());
     tasks.spawn(async move { stop.run_until_cancelled(following.follow()).await });
     tasks.spawn(reconfigure::follow(
-        context.clone(),
+        context.member.clone(),
         SYSTEM_GROUP,
         system.raft.clone(),
-        context.stop.clone(),
+        context.member.stop.clone(),
     ));
-    tasks.spawn(restore::watch_for_fork(context.clone(), system.raft.clone(), context.stop.clone()));
+    tasks.spawn(restore::watch_for_fork(
+        context.host.clone(),
+        system.raft.clone(),
+        context.member.stop.clone(),
+    ));
     let (node, records) = (context.clone(), system.map());
-    tasks.spawn(
-        async move { node.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await },
-    );
+    tasks.spawn(async move {
+        node.member.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await
+    });
 
     tracing::info!("checking for other clusters with the same root on the client network");
-    let announced = other_clusters::announce(&context, membership.cluster).await;
-    tasks.spawn(other_clusters::follow(context.clone(), membership.cluster, announced));
+    let announced = other_clusters::announce(&context.survey, membership.cluster).await;
+    tasks.spawn(other_clusters::follow(context.survey.clone(), membership.cluster, announced));
 
     tracing::info!("starting the shards and serving clients");
-    tasks.spawn(shards::follow(context.clone()));
-    tasks.spawn(repartition::follow(context.clone()));
-    tasks.spawn(repartition::driver::follow(context.clone()));
-    tasks.spawn(leader_balance::follow(context.clone()));
-    tasks.spawn(background::follow(context.clone()));
-    tasks.spawn(rebuild::follow(context.clone()));
-    tasks.spawn(configured_collections::create(context.clone()));
-    tasks.spawn(admin::serve(context.clone()));
-    tasks.spawn(auto_join::follow(context.clone()));
-    tasks.spawn(meta::serve(context.clone()));
+    tasks.spawn(shards::follow(context.host.clone()));
+    tasks.spawn(repartition::follow(context.admin.repartitions.clone()));
+    tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
+    tasks.spawn(leader_balance::follow(context.member.clone()));
+    tasks.spawn(background::follow(context.host.consistency.clone()));
+    tasks.spawn(rebuild::follow(context.host.consistency.clone()));
+    tasks.spawn(configured_collections::create(context.member.clone()));
+    tasks.spawn(admin::serve(context.admin.clone()));
+    tasks.spawn(auto_join::follow(context.admin.clone()));
+    tasks.spawn(meta::serve(context.member.clone(), context.host.client.clone()));
     is_announced.store(true, Ordering::Relaxed);
     spawn_membership(&context, &tasks, membership, &system);
 }
 
 async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
     tracing::info!("waiting until this node is a member of a cluster");
-    bootstrap::wait_for_membership(&context.config, &context.links, &context.stores, &context.enrolment)
-        .await?;
+    bootstrap::wait_for_membership(
+        &context.member.config,
+        &context.member.links,
+        &context.host.stores,
+        &context.host.enrolment,
+    )
+    .await?;
     let membership = context
+        .host
         .enrolment
         .membership()
         .borrow()
         .clone()
         .context("membership is missing after it was granted")?;
-    context.links.set_cluster(membership.cluster);
+    context.member.links.set_cluster(membership.cluster);
 
     tracing::info!(cluster = %membership.cluster, "starting the system shard");
-    let is_restored = restore::before_system_shard(context).await?;
+    let is_restored = restore::before_system_shard(&context.host).await?;
     let system =
-        SystemShard::start(context.stores.clone(), &context.factory, &membership, is_restored).await?;
-    context.system.get_or_init(|| system.clone());
+        SystemShard::start(context.host.stores.clone(), &context.host.factory, &membership, is_restored)
+            .await?;
+    context.member.system.get_or_init(|| system.clone());
     Ok((membership, system))
 }
 
@@ -380,7 +397,7 @@ fn spawn_membership(
     membership: Membership,
     system: &Arc<SystemShard>,
 ) {
-    let (links, stop, node) = (&context.links, &context.stop, context.node);
+    let (links, stop, node) = (&context.member.links, &context.member.stop, context.member.node);
     tasks.spawn(bootstrap::write_first_records(
         system.clone(),
         membership.initial_members.clone(),
@@ -392,7 +409,7 @@ fn spawn_membership(
         membership.cluster,
         stop.clone(),
     ));
-    let configured = context.config.node.clone();
+    let configured = context.member.config.node.clone();
     tasks.spawn(names::follow(system.clone(), links.clone(), node, configured, stop.clone()));
     let (links, stop) = (links.clone(), stop.clone());
     tasks.spawn(async move {

@@ -9,6 +9,7 @@ mod former;
 pub(crate) mod messages;
 pub(crate) mod progress;
 mod sender;
+pub(crate) mod state;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use odgm_shard_server::state::{Command, Gate, Mode, Operation, Upkeep};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::former::FormerPartitions;
-use crate::context::NodeContext;
+use crate::repartition::state::Repartitions;
 use crate::shards::table::RunningReplica;
 
 /// Interval between passes while the gate of a replica may have to change soon.
@@ -42,8 +43,8 @@ struct Work {
 }
 
 /// Does this node's part of all repartitions, until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let Some(system) = context.system() else { return };
+pub(crate) async fn follow(repartitions: Arc<Repartitions>) {
+    let Some(system) = repartitions.member.system() else { return };
     let (mut records, mut work) = (system.map(), Work::default());
     loop {
         let map = records.borrow_and_update().clone();
@@ -51,14 +52,14 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
         if map.collections.values().any(|collection| collection.record.repartition.is_some())
             || work.is_busy()
         {
-            let context = context.clone();
+            let repartitions = repartitions.clone();
             // Reads the state of the replicas, and declares keys.
-            let pass = tokio::task::spawn_blocking(move || (work.pass(&context, &map), work));
+            let pass = tokio::task::spawn_blocking(move || (work.pass(&repartitions, &map), work));
             let Ok(passed) = pass.await else { return };
             (pause, work) = passed;
         }
         tokio::select! {
-            () = context.stop.cancelled() => return,
+            () = repartitions.member.stop.cancelled() => return,
             changed = records.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause) => {}
         }
@@ -71,13 +72,13 @@ impl Work {
     }
 
     /// Returns the time until the next pass.
-    fn pass(&mut self, context: &Arc<NodeContext>, map: &ClusterMap) -> Duration {
+    fn pass(&mut self, repartitions: &Arc<Repartitions>, map: &ClusterMap) -> Duration {
         self.gates.retain(|_, proposal| !proposal.is_finished());
         let (mut earlier, mut is_active) = (std::mem::take(&mut self.senders), false);
         for placed in map.placed().filter(|placed| placed.collection.record.repartition.is_some()) {
             let repartition = placed.collection.record.repartitioning();
             is_active |= repartition.is_some();
-            let Some(running) = context.shards.get(placed.shard.group) else { continue };
+            let Some(running) = repartitions.member.shards.get(placed.shard.group) else { continue };
             let (role, term) = {
                 let status = running.replica.state.status();
                 let status = status.borrow();
@@ -85,7 +86,7 @@ impl Work {
             };
             let is_divergent = running.replica.mst.is_some();
             if is_divergent || role == Role::Serving {
-                self.set_gate(context, &placed, &running);
+                self.set_gate(repartitions, &placed, &running);
             }
             // Each divergent replica has its own revisions, so the sender of such a partition never changes.
             let sends = if is_divergent {
@@ -97,18 +98,18 @@ impl Work {
             if let Some(target) = target.filter(|_| sends) {
                 let id = (running.group, term, target.incarnation.clone());
                 let sending = earlier.remove(&id).unwrap_or_else(|| {
-                    let copy = sender::run(context.clone(), running, placed.partitions, target.clone());
+                    let copy = sender::run(repartitions.clone(), running, placed.partitions, target.clone());
                     AbortOnDropHandle::new(tokio::spawn(copy))
                 });
                 self.senders.insert(id, sending);
             }
         }
-        self.former.update(context, map);
+        self.former.update(repartitions, map);
         if is_active || !self.gates.is_empty() { ACTIVE_INTERVAL } else { IDLE_INTERVAL }
     }
 
-    fn set_gate(&mut self, context: &NodeContext, placed: &PlacedShard<'_>, running: &RunningReplica) {
-        let cluster = context.enrolment.cluster().unwrap_or_default().as_u128();
+    fn set_gate(&mut self, repartitions: &Repartitions, placed: &PlacedShard<'_>, running: &RunningReplica) {
+        let cluster = repartitions.member.links.cluster().as_u128();
         let wanted = Gate { mode: placed.mode, cluster, revision: placed.collection.revision };
         let present = running.replica.state.view().gate();
         // A seal must name the present record, or a delayed command could still open the partition.

@@ -3,6 +3,7 @@
 mod captures;
 pub(crate) mod full_followers;
 pub(crate) mod handover;
+pub(crate) mod host;
 mod incomplete;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
@@ -26,7 +27,7 @@ use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
-use crate::context::NodeContext;
+use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
 /// Retry delay after a replica could not be started or stopped.
@@ -35,56 +36,56 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_STARTING: usize = 8;
 
 /// Reconciles the replicas with the records until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let Some(system) = context.system() else { return };
+pub(crate) async fn follow(host: Arc<ShardHost>) {
+    let Some(system) = host.member.system() else { return };
     let mut map = system.map();
     let mut disk_is_known = false;
-    while restore::before_reconcile(&context, &system).await {
+    while restore::before_reconcile(&host, &system).await {
         let present = map.borrow_and_update().clone();
         let complete = if system.raft.is_quarantined() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
-            let wanted = wanted(&context, &present);
-            configure(&context, &wanted);
-            captures::subscribe(&context, &present, &wanted).await;
-            start_missing(&context, wanted).await;
+            let wanted = wanted(&host, &present);
+            configure(&host, &wanted);
+            captures::subscribe(&host, &present, &wanted).await;
+            start_missing(&host, wanted).await;
             false
         } else {
             if !disk_is_known {
-                disk_is_known = stop::find_unwanted(&context, &present).await;
+                disk_is_known = stop::find_unwanted(&host, &present).await;
             }
-            reconcile(&context, &present).await && disk_is_known
+            reconcile(&host, &present).await && disk_is_known
         };
         if complete {
-            context.shards.reconciled.store(present.revision, Ordering::Relaxed);
+            host.member.shards.reconciled.store(present.revision, Ordering::Relaxed);
         }
-        let complete = restore::after_reconcile(&context, &system, &present).await && complete;
+        let complete = restore::after_reconcile(&host, &system, &present).await && complete;
         let pause = if complete { Duration::from_secs(3600) } else { RETRY_INTERVAL };
         tokio::select! {
-            () = context.stop.cancelled() => return,
+            () = host.member.stop.cancelled() => return,
             changed = map.changed() => if changed.is_err() { return },
-            () = context.volume.changed() => {}
+            () = host.volume.changed() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
 }
 
 /// Starts and stops replicas. Returns `true` if exactly the assigned replicas are running.
-async fn reconcile(context: &Arc<NodeContext>, map: &ClusterMap) -> bool {
-    let wanted = wanted(context, map);
-    configure(context, &wanted);
-    let mut complete = stop_unwanted(context, map, &wanted).await;
-    complete &= captures::subscribe(context, map, &wanted).await;
+async fn reconcile(host: &Arc<ShardHost>, map: &ClusterMap) -> bool {
+    let wanted = wanted(host, map);
+    configure(host, &wanted);
+    let mut complete = stop_unwanted(host, map, &wanted).await;
+    complete &= captures::subscribe(host, map, &wanted).await;
     // A node that was removed from the cluster deletes nothing, because its data may still be useful.
-    if map.nodes.contains_key(&context.node) {
-        complete &= stop::delete_unwanted(context).await;
+    if map.nodes.contains_key(&host.member.node) {
+        complete &= stop::delete_unwanted(host).await;
     }
-    context.shards.forget_failures(|group| !wanted.contains_key(group));
-    complete & start_missing(context, wanted).await
+    host.member.shards.forget_failures(|group| !wanted.contains_key(group));
+    complete & start_missing(host, wanted).await
 }
 
 /// Returns the replicas that the records assign to this node, and those that their groups have not released
 /// yet.
-fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica> {
+fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica> {
     let (mut wanted, formats) = (BTreeMap::new(), common_formats(map));
     let inherited: BTreeMap<_, Arc<[_]>> = (map.collections.iter())
         .map(|(name, collection)| {
@@ -94,9 +95,9 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
         .collect();
     for PlacedShard { name, collection, partition, partitions, incarnation, mode, shard } in map.placed() {
         let collection = &collection.record;
-        let here = shard.replicas.iter().find(|replica| replica.node == context.node).copied();
-        let not_released = context.shards.not_released().get(&shard.group).copied();
-        let not_released = not_released.map(|replica| ReplicaRecord { replica, node: context.node });
+        let here = shard.replicas.iter().find(|replica| replica.node == host.member.node).copied();
+        let not_released = host.member.shards.not_released().get(&shard.group).copied();
+        let not_released = not_released.map(|replica| ReplicaRecord { replica, node: host.member.node });
         if let Some(record) = not_released.or(here) {
             let wanting = WantedReplica {
                 collection: name.clone(),
@@ -105,12 +106,12 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
                 replication: collection.spec.replication,
                 incarnation: incarnation.to_owned(),
                 incarnation_bytes: incarnation_bytes(incarnation),
-                settings: context.shards.settings(&collection.spec),
+                settings: host.member.shards.settings(&collection.spec),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
                     mode,
                     inherited: inherited[name].clone(),
-                    ..context.limits_of(&collection.spec.limits)
+                    ..host.limits_of(&collection.spec.limits)
                 },
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
                 formats,
@@ -126,12 +127,12 @@ fn wanted(context: &NodeContext, map: &ClusterMap) -> BTreeMap<GroupId, WantedRe
 /// Stops replicas that are unassigned or no longer match the records. Returns `false` if another pass is
 /// needed.
 async fn stop_unwanted(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     map: &ClusterMap,
     wanted: &BTreeMap<GroupId, WantedReplica>,
 ) -> bool {
     let mut complete = true;
-    for (group, running) in context.shards.all() {
+    for (group, running) in host.member.shards.all() {
         match wanted.get(&group) {
             // Under a new incarnation, a shard restarts the numbering of its changes.
             Some(wanting)
@@ -139,7 +140,7 @@ async fn stop_unwanted(
             {
                 tracing::info!(%group, "the collection has a new incarnation; restarting its shard");
                 running.close().await;
-                context.shards.remove(group);
+                host.member.shards.remove(group);
             }
             Some(wanting) if wanting.record == running.record => {
                 if let Some(mst) = &running.replica.mst {
@@ -148,19 +149,19 @@ async fn stop_unwanted(
                 }
             }
             Some(_) => {
-                stop::keep_replica(context, &running).await;
+                stop::keep_replica(host, &running).await;
                 complete = false;
             }
-            None => complete &= stop::stop_when_released(context, map, group, running).await,
+            None => complete &= stop::stop_when_released(host, map, group, running).await,
         }
     }
     complete
 }
 
 /// Updates the settings of the running replicas. Does not wait, unlike stopping and starting replicas.
-fn configure(context: &NodeContext, wanted: &BTreeMap<GroupId, WantedReplica>) {
+fn configure(host: &ShardHost, wanted: &BTreeMap<GroupId, WantedReplica>) {
     for (running, wanting) in
-        wanted.iter().filter_map(|(group, wanting)| Some((context.shards.get(*group)?, wanting)))
+        wanted.iter().filter_map(|(group, wanting)| Some((host.member.shards.get(*group)?, wanting)))
     {
         running.apply_settings(wanting.settings.clone());
         running.limits.send_replace(wanting.limits.clone());
@@ -169,36 +170,36 @@ fn configure(context: &NodeContext, wanted: &BTreeMap<GroupId, WantedReplica>) {
 }
 
 /// Starts the assigned replicas that are not running. Returns `false` if another pass is needed.
-async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, WantedReplica>) -> bool {
+async fn start_missing(host: &Arc<ShardHost>, wanted: BTreeMap<GroupId, WantedReplica>) -> bool {
     let mut complete = true;
     let mut starting = JoinSet::new();
     for (group, wanting) in wanted {
-        if context.shards.get(group).is_some() {
+        if host.member.shards.get(group).is_some() {
             continue;
         }
         // A group has one log per node, which is deleted with the previous replica, so that deletion must
         // finish first.
-        if context.shards.to_delete().iter().any(|(left, _)| *left == group) {
+        if host.member.shards.to_delete().iter().any(|(left, _)| *left == group) {
             continue;
         }
         // A replica that has been released in the meantime does not need to start.
-        let was_not_released =
-            context.shards.not_released().contains_key(&group) && wanting.replication == Replication::Raft;
-        if was_not_released && stop::is_removed_from_group(context, group, wanting.record.replica).await {
-            context.shards.not_released().remove(&group);
-            context.shards.to_delete().insert((group, wanting.record.replica));
-            context.shards.forget_failures(|failed| *failed == group);
+        let was_not_released = host.member.shards.not_released().contains_key(&group)
+            && wanting.replication == Replication::Raft;
+        if was_not_released && stop::is_removed_from_group(host, group, wanting.record.replica).await {
+            host.member.shards.not_released().remove(&group);
+            host.member.shards.to_delete().insert((group, wanting.record.replica));
+            host.member.shards.forget_failures(|failed| *failed == group);
             complete = false;
             continue;
         }
         if starting.len() >= MAX_STARTING {
-            complete &= started(context, starting.join_next().await);
+            complete &= started(host, starting.join_next().await);
         }
-        let context = context.clone();
-        starting.spawn(async move { (group, start(&context, group, wanting).await) });
+        let host = host.clone();
+        starting.spawn(async move { (group, start(&host, group, wanting).await) });
     }
     while !starting.is_empty() {
-        complete &= started(context, starting.join_next().await);
+        complete &= started(host, starting.join_next().await);
     }
     complete
 }
@@ -206,7 +207,7 @@ async fn start_missing(context: &Arc<NodeContext>, wanted: BTreeMap<GroupId, Wan
 type Started = (GroupId, anyhow::Result<Arc<RunningReplica>>);
 
 /// Records that a replica has started or failed. Returns `false` if another pass is needed.
-fn started(context: &NodeContext, ended: Option<Result<Started, JoinError>>) -> bool {
+fn started(host: &ShardHost, ended: Option<Result<Started, JoinError>>) -> bool {
     let (group, outcome) = match ended {
         Some(Ok(started)) => started,
         Some(Err(error)) => {
@@ -217,13 +218,13 @@ fn started(context: &NodeContext, ended: Option<Result<Started, JoinError>>) -> 
     };
     match outcome {
         Ok(running) => {
-            context.shards.insert(running);
-            context.shards.not_released().remove(&group).is_none()
+            host.member.shards.insert(running);
+            host.member.shards.not_released().remove(&group).is_none()
         }
         Err(error) => {
             let reason = format!("{error:#}");
             tracing::error!(%group, reason, "failed to start a shard");
-            context.shards.note_failure(group, reason);
+            host.member.shards.note_failure(group, reason);
             false
         }
     }

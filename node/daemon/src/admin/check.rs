@@ -16,7 +16,7 @@ use uuid::Uuid;
 use crate::consistency::compare::compare;
 use crate::consistency::messages::Pace;
 use crate::consistency::report::Report;
-use crate::context::NodeContext;
+use crate::consistency::state::Consistency;
 
 /// How long a request with an id waits for the report.
 const REPLY_WAIT: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ const MAX_RID_BYTES: usize = 256;
 
 /// Starts a check of a group, or resumes waiting for the check with this request id.
 pub(super) async fn check(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     group: GroupId,
     rid: Option<&str>,
 ) -> Result<Value, Refusal> {
@@ -39,10 +39,10 @@ pub(super) async fn check(
             format!("rid is longer than {MAX_RID_BYTES} bytes"),
         ));
     }
-    if let Some(report) = rid.and_then(|rid| context.consistency.report_of(group, rid)) {
+    if let Some(report) = rid.and_then(|rid| checks.report_of(group, rid)) {
         return Ok(json!(report));
     }
-    let mut report = start(context, group, rid.map_or_else(|| Uuid::new_v4().to_string(), str::to_owned))?;
+    let mut report = start(checks, group, rid.map_or_else(|| Uuid::new_v4().to_string(), str::to_owned))?;
     let finished = async { report.wait_for(Option::is_some).await.map(|report| json!(*report)) };
     let finished = match rid {
         Some(_) => tokio::time::timeout(REPLY_WAIT, finished)
@@ -54,12 +54,12 @@ pub(super) async fn check(
 }
 
 fn start(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     group: GroupId,
     rid: String,
 ) -> Result<watch::Receiver<Option<Report>>, Refusal> {
     let key = (group, rid);
-    let mut requested = context.consistency.requested();
+    let mut requested = checks.requested();
     if let Some(report) = requested.get(&key) {
         return Ok(report.clone());
     }
@@ -68,16 +68,16 @@ fn start(
     }
     let (finished, report) = watch::channel(None);
     requested.insert(key.clone(), report.clone());
-    let context = context.clone();
+    let checks = checks.clone();
     tokio::spawn(async move {
         let checking = async {
-            if let Some(report) = compare(&context, group, Pace::Full, Some(key.1.clone())).await {
+            if let Some(report) = compare(&checks, group, Pace::Full, Some(key.1.clone())).await {
                 finished.send_replace(Some(report));
                 tokio::time::sleep(REPORT_KEPT).await;
             }
         };
-        context.stop.run_until_cancelled(checking).await;
-        context.consistency.requested().remove(&key);
+        checks.member.stop.run_until_cancelled(checking).await;
+        checks.requested().remove(&key);
     });
     Ok(report)
 }

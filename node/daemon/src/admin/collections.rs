@@ -15,11 +15,11 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
+use crate::admin::handles::Admin;
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::request::AdminRequest;
 use crate::admin::{captures, meta};
-use crate::context::NodeContext;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
 /// How long a reply waits for the nodes to apply a change of the records.
@@ -27,17 +27,12 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for the other nodes to subscribe to newly captured keys, which they do not report.
 const SUBSCRIBE_DELAY: Duration = Duration::from_millis(250);
 
-pub(super) fn list(context: &NodeContext, map: &ClusterMap) -> Value {
-    map.collections.iter().map(|(name, collection)| summary(context, map, name, &collection.record)).collect()
+pub(super) fn list(admin: &Admin, map: &ClusterMap) -> Value {
+    map.collections.iter().map(|(name, collection)| summary(admin, map, name, &collection.record)).collect()
 }
 
-fn summary(
-    context: &NodeContext,
-    map: &ClusterMap,
-    name: &CollectionName,
-    collection: &CollectionRecord,
-) -> Value {
-    let mut described = meta::describe(context, map, name, collection);
+fn summary(admin: &Admin, map: &ClusterMap, name: &CollectionName, collection: &CollectionRecord) -> Value {
+    let mut described = meta::describe(&admin.member, map, name, collection);
     described["name"] = json!(name.as_str());
     described["replicas"] = json!(collection.spec.replicas);
     described["events"] = json!(collection.spec.events);
@@ -50,7 +45,7 @@ fn summary(
         described["restore"] = json!(restore);
     }
     if let Some(running) = collection.repartitioning() {
-        let progress = context.repartitions.progress.lock().unpoisoned().get(name).cloned();
+        let progress = admin.repartitions.progress.lock().unpoisoned().get(name).cloned();
         let target = if running.phase < Phase::Switched { &running.shards } else { &collection.shards };
         described["repartition"] = json!(progress.unwrap_or_default());
         described["repartition"]["partitions"] = json!(target.len());
@@ -62,31 +57,31 @@ fn summary(
     described
 }
 
-pub(super) fn describe(context: &NodeContext, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
+pub(super) fn describe(admin: &Admin, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
     let map = ClusterMap::read(&system.raft.view())?;
     let found = map.collections.iter().find(|(known, _)| known.as_str() == name);
     let (name, collection) =
         found.ok_or_else(|| Refusal::new(Code::NoCollection, format!("no collection {name:?}")))?;
-    Ok(summary(context, &map, name, &collection.record))
+    Ok(summary(admin, &map, name, &collection.record))
 }
 
 /// Creates a collection. With `op=restore`, begins its restore, whether or not it exists.
 pub(super) async fn create(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     name: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let description: CollectionDescription = request.body_named(name)?;
     let source = (request.op.as_deref() == Some("restore")).then(|| restore_source(request)).transpose()?;
-    captures::check(context, name, &description.capture)?;
+    captures::check(admin, name, &description.capture)?;
     // A deleted collection of this name may still accept writes, which would be lost.
-    if !settled(context, || !has_deleted_shards(context, system)).await {
+    if !settled(admin, || !has_deleted_shards(admin, system)).await {
         return Err(Refusal::new(Code::Busy, "shards of a deleted collection are still being served"));
     }
     let incarnation = Uuid::new_v4();
-    let per_node = context.config.limits.replicas_per_node as usize;
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let per_node = admin.member.config.limits.replicas_per_node as usize;
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let created = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let operation = match source {
             Some(source) => restore::begin(map, &description, source, *incarnation.as_bytes(), per_node)?,
@@ -96,8 +91,8 @@ pub(super) async fn create(
     });
     let created = created.await?;
     // Wait so that the client can write to the new collection immediately.
-    settled(context, || is_served(context, &system.map().borrow(), name)).await;
-    reply(context, system, name, created)
+    settled(admin, || is_served(admin, &system.map().borrow(), name)).await;
+    reply(admin, system, name, created)
 }
 
 /// Returns the reply to store with the request id. Retries receive it if the collection no longer exists.
@@ -111,13 +106,8 @@ fn stored_reply(description: &CollectionDescription, incarnation: &str) -> Value
 
 /// Describes the collection with its current shards. A retry receives the original reply if that collection
 /// no longer exists.
-fn reply(
-    context: &NodeContext,
-    system: &SystemShard,
-    name: &str,
-    changed: Changed,
-) -> Result<Value, Refusal> {
-    match (describe(context, system, name), changed) {
+fn reply(admin: &Admin, system: &SystemShard, name: &str, changed: Changed) -> Result<Value, Refusal> {
+    match (describe(admin, system, name), changed) {
         (Ok(now), Changed::Now(_)) => Ok(now),
         (Ok(now), Changed::Before(first)) if now["incarnation"] == first["incarnation"] => Ok(now),
         (_, Changed::Before(first)) => Ok(first),
@@ -126,25 +116,25 @@ fn reply(
 }
 
 /// Whether a serving node is known for all shards of a collection; [`has_deleted_shards`] needs to know them.
-fn is_served(context: &NodeContext, map: &ClusterMap, name: &str) -> bool {
+fn is_served(admin: &Admin, map: &ClusterMap, name: &str) -> bool {
     let mut shards = map.shards().filter(|(collection, ..)| collection.as_str() == name);
-    shards.all(|(.., shard)| context.reports().server(shard.group, context.now()).is_some())
+    shards.all(|(.., shard)| admin.member.reports().server(shard.group, admin.member.now()).is_some())
 }
 
 /// Whether any shard that is no longer in the records is still being served.
-fn has_deleted_shards(context: &NodeContext, system: &SystemShard) -> bool {
+fn has_deleted_shards(admin: &Admin, system: &SystemShard) -> bool {
     let map = system.map().borrow().clone();
     let wanted: BTreeSet<GroupId> = map.placed().map(|placed| placed.shard.group).collect();
-    let here = context.shards.all().into_iter().map(|(group, _)| group);
-    let mut known = here.chain(context.reports().served_groups(context.now()));
+    let here = admin.member.shards.all().into_iter().map(|(group, _)| group);
+    let mut known = here.chain(admin.member.reports().served_groups(admin.member.now()));
     known.any(|group| group != SYSTEM_GROUP && !wanted.contains(&group))
 }
 
 /// Waits until the nodes have applied a change of the records. Returns `false` on timeout.
-async fn settled(context: &NodeContext, done: impl Fn() -> bool) -> bool {
-    let deadline = context.now() + SETTLE_TIMEOUT;
+async fn settled(admin: &Admin, done: impl Fn() -> bool) -> bool {
+    let deadline = admin.member.now() + SETTLE_TIMEOUT;
     while !done() {
-        if context.now() >= deadline {
+        if admin.member.now() >= deadline {
             return false;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -159,16 +149,16 @@ fn restore_source(request: &AdminRequest) -> Result<&str, Refusal> {
 
 /// Updates a collection. With `op=restored`, also ends its restore.
 pub(super) async fn update(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     name: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let parsed = collection_name(name)?;
     let update: CollectionUpdate = request.body_named(name)?;
-    captures::check(context, name, update.capture.as_deref().unwrap_or_default())?;
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
-    let survey = ReplicaSurvey::take(context).await;
+    captures::check(admin, name, update.capture.as_deref().unwrap_or_default())?;
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let survey = ReplicaSurvey::take(admin).await;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let limits = survey.placement_limits();
         let operation = match request.op.as_deref() {
@@ -187,15 +177,15 @@ pub(super) async fn update(
     let changed = changed.await?;
     if update.capture.is_some() {
         let revision = system.map().borrow().revision;
-        settled(context, || context.shards.reconciled() >= revision).await;
+        settled(admin, || admin.member.shards.reconciled() >= revision).await;
         tokio::time::sleep(SUBSCRIBE_DELAY).await;
     }
-    reply(context, system, name, changed)
+    reply(admin, system, name, changed)
 }
 
 /// Starts or cancels a repartition, and replies without waiting for it.
 pub(super) async fn repartition(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     name: &str,
     request: &AdminRequest,
@@ -206,8 +196,8 @@ pub(super) async fn repartition(
         Refusal::new(Code::InvalidParameter, "op=repartition requires to, a number of partitions")
     })?;
     let (incarnation, per_node) =
-        (*Uuid::new_v4().as_bytes(), context.config.limits.replicas_per_node as usize);
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+        (*Uuid::new_v4().as_bytes(), admin.member.config.limits.replicas_per_node as usize);
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
         let nothing = Operation::Txn { checks: Vec::new(), then: Vec::new(), otherwise: Vec::new() };
         Ok((
@@ -216,24 +206,24 @@ pub(super) async fn repartition(
         ))
     });
     changed.await?;
-    describe(context, system, name)
+    describe(admin, system, name)
 }
 
 pub(super) async fn delete(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     name: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     let parsed = collection_name(name)?;
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let deleted = idempotent_request::change(system, idempotent.as_ref(), |map| {
         Ok((transaction::delete_collection(map, &parsed)?, json!({"deleted": name})))
     });
     match deleted.await? {
         Changed::Now(answer) | Changed::Before(answer) => {
             // Writes that its shards acknowledge after this reply would be lost.
-            settled(context, || !has_deleted_shards(context, system)).await;
+            settled(admin, || !has_deleted_shards(admin, system)).await;
             Ok(answer)
         }
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::cluster::{ClusterMap, CollectionSpec, capture};
 
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::peers::messages::NodeRequest;
 use crate::peers::system_requests::ask_system_shard;
 
@@ -55,9 +55,9 @@ fn differences(map: &ClusterMap, configured: &[CollectionDescription]) -> Vec<St
 }
 
 /// Asks the node that serves the system shard to create the missing collections, until all exist.
-pub(crate) async fn create(context: Arc<NodeContext>) {
-    let Some(system) = context.system() else { return };
-    let config = &context.config;
+pub(crate) async fn create(member: Arc<Member>) {
+    let Some(system) = member.system() else { return };
+    let config = &member.config;
     let mut last_logged = None;
     let mut records = system.map();
     loop {
@@ -72,7 +72,7 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
                 return;
             }
             if let Err(reason) =
-                ask_system_shard(&context, NodeRequest::CreateCollections { collections }).await
+                ask_system_shard(&member, NodeRequest::CreateCollections { collections }).await
                 && last_logged.as_ref() != Some(&reason)
             {
                 tracing::warn!(%reason, "failed to create configured collections; retrying");
@@ -80,7 +80,7 @@ pub(crate) async fn create(context: Arc<NodeContext>) {
             }
         }
         tokio::select! {
-            () = context.stop.cancelled() => return,
+            () = member.stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
             changed = records.changed() => if changed.is_err() { return },
         }

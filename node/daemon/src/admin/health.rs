@@ -19,6 +19,7 @@ use crate::context::NodeContext;
 use crate::health::availability::Availability;
 use crate::health::overview;
 use crate::health::snapshot::NodeSnapshot;
+use crate::member::Member;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
 const QUEUE: usize = 64;
@@ -27,32 +28,32 @@ const OVERVIEWS: usize = 16;
 /// Number of intervals of traffic in an overview.
 const INTERVALS: usize = 5;
 
-fn key(context: &NodeContext) -> String {
-    format!("{}/@admin/health", context.config.cluster.root)
+fn key(member: &Member) -> String {
+    format!("{}/@admin/health", member.config.cluster.root)
 }
 
 /// Whether [`serve`] answers this query.
-pub(super) fn answers(context: &NodeContext, query: &Query) -> bool {
-    query.key.as_str() == key(context)
+pub(super) fn answers(member: &Member, query: &Query) -> bool {
+    query.key.as_str() == key(member)
 }
 
 /// Serves until the node stops.
 pub(crate) async fn serve(context: Arc<NodeContext>) {
     let (sender, mut queries) = mpsc::channel(QUEUE);
     let handler = request::queueing(sender);
-    let declared = KeyExpr::try_from(key(&context))
+    let declared = KeyExpr::try_from(key(&context.member))
         .map_err(|error| error.to_string())
-        .and_then(|key| context.client.serve(&key, true, handler).map_err(|error| error.to_string()));
+        .and_then(|key| context.host.client.serve(&key, true, handler).map_err(|error| error.to_string()));
     if let Err(error) = &declared {
         return tracing::error!(error, "failed to serve @admin/health");
     }
     let mut overviews = JoinSet::new();
-    while let Some(Some(query)) = context.stop.run_until_cancelled(queries.recv()).await {
+    while let Some(Some(query)) = context.member.stop.run_until_cancelled(queries.recv()).await {
         // Wildcard queries are rejected by the node that serves the system shard.
-        if !answers(&context, &query) {
+        if !answers(&context.member, &query) {
             continue;
         }
-        match contain(|| AdminRequest::parse(&context.config.cluster.root, &query)).flatten() {
+        match contain(|| AdminRequest::parse(&context.member.config.cluster.root, &query)).flatten() {
             Ok(request) if request.op.as_deref() == Some("overview") => {
                 while overviews.try_join_next().is_some() {}
                 if overviews.len() >= OVERVIEWS {
@@ -82,7 +83,7 @@ fn answer(context: &NodeContext, request: &AdminRequest) -> Result<Value, Refusa
 /// which may be stale.
 fn status(context: &NodeContext) -> Value {
     let node = NodeSnapshot::take(context);
-    let (health, map, config) = (Availability::of(&node), &node.records, &context.config.cluster);
+    let (health, map, config) = (Availability::of(&node), &node.records, &context.member.config.cluster);
     json!({
         "cluster": {
             "id": node.cluster, "name": config.name, "root": config.root,
@@ -115,7 +116,7 @@ fn nodes(map: &ClusterMap, health: &Availability) -> Value {
 
 /// Lists the collections, omitting the last known servers of unavailable shards.
 fn collections(context: &NodeContext, map: &ClusterMap, health: &Availability) -> Value {
-    let mut listed = collections::list(context, map);
+    let mut listed = collections::list(&context.admin, map);
     for shard in health.without_majority.iter().chain(&health.without_leader) {
         let Some((name, partition)) = shard.split_once('/') else { continue };
         let index = map.collections.keys().position(|known| known.as_str() == name);

@@ -8,47 +8,47 @@ use bytes::Bytes;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord};
-use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
+use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
 
 use crate::clients::endpoint::refuse;
-use crate::context::NodeContext;
+use crate::member::Member;
 
 /// Serves until the node stops.
-pub(crate) async fn serve(context: Arc<NodeContext>) {
-    let prefix = format!("{}/@meta/", context.config.cluster.root);
+pub(crate) async fn serve(member: Arc<Member>, client: Arc<dyn Session>) {
+    let prefix = format!("{}/@meta/", member.config.cluster.root);
     let served = KeyExpr::try_from(format!("{prefix}*")).map_err(|error| error.to_string());
-    let answering = context.clone();
+    let answering = member.clone();
     // The records are in memory and a reply takes microseconds, so the handler can run on the receiving
     // thread.
     let handler: QueryHandler = Arc::new(move |query| answer(&answering, &prefix, query));
     let declared =
-        served.and_then(|key| context.client.serve(&key, true, handler).map_err(|error| error.to_string()));
-    let lives = announce(&context);
+        served.and_then(|key| client.serve(&key, true, handler).map_err(|error| error.to_string()));
+    let lives = announce(&member, &*client);
     for failed in [declared.as_ref().err(), lives.as_ref().err()].into_iter().flatten() {
         tracing::error!(error = failed, "failed to serve @meta");
     }
-    context.stop.cancelled().await;
+    member.stop.cancelled().await;
 }
 
 /// Declares the liveliness token of this node. Dropping the result undeclares it.
-fn announce(context: &NodeContext) -> Result<Box<dyn Declaration>, String> {
-    let key = format!("{}/@live/node/{}", context.config.cluster.root, context.config.node.name);
+fn announce(member: &Member, client: &dyn Session) -> Result<Box<dyn Declaration>, String> {
+    let key = format!("{}/@live/node/{}", member.config.cluster.root, member.config.node.name);
     let key = KeyExpr::try_from(key).map_err(|error| error.to_string())?;
-    context.client.announce(&key).map_err(|error| error.to_string())
+    client.announce(&key).map_err(|error| error.to_string())
 }
 
-fn answer(context: &NodeContext, prefix: &str, query: Query) {
+fn answer(member: &Member, prefix: &str, query: Query) {
     let asked = query.key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
     if let Some(parameter) = query.parameters.split(';').find(|parameter| !parameter.is_empty()) {
         let message = format!("@meta accepts no parameters, got {parameter:?}");
         return refuse(query, Refusal::new(Code::InvalidParameter, message));
     }
-    let Some(map) = context.system().map(|system| system.map().borrow().clone()) else {
+    let Some(map) = member.system().map(|system| system.map().borrow().clone()) else {
         return refuse(query, Refusal::new(Code::Unavailable, "the node has not joined a cluster yet"));
     };
-    if context.system().is_some_and(|system| system.raft.is_quarantined()) {
+    if member.system().is_some_and(|system| system.raft.is_quarantined()) {
         return refuse(
             query,
             Refusal::new(Code::Unavailable, "the system shard of this node is being rebuilt"),
@@ -62,7 +62,7 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
         let matching: Vec<Sample> = map
             .collections
             .iter()
-            .filter_map(|(name, collection)| sample(context, &map, prefix, name, &collection.record))
+            .filter_map(|(name, collection)| sample(member, &map, prefix, name, &collection.record))
             .filter(|sample| odgm_transport::intersects(&sample.key, &root))
             .collect();
         let stream = query.stream();
@@ -74,7 +74,7 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
         return;
     }
     let known = map.collections.iter().find(|(name, _)| name.as_str() == asked);
-    let found = known.and_then(|(name, collection)| sample(context, &map, prefix, name, &collection.record));
+    let found = known.and_then(|(name, collection)| sample(member, &map, prefix, name, &collection.record));
     match found {
         Some(sample) => query.respond(Ok(sample)),
         None => {
@@ -85,14 +85,14 @@ fn answer(context: &NodeContext, prefix: &str, query: Query) {
 }
 
 fn sample(
-    context: &NodeContext,
+    member: &Member,
     map: &ClusterMap,
     prefix: &str,
     name: &CollectionName,
     collection: &CollectionRecord,
 ) -> Option<Sample> {
-    let mut description = describe(context, map, name, collection);
-    description["node"] = context.config.node.name.as_str().into();
+    let mut description = describe(member, map, name, collection);
+    description["node"] = member.config.node.name.as_str().into();
     let payload = serde_json::to_vec(&description).ok()?;
     Some(Sample {
         key: KeyExpr::try_from(format!("{prefix}{name}")).ok()?,
@@ -105,7 +105,7 @@ fn sample(
 
 /// Returns the `@meta` description of a collection.
 pub(crate) fn describe(
-    context: &NodeContext,
+    member: &Member,
     map: &ClusterMap,
     name: &CollectionName,
     collection: &CollectionRecord,
@@ -115,7 +115,7 @@ pub(crate) fn describe(
         .iter()
         .enumerate()
         .map(|(partition, shard)| {
-            let serving = context.server_of(shard.group).map(|node| map.name_of(node));
+            let serving = member.server_of(shard.group).map(|node| map.name_of(node));
             let replicas: Vec<String> =
                 shard.replicas.iter().map(|replica| map.name_of(replica.node)).collect();
             json!({"partition": partition, "serving": serving, "replicas": replicas})
@@ -130,6 +130,6 @@ pub(crate) fn describe(
         "shards": shards,
         // For clients that retry commands: after this time a request id expires, and a retry would execute
         // the command again.
-        "rid_window_ms": u64::try_from(context.config.limits.rid_window.duration().as_millis()).ok(),
+        "rid_window_ms": u64::try_from(member.config.limits.rid_window.duration().as_millis()).ok(),
     })
 }

@@ -16,10 +16,10 @@ use odgm_shard_server::state::Operation;
 use odgm_transport::link::PeerId;
 use serde_json::{Value, json};
 
+use crate::admin::handles::Admin;
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::request::AdminRequest;
-use crate::context::NodeContext;
 use crate::membership::system::SystemShard;
 use crate::peers::messages::hello_all;
 
@@ -28,23 +28,25 @@ use crate::peers::messages::hello_all;
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Describes the cluster, and any other clusters with the same root that its nodes have seen.
-pub(super) async fn cluster(context: &NodeContext) -> Value {
-    let met = ReplicaSurvey::take(context).await.met;
-    let (id, config, map) = (context.enrolment.cluster(), &context.config.cluster, context.records());
+pub(super) async fn cluster(admin: &Admin) -> Value {
+    let met = ReplicaSurvey::take(admin).await.met;
+    let (id, config, map) =
+        (admin.member.links.cluster(), &admin.member.config.cluster, admin.member.records());
     json!({
         "id": id, "name": config.name, "root": config.root, "others_met": met,
         "formats": common_formats(&map), "formats_wait_for": held_back_by(&map),
     })
 }
 
-pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
-    let present = context.links.peers();
-    let (survey, hellos) = tokio::join!(ReplicaSurvey::take(context), hello_all(&context.links));
+pub(super) async fn list(admin: &Admin, map: &ClusterMap) -> Value {
+    let present = admin.member.links.peers();
+    let (survey, hellos) = tokio::join!(ReplicaSurvey::take(admin), hello_all(&admin.member.links));
     let mut moving = survey.moving(map);
     // The version that the node currently reports, or else its last recorded version.
     let version = |id: NodeId, last: &Program| {
         let reported = hellos.iter().find(|hello| hello.node == id).map(|hello| &hello.program);
-        let program = if id == context.node { Program::this() } else { reported.unwrap_or(last).clone() };
+        let program =
+            if id == admin.member.node { Program::this() } else { reported.unwrap_or(last).clone() };
         Some(program.version).filter(|version| !version.is_empty())
     };
     let mut nodes: Vec<Value> = map
@@ -52,7 +54,7 @@ pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
         .values()
         .map(|node| {
             let node = &node.record;
-            let here = node.id == context.node || present.contains_key(&PeerId(node.id.0));
+            let here = node.id == admin.member.node || present.contains_key(&PeerId(node.id.0));
             json!({
                 "name": node.name, "id": node.id, "zone": node.zone,
                 "state": if !here { "absent" } else if node.drained { "drained" } else { "present" },
@@ -79,26 +81,22 @@ pub(super) async fn list(context: &NodeContext, map: &ClusterMap) -> Value {
     Value::Array(nodes)
 }
 
-pub(super) async fn describe(
-    context: &NodeContext,
-    system: &SystemShard,
-    name: &str,
-) -> Result<Value, Refusal> {
-    let nodes = list(context, &ClusterMap::read(&system.raft.view())?).await;
+pub(super) async fn describe(admin: &Admin, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
+    let nodes = list(admin, &ClusterMap::read(&system.raft.view())?).await;
     let found = nodes.as_array().into_iter().flatten().find(|node| node["name"] == name);
     found.cloned().ok_or_else(|| no_node(name))
 }
 
 /// Changes the placement of replicas in the records. The nodes that serve the shards then move the replicas.
 pub(super) async fn change(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     request: &AdminRequest,
     state: Value,
     compute: impl Fn(&ClusterMap, &PlacementLimits<'_>) -> Result<Operation, Refused>,
 ) -> Result<Value, Refusal> {
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
-    let survey = ReplicaSurvey::take(context).await;
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let survey = ReplicaSurvey::take(admin).await;
     let moved = idempotent_request::change(system, idempotent.as_ref(), |map| {
         Ok((compute(map, &survey.placement_limits())?, state.clone()))
     })
@@ -110,7 +108,7 @@ pub(super) async fn change(
 
 /// Lets a drained member hold shards again, or makes a waiting new node a member.
 pub(super) async fn undrain(
-    context: &NodeContext,
+    admin: &Admin,
     system: &SystemShard,
     name: &str,
     request: &AdminRequest,
@@ -119,16 +117,16 @@ pub(super) async fn undrain(
     if ClusterMap::read(&system.raft.view())?.node_named(name).is_some() {
         let compute =
             |map: &ClusterMap, limits: &PlacementLimits<'_>| moves::drain_node(map, name, false, limits);
-        return change(context, system, request, state, compute).await;
+        return change(admin, system, request, state, compute).await;
     }
-    let waiting = hello_all(&context.links).await.into_iter();
+    let waiting = hello_all(&admin.member.links).await.into_iter();
     let new = waiting.filter(|hello| hello.cluster.is_none()).find(|hello| hello.name == name);
     let new = new.ok_or_else(|| no_node(name))?;
     let compute = |map: &ClusterMap, limits: &PlacementLimits<'_>| {
         check_new_member(map, name, &new.program)?;
         moves::add_node(map, new.node, name, &new.zone, limits)
     };
-    change(context, system, request, state, compute).await
+    change(admin, system, request, state, compute).await
 }
 
 fn no_node(name: &str) -> Refusal {
@@ -136,12 +134,12 @@ fn no_node(name: &str) -> Refusal {
 }
 
 pub(super) async fn replace(
-    context: &Arc<NodeContext>,
+    admin: &Arc<Admin>,
     system: &SystemShard,
     old: &str,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
-    let idempotent = IdempotentRequest::of(request, context.config.limits.rid_window.duration())?;
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
     let map = ClusterMap::read(&system.raft.view())?;
     if let Some(first) = idempotent.as_ref().and_then(|idempotent| idempotent.first(&map)) {
         return first;
@@ -159,12 +157,12 @@ pub(super) async fn replace(
         found.map(|(new, reported)| (*new, reported.clone()))
     };
     // A node that has just started, or is busy, may not reply to the first request.
-    let deadline = context.now() + NEW_NODE_TIMEOUT;
+    let deadline = admin.member.now() + NEW_NODE_TIMEOUT;
     let (waiting, found) = loop {
-        let hellos = hello_all(&context.links).await.into_iter().filter(|hello| hello.cluster.is_none());
+        let hellos = hello_all(&admin.member.links).await.into_iter().filter(|hello| hello.cluster.is_none());
         let waiting = hellos.map(|hello| (hello.node, (hello.name, hello.zone, hello.program))).collect();
         let found = chosen(&waiting);
-        if found.is_some() || context.now() >= deadline {
+        if found.is_some() || admin.member.now() >= deadline {
             break (waiting, found);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -179,7 +177,7 @@ pub(super) async fn replace(
     };
     // The records change first. The node that serves the system shard then notifies the new node of its
     // membership.
-    let survey = ReplicaSurvey::take(context).await;
+    let survey = ReplicaSurvey::take(admin).await;
     let replaced = idempotent_request::change(system, idempotent.as_ref(), |map| {
         check_new_member(map, &name, &program)?;
         moves::may_replace(map, old, &survey.placement_limits())?;

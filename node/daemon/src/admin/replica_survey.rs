@@ -8,7 +8,7 @@ use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::votes::{PlacementLimits, Standing, Votes};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 
-use crate::context::NodeContext;
+use crate::admin::handles::Admin;
 use crate::peers::messages::{NodeReply, NodeRequest, OtherCluster, ReplicaReport};
 
 /// The nodes that replied, and the replicas that they run.
@@ -25,10 +25,10 @@ pub(crate) struct ReplicaSurvey {
 
 impl ReplicaSurvey {
     /// Queries all nodes concurrently.
-    pub(crate) async fn take(context: &NodeContext) -> Self {
-        let peers = context.links.peers();
+    pub(crate) async fn take(admin: &Admin) -> Self {
+        let peers = admin.member.links.peers();
         let asked = peers.into_iter().map(async |(peer, name)| {
-            match context.links.ask(peer, &NodeRequest::Replicas).await {
+            match admin.member.links.ask(peer, &NodeRequest::Replicas).await {
                 Ok(NodeReply::Replicas { replicas, met }) => Some((NodeId(peer.0), name, replicas, met)),
                 other => {
                     tracing::debug!(%peer, ?other, "failed to list the replicas of a node");
@@ -38,10 +38,10 @@ impl ReplicaSurvey {
         });
         let answered = join_all(asked).await.into_iter().flatten();
         let me = (
-            context.node,
-            context.config.node.name.clone(),
-            context.replica_reports(),
-            context.other_clusters.met(context.now()),
+            admin.member.node,
+            admin.member.config.node.name.clone(),
+            admin.member.replica_reports(),
+            admin.survey.known.met(admin.member.now()),
         );
         let (mut nodes, mut met) = (BTreeMap::new(), Vec::new());
         let mut groups: BTreeMap<GroupId, Standing> = BTreeMap::new();
@@ -58,7 +58,7 @@ impl ReplicaSurvey {
             }
         }
         let present = nodes.keys().copied().collect();
-        let replicas_per_node = context.config.limits.replicas_per_node as usize;
+        let replicas_per_node = admin.member.config.limits.replicas_per_node as usize;
         ReplicaSurvey { nodes, met, present, groups, replicas_per_node }
     }
 

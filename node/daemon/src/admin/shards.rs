@@ -18,11 +18,11 @@ use uuid::Uuid;
 
 use crate::admin::check::check;
 use crate::admin::request::{self, AdminRequest};
-use crate::context::NodeContext;
 use crate::health::status;
 use crate::peers::messages::NodeRequest;
 use crate::peers::system_requests::ask_system_shard;
 use crate::shards::handover;
+use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
 const QUEUE: usize = 16;
@@ -30,7 +30,7 @@ const QUEUE: usize = 16;
 const RANGE_BYTES: usize = 1 << 20;
 
 /// Declares the key while this replica is serving and answers its queries, until cancelled.
-pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica>, stop: CancellationToken) {
+pub(crate) async fn serve(host: Arc<ShardHost>, running: Arc<RunningReplica>, stop: CancellationToken) {
     let (sender, mut queries) = mpsc::channel::<Query>(QUEUE);
     let (mut status, mut limits) = (running.replica.state.status(), running.limits.subscribe());
     let mut declared: Option<Box<dyn Declaration>> = None;
@@ -38,7 +38,7 @@ pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica
         let serves =
             status.borrow_and_update().role == Role::Serving && limits.borrow_and_update().mode.is_visible();
         if serves && declared.is_none() {
-            declared = declare(&context, &running, &sender);
+            declared = declare(&host, &running, &sender);
         } else if !serves {
             declared = None;
         }
@@ -47,10 +47,10 @@ pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica
             changed = status.changed() => if changed.is_err() { return },
             Ok(()) = limits.changed() => {}
             query = queries.recv() => if let Some(query) = query {
-                let (context, running) = (context.clone(), running.clone());
+                let (host, running) = (host.clone(), running.clone());
                 tokio::spawn(async move {
-                    let answer = async |request: &AdminRequest| answer(&context, &running, request).await;
-                    request::serve(&context.config.cluster.root, query, answer).await;
+                    let answer = async |request: &AdminRequest| answer(&host, &running, request).await;
+                    request::serve(&host.member.config.cluster.root, query, answer).await;
                 });
             },
         }
@@ -58,15 +58,15 @@ pub(crate) async fn serve(context: Arc<NodeContext>, running: Arc<RunningReplica
 }
 
 fn declare(
-    context: &NodeContext,
+    host: &ShardHost,
     running: &RunningReplica,
     sender: &mpsc::Sender<Query>,
 ) -> Option<Box<dyn Declaration>> {
-    let root = &context.config.cluster.root;
+    let root = &host.member.config.cluster.root;
     let key = format!("{root}/@admin/shards/{}/{}", running.collection, running.partition);
     let key = KeyExpr::try_from(key).map_err(|error| error.to_string());
     let handler = request::queueing(sender.clone());
-    match key.and_then(|key| context.client.serve(&key, false, handler).map_err(|error| error.to_string())) {
+    match key.and_then(|key| host.client.serve(&key, false, handler).map_err(|error| error.to_string())) {
         Ok(declaration) => Some(declaration),
         Err(error) => {
             tracing::error!(error, "failed to serve @admin/shards");
@@ -76,27 +76,27 @@ fn declare(
 }
 
 async fn answer(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     running: &RunningReplica,
     request: &AdminRequest,
 ) -> Result<Value, Refusal> {
     match request.op.as_deref() {
-        None | Some("status") => Ok(describe(context, running)),
-        Some("transfer") => transfer(context, running, request.parameter("to")).await,
+        None | Some("status") => Ok(describe(host, running)),
+        Some("transfer") => transfer(host, running, request.parameter("to")).await,
         Some("snapshot") => {
             take_snapshot(running, request.parameter("rid")).await?;
-            Ok(describe(context, running))
+            Ok(describe(host, running))
         }
         Some("snapshots") => {
             let listed = raft(running, "op=snapshots")?.snapshots().await?;
             Ok(listed.iter().map(status::snapshot).collect())
         }
         Some("export") => Ok(status::snapshot(&raft(running, "op=export")?.export().await?)),
-        Some("check") => check(context, running.group, request.parameter("rid")).await,
+        Some("check") => check(&host.consistency, running.group, request.parameter("rid")).await,
         Some("read") => read(running, request).await,
         Some("compact") => {
             compact(running, request.parameter("rid")).await?;
-            Ok(describe(context, running))
+            Ok(describe(host, running))
         }
         Some(op) => Err(request::unknown_op(
             op,
@@ -143,8 +143,8 @@ async fn read(running: &RunningReplica, request: &AdminRequest) -> Result<Value,
     Ok(json!({"base64": base64::engine::general_purpose::STANDARD.encode(range)}))
 }
 
-fn describe(context: &NodeContext, running: &RunningReplica) -> Value {
-    status::shard(context, running.group, running)
+fn describe(host: &ShardHost, running: &RunningReplica) -> Value {
+    status::shard(&host.member, running.group, running)
 }
 
 /// Returns the Raft replica. Fails for other kinds of collections.
@@ -157,11 +157,11 @@ fn raft<'a>(running: &'a RunningReplica, op: &str) -> Result<&'a RaftShard<CoreR
 }
 
 async fn transfer(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     running: &RunningReplica,
     to: Option<&str>,
 ) -> Result<Value, Refusal> {
-    let map = context.records();
+    let map = host.member.records();
     let raft = raft(running, "op=transfer")?;
     let voters = raft.status().borrow().voters.clone();
     let others: Vec<(ReplicaId, String)> = voters
@@ -169,8 +169,8 @@ async fn transfer(
         .filter(|(replica, _)| *replica != raft.replica())
         .map(|(replica, node)| (replica, map.name_of(node)))
         .collect();
-    if let Some(to) = to.filter(|to| *to == context.config.node.name) {
-        prefer(context, running.group, raft.replica()).await;
+    if let Some(to) = to.filter(|to| *to == host.member.config.node.name) {
+        prefer(host, running.group, raft.replica()).await;
         return Ok(json!({"serving": to}));
     }
     let targets = others.iter().filter(|(_, name)| to.is_none_or(|to| to == name));
@@ -183,14 +183,14 @@ async fn transfer(
         };
         return Err(Refusal::new(Code::InvalidParameter, message));
     }
-    let leader = handover::transfer(context, raft, &targets).await?;
-    prefer(context, running.group, leader).await;
+    let leader = handover::transfer(&host.member, raft, &targets).await?;
+    prefer(host, running.group, leader).await;
     Ok(json!({"serving": others.iter().find(|(replica, _)| *replica == leader).map(|(_, name)| name)}))
 }
 
 /// Records the replica chosen by the operator as preferred. Otherwise leadership would move back.
-async fn prefer(context: &Arc<NodeContext>, group: GroupId, replica: ReplicaId) {
-    if let Err(reason) = ask_system_shard(context, NodeRequest::PreferReplica { group, replica }).await {
+async fn prefer(host: &Arc<ShardHost>, group: GroupId, replica: ReplicaId) {
+    if let Err(reason) = ask_system_shard(&host.member, NodeRequest::PreferReplica { group, replica }).await {
         tracing::warn!(%group, %reason, "failed to record the preferred replica; leadership may move away from it again");
     }
 }

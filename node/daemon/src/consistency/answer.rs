@@ -10,7 +10,7 @@ use super::messages::{CheckReply, CheckRequest};
 use super::replica::LocalReplica;
 use super::report::Report;
 use super::state::Received;
-use crate::context::NodeContext;
+use crate::consistency::state::Consistency;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Sends a request to a node, which may be this one.
@@ -18,18 +18,18 @@ use crate::peers::messages::{NodeReply, NodeRequest};
 /// # Errors
 /// Fails if there is no reply. A node that cannot participate replies [`CheckReply::Refused`].
 pub(super) async fn ask(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     node: NodeId,
     group: GroupId,
     request: CheckRequest,
 ) -> Result<CheckReply, RpcError> {
-    if node == context.node {
-        return Ok(answer(context, group, request).await);
+    if node == checks.member.node {
+        return Ok(answer(checks, group, request).await);
     }
-    if !context.links.peers().contains_key(&PeerId(node.0)) {
+    if !checks.member.links.peers().contains_key(&PeerId(node.0)) {
         return Ok(CheckReply::Refused("the node is not connected".to_owned()));
     }
-    match context.links.ask(PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
+    match checks.member.links.ask(PeerId(node.0), &NodeRequest::Consistency { group, request }).await {
         Ok(NodeReply::Consistency(reply)) => Ok(reply),
         Ok(other) => Ok(CheckReply::Refused(format!("unexpected reply {other:?}"))),
         Err(RpcError::Unsupported) => {
@@ -40,46 +40,46 @@ pub(super) async fn ask(
 }
 
 /// Handles a request for a group.
-pub(crate) async fn answer(context: &Arc<NodeContext>, group: GroupId, request: CheckRequest) -> CheckReply {
-    try_answer(context, group, request).await.unwrap_or_else(CheckReply::Refused)
+pub(crate) async fn answer(checks: &Arc<Consistency>, group: GroupId, request: CheckRequest) -> CheckReply {
+    try_answer(checks, group, request).await.unwrap_or_else(CheckReply::Refused)
 }
 
 async fn try_answer(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     group: GroupId,
     request: CheckRequest,
 ) -> Result<CheckReply, String> {
     const ABSENT: &str = "the replica is not running";
-    let local = || LocalReplica::of(context, group).ok_or(ABSENT);
+    let local = || LocalReplica::of(&checks.member, group).ok_or(ABSENT);
     match request {
         CheckRequest::Pin { check, replica, version } => {
-            digest::pin(context, local()?, check, (replica, version)).await
+            digest::pin(checks, local()?, check, (replica, version)).await
         }
-        CheckRequest::Digest { check, position, pace } => digest::poll(context, check, position, pace).await,
+        CheckRequest::Digest { check, position, pace } => digest::poll(checks, check, position, pace).await,
         CheckRequest::Root => {
-            let running = context.shards.get(group).ok_or(ABSENT)?;
+            let running = checks.member.shards.get(group).ok_or(ABSENT)?;
             let digest = running.replica.mst.as_ref().ok_or(ABSENT)?.digest();
             Ok(CheckReply::Digest { digest: digest.root, revision: digest.revision })
         }
         CheckRequest::Finished { check, rid, report } => {
-            context.consistency.sessions().remove(&check);
-            context.consistency.record(group, Received { at: context.now(), rid, report: report.clone() });
+            checks.sessions().remove(&check);
+            checks.record(group, Received { at: checks.member.now(), rid, report: report.clone() });
             if let Ok(local) = local() {
-                quarantine_if_named(context, local, &report).await;
+                quarantine_if_named(checks, local, &report).await;
             }
             Ok(CheckReply::Done)
         }
         CheckRequest::CanRebuild { replica } => {
-            check_majority_without(context, &local()?, replica).map(|()| CheckReply::Done)
+            check_majority_without(checks, &local()?, replica).map(|()| CheckReply::Done)
         }
         CheckRequest::WriteMarker { replica } => {
             let local = local()?;
-            check_majority_without(context, &local, replica)?;
+            check_majority_without(checks, &local, replica)?;
             local.raft.write_marker().await.map(CheckReply::Position).map_err(|error| error.to_string())
         }
         CheckRequest::SendSnapshot { replica, marker } => {
             let local = local()?;
-            check_majority_without(context, &local, replica)?;
+            check_majority_without(checks, &local, replica)?;
             if local.raft.present_status().purged_log_index < Some(marker) {
                 local.raft.snapshot_for(&[replica]).await.map_err(|error| error.to_string())?;
             }
@@ -88,7 +88,7 @@ async fn try_answer(
     }
 }
 
-async fn quarantine_if_named(context: &NodeContext, local: LocalReplica, report: &Report) {
+async fn quarantine_if_named(checks: &Consistency, local: LocalReplica, report: &Report) {
     let LocalReplica { shard, raft, .. } = local;
     if !report.names(raft.replica()) || raft.is_quarantined() {
         return;
@@ -101,22 +101,22 @@ async fn quarantine_if_named(context: &NodeContext, local: LocalReplica, report:
     if let Err(error) = digest::blocking(move || raft.quarantine()).await {
         tracing::warn!(shard, %error, "failed to persist the quarantine; it will be lost if the node restarts");
     }
-    context.consistency.quarantined.notify_one();
+    checks.quarantined.notify_one();
 }
 
 /// Checks that this replica serves the group, and that the group can commit without `rebuilt`.
 fn check_majority_without(
-    context: &NodeContext,
+    checks: &Consistency,
     local: &LocalReplica,
     rebuilt: ReplicaId,
 ) -> Result<(), String> {
     let votes = local.raft.votes().filter(|_| !local.raft.is_quarantined());
     let votes = votes.ok_or("the node does not serve the shard")?;
-    let peers = context.links.peers();
+    let peers = checks.member.links.peers();
     let has_majority = votes.quorums.iter().all(|voters| {
         let others = voters.iter().filter(|voter| voter.replica != rebuilt);
-        let present =
-            others.filter(|voter| voter.node == context.node || peers.contains_key(&PeerId(voter.node.0)));
+        let present = others
+            .filter(|voter| voter.node == checks.member.node || peers.contains_key(&PeerId(voter.node.0)));
         2 * present.filter(|voter| !votes.behind.contains(&voter.replica)).count() > voters.len()
     });
     if has_majority { Ok(()) } else { Err("the shard has no majority without this replica".to_owned()) }

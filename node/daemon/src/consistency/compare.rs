@@ -22,7 +22,7 @@ use super::answer::ask;
 use super::messages::{CheckReply, CheckRequest, Pace};
 use super::replica::LocalReplica;
 use super::report::{Observation, Observed, ReplicaResult, Report, ShardResult};
-use crate::context::NodeContext;
+use crate::consistency::state::Consistency;
 
 /// Number of attempts to reach an unresponsive node.
 const ATTEMPTS: usize = 4;
@@ -31,7 +31,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One check of one group.
 struct Check<'a> {
-    context: &'a Arc<NodeContext>,
+    checks: &'a Arc<Consistency>,
     group: GroupId,
     id: Uuid,
 }
@@ -39,13 +39,13 @@ struct Check<'a> {
 /// Checks a shard and reports the result to its replicas. Returns `None` if no replica of the shard runs on
 /// this node, or if the replica is closed during the check.
 pub(crate) async fn compare(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     group: GroupId,
     pace: Pace,
     rid: Option<String>,
 ) -> Option<Report> {
-    let check = Check { context, group, id: Uuid::new_v4() };
-    let (report, nodes) = match LocalReplica::of(context, group) {
+    let check = Check { checks, group, id: Uuid::new_v4() };
+    let (report, nodes) = match LocalReplica::of(&checks.member, group) {
         Some(local) => local.stop.run_until_cancelled(check.raft(&local, pace)).await?,
         None => check.divergent().await?,
     };
@@ -53,8 +53,8 @@ pub(crate) async fn compare(
     counter!("odgm_consistency_checks_total", "result" => report.result.name()).increment(1);
     let finished = CheckRequest::Finished { check: check.id, rid, report: report.clone() };
     // Notify this node first: a leader that differs must not be the source of another replica's rebuild.
-    check.ask(context.node, &finished).await;
-    let others = nodes.into_iter().filter(|node| *node != context.node);
+    check.ask(checks.member.node, &finished).await;
+    let others = nodes.into_iter().filter(|node| *node != checks.member.node);
     join_all(others.map(|node| check.ask(node, &finished))).await;
     Some(report)
 }
@@ -93,9 +93,9 @@ impl Check<'_> {
     /// Compares the roots of an `mst` or `eventual` shard, retrying a few times if they differ. An
     /// unreplicated shard has nothing to compare.
     async fn divergent(&self) -> Option<(Report, Vec<NodeId>)> {
-        let running = self.context.shards.get(self.group)?;
+        let running = self.checks.member.shards.get(self.group)?;
         let shard = format!("{}/{}", running.collection, running.partition);
-        let records = self.context.records();
+        let records = self.checks.member.records();
         let (.., placement) = records.shards().find(|(.., shard)| shard.group == self.group)?;
         let replicas = if running.replica.mst.is_some() { placement.replicas.as_slice() } else { &[] };
         drop(running);
@@ -117,7 +117,7 @@ impl Check<'_> {
         let mut attempts = 0;
         loop {
             attempts += 1;
-            match ask(self.context, node, self.group, request.clone()).await {
+            match ask(self.checks, node, self.group, request.clone()).await {
                 Ok(reply) => return reply,
                 Err(error) if attempts == ATTEMPTS => {
                     return CheckReply::Refused(format!("the node did not respond: {error}"));
@@ -135,7 +135,7 @@ impl Check<'_> {
             CheckReply::Refused(reason) => Observation::Missing(reason),
             other => Observation::Missing(format!("unexpected reply {other:?}")),
         };
-        Observed { node: self.context.records().name_of(node), replica, is_voter: true, observation }
+        Observed { node: self.checks.member.records().name_of(node), replica, is_voter: true, observation }
     }
 }
 

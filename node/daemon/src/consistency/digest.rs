@@ -15,7 +15,7 @@ use uuid::Uuid;
 use super::messages::{CheckReply, Pace};
 use super::replica::LocalReplica;
 use super::state::Session;
-use crate::context::NodeContext;
+use crate::consistency::state::Consistency;
 
 /// Maximum number of concurrent checks on a node.
 const MAX_SESSIONS: usize = 256;
@@ -30,7 +30,7 @@ const PAUSE_FACTOR: u32 = 9;
 
 /// Starts a session. A repeated request returns the same position.
 pub(super) async fn pin(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     local: LocalReplica,
     check: Uuid,
     (replica, version): (ReplicaId, u32),
@@ -48,7 +48,7 @@ pub(super) async fn pin(
     let pin = blocking(move || raft.pin()).await.map_err(|error| error.to_string())?;
     let position = pin.position().ok_or("the replica has no data yet")?;
 
-    let mut sessions = context.consistency.sessions();
+    let mut sessions = checks.sessions();
     if let Some(session) = sessions.get(&check) {
         return Ok(CheckReply::Position(session.position));
     }
@@ -57,23 +57,23 @@ pub(super) async fn pin(
     }
     let ((wanted, asked), (answer, reply)) = (watch::channel(None), watch::channel(CheckReply::Pending));
     sessions.insert(check, Session { position, wanted, reply });
-    let context = context.clone();
+    let checks = checks.clone();
     tokio::spawn(async move {
         local.stop.run_until_cancelled(run(&local, pin, asked, &answer)).await;
-        context.consistency.sessions().remove(&check);
+        checks.sessions().remove(&check);
     });
     Ok(CheckReply::Position(position))
 }
 
 /// Starts the digest computation if necessary, and waits briefly for the result.
 pub(super) async fn poll(
-    context: &NodeContext,
+    checks: &Consistency,
     check: Uuid,
     position: Position,
     pace: Pace,
 ) -> Result<CheckReply, String> {
     let mut reply = {
-        let sessions = context.consistency.sessions();
+        let sessions = checks.sessions();
         let session = sessions.get(&check).ok_or("the replica restarted during the check")?;
         session.wanted.send_replace(Some((position, pace)));
         session.reply.clone()

@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use super::answer::ask;
 use super::messages::{CheckReply, CheckRequest};
 use super::replica::{LocalReplica, rafts};
-use crate::context::NodeContext;
+use crate::consistency::state::Consistency;
 
 /// Interval between replica scans. A replica may start with data that is already quarantined.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
@@ -25,21 +25,21 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs one task for each quarantined replica, until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
+pub(crate) async fn follow(checks: Arc<Consistency>) {
     let mut rebuilding: BTreeMap<GroupId, JoinHandle<()>> = BTreeMap::new();
-    while !context.stop.is_cancelled() {
+    while !checks.member.stop.is_cancelled() {
         rebuilding.retain(|_, task| !task.is_finished());
-        let quarantined = rafts(&context).into_iter().filter(|raft| raft.is_quarantined());
+        let quarantined = rafts(&checks.member).into_iter().filter(|raft| raft.is_quarantined());
         let quarantined: Vec<GroupId> = quarantined.map(|raft| raft.group()).collect();
         gauge!("odgm_replicas_quarantined").set(quarantined.len() as f64);
         for group in quarantined {
-            rebuilding.entry(group).or_insert_with(|| tokio::spawn(rebuild(context.clone(), group)));
+            rebuilding.entry(group).or_insert_with(|| tokio::spawn(rebuild(checks.clone(), group)));
         }
-        context.consistency.retain(|group| group == GroupId::SYSTEM || context.shards.get(group).is_some());
-        gauge!("odgm_shards_inconsistent").set(context.consistency.inconsistent() as f64);
+        checks.retain(|group| group == GroupId::SYSTEM || checks.member.shards.get(group).is_some());
+        gauge!("odgm_shards_inconsistent").set(checks.inconsistent() as f64);
         tokio::select! {
-            () = context.stop.cancelled() => {}
-            () = context.consistency.quarantined.notified() => {}
+            () = checks.member.stop.cancelled() => {}
+            () = checks.quarantined.notified() => {}
             () = tokio::time::sleep(SCAN_INTERVAL) => {}
         }
     }
@@ -48,14 +48,14 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
     }
 }
 
-async fn rebuild(context: Arc<NodeContext>, group: GroupId) {
-    let Some(local) = LocalReplica::of(&context, group) else { return };
+async fn rebuild(checks: Arc<Consistency>, group: GroupId) {
+    let Some(local) = LocalReplica::of(&checks.member, group) else { return };
     let shard = local.shard.as_str();
     let rebuilding = async {
         tracing::info!(shard, "rebuilding a quarantined replica");
         let mut logged = String::new();
         while local.raft.is_quarantined() {
-            if let Err(reason) = attempt(&context, &local).await {
+            if let Err(reason) = attempt(&checks, &local).await {
                 if reason != logged {
                     tracing::warn!(shard, reason, "cannot rebuild the quarantined replica yet");
                     logged = reason;
@@ -70,25 +70,26 @@ async fn rebuild(context: Arc<NodeContext>, group: GroupId) {
 }
 
 /// Transfers leadership, or requests a snapshot from the leader.
-async fn attempt(context: &Arc<NodeContext>, local: &LocalReplica) -> Result<(), String> {
+async fn attempt(checks: &Arc<Consistency>, local: &LocalReplica) -> Result<(), String> {
     let raft = &local.raft;
     if raft.is_leader() {
-        return transfer_leadership(context, local).await;
+        return transfer_leadership(checks, local).await;
     }
     let status = raft.status().borrow().clone();
-    let leader = status.serving.filter(|node| *node != context.node).ok_or("the shard has no leader")?;
+    let leader =
+        status.serving.filter(|node| *node != checks.member.node).ok_or("the shard has no leader")?;
     let (group, replica) = (raft.group(), raft.replica());
 
-    request(context, leader, group, CheckRequest::CanRebuild { replica }).await?;
+    request(checks, leader, group, CheckRequest::CanRebuild { replica }).await?;
     let _paused = raft.pause_appends();
-    let marker = match request(context, leader, group, CheckRequest::WriteMarker { replica }).await? {
+    let marker = match request(checks, leader, group, CheckRequest::WriteMarker { replica }).await? {
         CheckReply::Position(marker) => marker,
         other => return Err(format!("unexpected reply {other:?}")),
     };
     // A new leader needs its own marker. A leader that is slow to reply is busy with the snapshot.
     while raft.is_quarantined() && raft.status().borrow().term <= marker.term {
         let send = CheckRequest::SendSnapshot { replica, marker: marker.index };
-        if let Ok(CheckReply::Refused(reason)) = ask(context, leader, group, send).await {
+        if let Ok(CheckReply::Refused(reason)) = ask(checks, leader, group, send).await {
             return Err(reason);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -97,12 +98,12 @@ async fn attempt(context: &Arc<NodeContext>, local: &LocalReplica) -> Result<(),
 }
 
 async fn request(
-    context: &Arc<NodeContext>,
+    checks: &Arc<Consistency>,
     leader: NodeId,
     group: GroupId,
     request: CheckRequest,
 ) -> Result<CheckReply, String> {
-    match ask(context, leader, group, request)
+    match ask(checks, leader, group, request)
         .await
         .map_err(|error| format!("the leader did not respond: {error}"))?
     {
@@ -112,8 +113,8 @@ async fn request(
 }
 
 /// Transfers leadership to the connected voter with the smallest lag.
-async fn transfer_leadership(context: &NodeContext, local: &LocalReplica) -> Result<(), String> {
-    let (voters, peers) = (local.raft.status().borrow().voters.clone(), context.links.peers());
+async fn transfer_leadership(checks: &Consistency, local: &LocalReplica) -> Result<(), String> {
+    let (voters, peers) = (local.raft.status().borrow().voters.clone(), checks.member.links.peers());
     let is_connected_voter =
         |replica| voters.iter().any(|(voter, node)| *voter == replica && peers.contains_key(&PeerId(node.0)));
     let others = local.raft.progress().into_iter();

@@ -7,7 +7,7 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::membership::system::SYSTEM_GROUP;
 
 /// A Raft replica on this node.
@@ -21,19 +21,19 @@ pub(super) struct LocalReplica {
 }
 
 impl LocalReplica {
-    pub(super) fn of(context: &NodeContext, group: GroupId) -> Option<Self> {
+    pub(super) fn of(member: &Member, group: GroupId) -> Option<Self> {
         if group == SYSTEM_GROUP {
             let shard = format!("{}/0", CollectionName::system());
-            return Some(LocalReplica { shard, raft: context.raft(group)?, stop: context.stop.clone() });
+            return Some(LocalReplica { shard, raft: member.raft(group)?, stop: member.stop.clone() });
         }
-        let running = context.shards.get(group)?;
+        let running = member.shards.get(group)?;
         let shard = format!("{}/{}", running.collection, running.partition);
         Some(LocalReplica { shard, raft: running.replica.raft.clone()?, stop: running.stop.clone() })
     }
 }
 
 /// Returns all Raft replicas of this node.
-pub(super) fn rafts(context: &NodeContext) -> Vec<Arc<RaftShard<CoreRuntime>>> {
-    let data = context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone());
-    context.raft(SYSTEM_GROUP).into_iter().chain(data).collect()
+pub(super) fn rafts(member: &Member) -> Vec<Arc<RaftShard<CoreRuntime>>> {
+    let data = member.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone());
+    member.raft(SYSTEM_GROUP).into_iter().chain(data).collect()
 }

@@ -1,7 +1,7 @@
 //! A node's consistency check state: the checks in progress and the last report for each shard.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
@@ -13,6 +13,7 @@ use uuid::Uuid;
 
 use super::messages::{CheckReply, Pace};
 use super::report::Report;
+use crate::member::Member;
 
 /// A replica's state in one check. Dropping it stops the task that holds the views.
 #[derive(Debug)]
@@ -37,8 +38,9 @@ pub(super) struct Received {
 type Requested = BTreeMap<(GroupId, String), watch::Receiver<Option<Report>>>;
 
 /// The consistency checks of one node.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Consistency {
+    pub(crate) member: Arc<Member>,
     sessions: Mutex<BTreeMap<Uuid, Session>>,
     requested: Mutex<Requested>,
     last: Mutex<BTreeMap<GroupId, Received>>,
@@ -49,6 +51,11 @@ pub(crate) struct Consistency {
 }
 
 impl Consistency {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        let (sessions, requested, last, last_inconsistent, quarantined) = Default::default();
+        Consistency { member, sessions, requested, last, last_inconsistent, quarantined }
+    }
+
     pub(super) fn sessions(&self) -> MutexGuard<'_, BTreeMap<Uuid, Session>> {
         self.sessions.lock().unpoisoned()
     }

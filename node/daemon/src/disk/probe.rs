@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::context::NodeContext;
+use crate::disk::local::LocalDisk;
 use crate::disk::state::HANG_TIMEOUT;
 use crate::shards::leadership;
 
@@ -13,26 +13,26 @@ use crate::shards::leadership;
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Probes the disk until the node stops. If the disk hangs, transfers leadership to other nodes.
-pub(crate) async fn watch(context: Arc<NodeContext>) {
-    while context.stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await.is_some() {
-        context.disk.note_probe(Some(context.now()));
-        let stores = context.stores.clone();
+pub(crate) async fn watch(disk: Arc<LocalDisk>) {
+    while disk.member.stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await.is_some() {
+        disk.state.note_probe(Some(disk.member.now()));
+        let stores = disk.stores.clone();
         let mut writing = tokio::task::spawn_blocking(move || stores.probe_write());
         let written = tokio::select! {
             written = &mut writing => written,
             () = tokio::time::sleep(HANG_TIMEOUT) => {
-                tracing::error!(dir = %context.stores.dir.display(), "the disk is not responding: a probe write has not completed");
-                leadership::transfer_all_leadership(&context).await;
+                tracing::error!(dir = %disk.stores.dir.display(), "the disk is not responding: a probe write has not completed");
+                leadership::transfer_all_leadership(&disk.member).await;
                 tokio::select! {
                     written = writing => {
                         tracing::info!("the disk is responding again");
                         written
                     }
-                    () = context.stop.cancelled() => return,
+                    () = disk.member.stop.cancelled() => return,
                 }
             }
         };
-        context.disk.note_probe(None);
+        disk.state.note_probe(None);
         // A disk that fails a write is still responsive. The storage layers report write failures.
         match written {
             Ok(Ok(())) => {}

@@ -15,7 +15,7 @@ use odgm_shard_server::replication::Reclaim;
 use tokio::time::Instant;
 
 use self::garbage::{Garbage, is_mostly_obsolete};
-use crate::context::NodeContext;
+use crate::disk::local::LocalDisk;
 use crate::shards::table::RunningReplica;
 
 /// Minimum interval between rounds while disk space is low. If the last round took longer, its duration is
@@ -31,9 +31,9 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_secs(5);
 const COUNT_BYTES_PER_SECOND: u64 = 16 << 20;
 
 /// Reclaims space until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let both = async { tokio::join!(while_short(&context), in_background(&context)) };
-    context.stop.run_until_cancelled(both).await;
+pub(crate) async fn follow(disk: Arc<LocalDisk>) {
+    let both = async { tokio::join!(while_short(&disk), in_background(&disk)) };
+    disk.member.stop.run_until_cancelled(both).await;
 }
 
 /// Rewrites the data of a replica without the obsolete rows, and releases the files that held them: the
@@ -47,7 +47,7 @@ pub(crate) async fn compact(running: &RunningReplica) -> odgm_shard_server::Resu
     }
 }
 
-async fn in_background(context: &NodeContext) {
+async fn in_background(disk: &LocalDisk) {
     let mut known: BTreeMap<(GroupId, ReplicaId), Garbage> = BTreeMap::new();
     let mut counted_bytes = 0;
     loop {
@@ -55,16 +55,16 @@ async fn in_background(context: &NodeContext) {
         tokio::time::sleep(BACKGROUND_INTERVAL.max(pause)).await;
         let mut before = std::mem::take(&mut known);
         // A replica that is removed during the round must not be held open.
-        let groups: Vec<GroupId> = context.shards.all().into_iter().map(|(group, _)| group).collect();
-        for running in groups.into_iter().filter_map(|group| context.shards.get(group)) {
+        let groups: Vec<GroupId> = disk.member.shards.all().into_iter().map(|(group, _)| group).collect();
+        for running in groups.into_iter().filter_map(|group| disk.member.shards.get(group)) {
             let id = (running.group, running.record.replica);
-            let garbage = before.remove(&id).unwrap_or_else(|| Garbage::new(context.now()));
+            let garbage = before.remove(&id).unwrap_or_else(|| Garbage::new(disk.member.now()));
             let garbage = known.entry(id).or_insert(garbage);
             // A rewrite initially needs free space. If there is not enough, `while_short` decides.
-            let has_space = context.stores.storage.disk_measurement().shortage().is_none();
-            if garbage.observe(running.data.churn(), context.now())
+            let has_space = disk.stores.storage.disk_measurement().shortage().is_none();
+            if garbage.observe(running.data.churn(), disk.member.now())
                 && has_space
-                && let Err(error) = collect(context, &running, garbage, &mut counted_bytes).await
+                && let Err(error) = collect(disk, &running, garbage, &mut counted_bytes).await
                 && !running.stop.is_cancelled()
             {
                 tracing::warn!(group = %running.group, %error, "failed to reclaim the space of deleted data");
@@ -76,7 +76,7 @@ async fn in_background(context: &NodeContext) {
 /// Counts the live rows of a replica if a count is due, and rewrites the replica if it is mostly obsolete.
 /// Bytes read without a resulting rewrite are added to `counted_bytes`.
 async fn collect(
-    context: &NodeContext,
+    disk: &LocalDisk,
     running: &RunningReplica,
     garbage: &mut Garbage,
     counted_bytes: &mut u64,
@@ -87,14 +87,14 @@ async fn collect(
     if let Some(raft) = &running.replica.raft {
         stored_bytes = stored_bytes.max(raft.checkpoint_bytes().await);
     }
-    if !garbage.is_due(stored_bytes, rows, context.now()) {
+    if !garbage.is_due(stored_bytes, rows, disk.member.now()) {
         return Ok(());
     }
     let data = running.data.clone();
     let is_obsolete = blocking(move || is_mostly_obsolete(&*data.view(), stored_bytes)).await;
     *counted_bytes += if matches!(is_obsolete, Ok(false)) { stored_bytes / 2 } else { 0 };
     // A failure backs off like a rewrite that did not help.
-    garbage.note_count(!matches!(is_obsolete, Ok(false)), context.now());
+    garbage.note_count(!matches!(is_obsolete, Ok(false)), disk.member.now());
     if is_obsolete? {
         let (collection, partition) = (&running.collection, running.partition);
         tracing::info!(%collection, %partition, stored_bytes, "compacting a replica whose files are mostly obsolete");
@@ -104,15 +104,15 @@ async fn collect(
     Ok(())
 }
 
-async fn while_short(context: &NodeContext) {
+async fn while_short(disk: &LocalDisk) {
     let (mut deleted, mut pause) = (BTreeMap::new(), INTERVAL);
     loop {
         tokio::time::sleep(pause).await;
         let began = Instant::now();
-        match context.disk.take_reclaim() {
+        match disk.state.take_reclaim() {
             Reclaim::Nothing => {}
-            Reclaim::DeletedRows => rewrite_data(context, &mut deleted).await,
-            Reclaim::Everything => reclaim_everything(context, &mut deleted).await,
+            Reclaim::DeletedRows => rewrite_data(disk, &mut deleted).await,
+            Reclaim::Everything => reclaim_everything(disk, &mut deleted).await,
         }
         pause = INTERVAL.max(began.elapsed());
     }
@@ -120,20 +120,20 @@ async fn while_short(context: &NodeContext) {
 
 /// Rewrites the data first, because a snapshot retains the old data files. The logs are also purged during
 /// the rewrite, which may be waiting for their space.
-async fn reclaim_everything(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
-    let mut rewriting = std::pin::pin!(rewrite_data(context, deleted));
+async fn reclaim_everything(disk: &LocalDisk, deleted: &mut BTreeMap<GroupId, u64>) {
+    let mut rewriting = std::pin::pin!(rewrite_data(disk, deleted));
     let (mut is_rewritten, mut timeout) = (false, INTERVAL);
     while !is_rewritten {
         is_rewritten = tokio::time::timeout(timeout, &mut rewriting).await.is_ok();
         let began = Instant::now();
-        purge_logs(context).await;
+        purge_logs(disk).await;
         timeout = INTERVAL.max(began.elapsed());
     }
 }
 
 /// Rewrites one replica at a time. `deleted` holds each replica's delete count at its last rewrite.
-async fn rewrite_data(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64>) {
-    for (group, running) in context.shards.all() {
+async fn rewrite_data(disk: &LocalDisk, deleted: &mut BTreeMap<GroupId, u64>) {
+    for (group, running) in disk.member.shards.all() {
         let (data, before) = (running.data.clone(), deleted.get(&group).copied().unwrap_or(0));
         let rewritten = blocking(move || {
             let held = data.statistics();
@@ -152,15 +152,15 @@ async fn rewrite_data(context: &NodeContext, deleted: &mut BTreeMap<GroupId, u64
     }
 }
 
-async fn purge_logs(context: &NodeContext) {
-    for (group, running) in context.shards.all() {
+async fn purge_logs(disk: &LocalDisk) {
+    for (group, running) in disk.member.shards.all() {
         if let Some(raft) = &running.replica.raft
             && let Err(error) = raft.give_back().await
         {
             tracing::warn!(%group, %error, "failed to reclaim log space");
         }
     }
-    if let Some(system) = context.system()
+    if let Some(system) = disk.member.system()
         && let Err(error) = system.raft.give_back().await
     {
         tracing::debug!(%error, "failed to reclaim log space of the system shard");

@@ -13,7 +13,7 @@ use odgm_storage::composite::{DiskMeasurement, DiskSpaceState, Shortage};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::context::NodeContext;
+use crate::disk::local::LocalDisk;
 use crate::peers::messages::{self, Behind, NodeRequest};
 use crate::peers::reports::ReportSchedule;
 use crate::shards::leadership;
@@ -26,68 +26,68 @@ const TRANSFER_INTERVAL: Duration = Duration::from_secs(5);
 const TRIM_FOR_AT_LEAST: Duration = Duration::from_secs(60);
 
 /// Monitors disk space until the node stops.
-pub(crate) async fn watch(context: Arc<NodeContext>) {
+pub(crate) async fn watch(disk: Arc<LocalDisk>) {
     let (policy, policies) = watch::channel(DiskPolicy::decide(&DiskFacts::default()));
     // Transfers take time, and disk measurements must continue during them.
-    let transfers = context.stop.run_until_cancelled(transfer_leadership(&context, policies));
-    tokio::join!(decide(&context, policy), transfers);
+    let transfers = disk.member.stop.run_until_cancelled(transfer_leadership(&disk, policies));
+    tokio::join!(decide(&disk, policy), transfers);
 }
 
-async fn decide(context: &NodeContext, published: watch::Sender<DiskPolicy>) {
+async fn decide(disk: &LocalDisk, published: watch::Sender<DiskPolicy>) {
     let mut polls = tokio::time::interval(CHECK_INTERVAL);
     polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut logged, mut reports) = (DiskMeasurement::default(), ReportSchedule::default());
     let (mut trimmed, mut refuses): (Option<Instant>, bool) = (None, false);
-    while context.stop.run_until_cancelled(polls.tick()).await.is_some() {
-        let (stores, inflight) = (context.stores.clone(), context.budget.taken_bytes());
+    while disk.member.stop.run_until_cancelled(polls.tick()).await.is_some() {
+        let (stores, inflight) = (disk.stores.clone(), disk.budget.taken_bytes());
         let measuring = tokio::task::spawn_blocking(move || stores.storage.measure_disk(inflight));
         // The log's health check reports the failure.
         let Ok(Ok(measured)) = measuring.await else { continue };
-        let behind = context.groups_out_of_space();
-        let peers = context.links.peers().into_keys().map(|peer| NodeId(peer.0));
+        let behind = disk.groups_out_of_space();
+        let peers = disk.member.links.peers().into_keys().map(|peer| NodeId(peer.0));
         let policy = DiskPolicy::decide(&DiskFacts {
-            node: context.node,
+            node: disk.member.node,
             measured,
             is_behind: !behind.is_empty(),
-            refused_value: context.budget.lacked_room(),
-            peers: peers.map(|peer| (peer, context.reports().disk(peer, context.now()))).collect(),
+            refused_value: disk.budget.lacked_room(),
+            peers: peers.map(|peer| (peer, disk.member.reports().disk(peer, disk.member.now()))).collect(),
         });
-        apply(context, &policy, &measured);
+        apply(disk, &policy, &measured);
         update_metrics(&measured);
-        log_change(context, &std::mem::replace(&mut logged, measured), &measured);
-        if let Some(report) = reports.due(policy.report, context.now()) {
+        log_change(disk, &std::mem::replace(&mut logged, measured), &measured);
+        if let Some(report) = reports.due(policy.report, disk.member.now()) {
             let behind = Behind { groups: behind, snapshot_bytes: policy.allowance.snapshot_bytes };
             let behind = report.is_behind.then_some(behind);
-            messages::broadcast(&context.links, &NodeRequest::DiskSpace { low: report.is_low, behind });
+            messages::broadcast(&disk.member.links, &NodeRequest::DiskSpace { low: report.is_low, behind });
         }
         // Skip this unless needed, because there may be thousands of shards.
         if refuses || policy.has_low_peers() {
-            refuses = refuse_adds(context, &policy);
+            refuses = refuse_adds(disk, &policy);
         }
-        let for_follower = context.disk.trim_wanted.swap(false, Ordering::Relaxed);
+        let for_follower = disk.state.trim_wanted.swap(false, Ordering::Relaxed);
         let trims = for_follower || refuses || policy.reclaim == Reclaim::Everything;
         if trims && trimmed.replace(Instant::now()).is_none() {
-            context.shards.trim_history(&context.records(), true);
+            disk.member.shards.trim_history(&disk.member.records(), true);
         } else if trimmed.take_if(|last| last.elapsed() > TRIM_FOR_AT_LEAST).is_some() {
-            context.shards.trim_history(&context.records(), false);
+            disk.member.shards.trim_history(&disk.member.records(), false);
         }
         published.send_replace(policy);
     }
 }
 
-fn apply(context: &NodeContext, policy: &DiskPolicy, measured: &DiskMeasurement) {
-    let reason = format!("the disk of node {} is nearly full, {measured}", context.config.node.name);
-    context.budget.set_room(policy.client_bytes, &reason);
-    context.factory.raft_router.apply_disk_policy(policy);
-    context.factory.mst_router.room().allow(policy.allowance.clone());
-    context.disk.want_reclaim(policy.reclaim);
+fn apply(disk: &LocalDisk, policy: &DiskPolicy, measured: &DiskMeasurement) {
+    let reason = format!("the disk of node {} is nearly full, {measured}", disk.member.config.node.name);
+    disk.budget.set_room(policy.client_bytes, &reason);
+    disk.raft_router.apply_disk_policy(policy);
+    disk.mst_router.room().allow(policy.allowance.clone());
+    disk.state.want_reclaim(policy.reclaim);
     // A node running an earlier version would not take over, leaving the shard unserved.
     let mut avoided = policy.low_nodes();
-    if !avoided.is_empty() && common_formats(&context.records()) < BOUNDED_COMMANDS {
+    if !avoided.is_empty() && common_formats(&disk.member.records()) < BOUNDED_COMMANDS {
         avoided.clear();
     }
-    if context.factory.mst_router.avoid(avoided) {
-        let replicas = context.shards.all();
+    if disk.mst_router.avoid(avoided) {
+        let replicas = disk.member.shards.all();
         replicas
             .iter()
             .filter_map(|(_, running)| running.replica.mst.as_ref())
@@ -110,11 +110,11 @@ fn update_metrics(measured: &DiskMeasurement) {
     }
 }
 
-fn log_change(context: &NodeContext, before: &DiskMeasurement, now: &DiskMeasurement) {
+fn log_change(disk: &LocalDisk, before: &DiskMeasurement, now: &DiskMeasurement) {
     if (before.state(), before.shortage()) == (now.state(), now.shortage()) {
         return;
     }
-    let (dir, shortage) = (context.stores.dir.display(), now.shortage().map(Shortage::name));
+    let (dir, shortage) = (disk.stores.dir.display(), now.shortage().map(Shortage::name));
     match now.state() {
         DiskSpaceState::Ample => {
             tracing::info!(%dir, "the disk has free space again, accepting writes: {now}")
@@ -130,9 +130,9 @@ fn log_change(context: &NodeContext, before: &DiskMeasurement, now: &DiskMeasure
 
 /// Rejects commands that add data on locally served shards whose majority depends on a voter that is low on
 /// disk space. Returns whether any shard is affected.
-fn refuse_adds(context: &NodeContext, policy: &DiskPolicy) -> bool {
-    let (mut refuses, map) = (false, context.records());
-    for (_, running) in context.shards.all() {
+fn refuse_adds(disk: &LocalDisk, policy: &DiskPolicy) -> bool {
+    let (mut refuses, map) = (false, disk.member.records());
+    for (_, running) in disk.member.shards.all() {
         let status = running.replica.state.status().borrow().clone();
         let leads = status.role == Role::Serving && running.replica.raft.is_some();
         let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
@@ -148,12 +148,12 @@ fn refuse_adds(context: &NodeContext, policy: &DiskPolicy) -> bool {
 }
 
 /// Transfers leadership to the policy's successors whenever it has any.
-async fn transfer_leadership(context: &NodeContext, mut policy: watch::Receiver<DiskPolicy>) {
+async fn transfer_leadership(disk: &LocalDisk, mut policy: watch::Receiver<DiskPolicy>) {
     while policy.wait_for(|policy| !policy.successors.is_empty()).await.is_ok() {
-        for (_, running) in context.shards.all() {
+        for (_, running) in disk.member.shards.all() {
             if let Some(raft) = &running.replica.raft {
                 let successors = policy.borrow().successors.clone();
-                leadership::transfer_leadership(context, raft, |node| successors.contains(node)).await;
+                leadership::transfer_leadership(&disk.member, raft, |node| successors.contains(node)).await;
             }
         }
         tokio::time::sleep(TRANSFER_INTERVAL).await;

@@ -12,7 +12,7 @@ pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of this node's disk.
 #[derive(Debug, Default)]
-pub(crate) struct LocalDisk {
+pub(crate) struct DiskState {
     /// The start of the in-flight probe write that tests whether the disk responds.
     probe_since: Mutex<Option<Duration>>,
     /// The highest reclaim level requested by the disk policy since the last reclaim round.
@@ -21,7 +21,7 @@ pub(crate) struct LocalDisk {
     pub(crate) trim_wanted: AtomicBool,
 }
 
-impl LocalDisk {
+impl DiskState {
     /// Records the start of a probe write, or its end as `None`.
     pub(crate) fn note_probe(&self, since: Option<Duration>) {
         *self.probe_since.lock().unpoisoned() = since;
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_disk_hangs_when_one_write_takes_too_long() {
-        let watch = LocalDisk::default();
+        let watch = DiskState::default();
         let second = Duration::from_secs;
         assert_eq!(watch.hangs(second(100)), None);
         watch.note_probe(Some(second(100)));

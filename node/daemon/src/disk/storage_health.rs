@@ -6,18 +6,19 @@ use metrics::{counter, gauge};
 use odgm_storage::composite::{Health, LayerMetrics, Status};
 use tokio::time::MissedTickBehavior;
 
-use crate::context::NodeContext;
+use super::stores::Stores;
+use crate::member::Member;
 
 /// Checks until the node stops.
-pub(crate) async fn watch(context: Arc<NodeContext>) {
-    let mut checks = tokio::time::interval(context.config.storage.health_interval.duration());
+pub(crate) async fn watch(member: Arc<Member>, stores: Arc<Stores>) {
+    let mut checks = tokio::time::interval(member.config.storage.health_interval.duration());
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while context.stop.run_until_cancelled(checks.tick()).await.is_some() {
-        let stores = context.stores.clone();
-        if let Err(error) = tokio::task::spawn_blocking(move || stores.check()).await {
+    while member.stop.run_until_cancelled(checks.tick()).await.is_some() {
+        let checked = stores.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || checked.check()).await {
             tracing::error!(%error, "failed to check storage health");
         }
-        update_metrics(&context);
+        update_metrics(&stores);
     }
 }
 
@@ -40,8 +41,8 @@ pub(crate) fn log_changes(before: &Health, now: &Health) {
     }
 }
 
-fn update_metrics(context: &NodeContext) {
-    let storage = &context.stores.storage;
+fn update_metrics(stores: &Stores) {
+    let storage = &stores.storage;
     let (health, sums) = (storage.health(), storage.metrics());
     let layers = [
         ("log", &health.log, sums.log),
@@ -60,5 +61,5 @@ fn update_metrics(context: &NodeContext) {
     counter!("odgm_snapshots_created_total").absolute(sums.snapshots_created);
     counter!("odgm_snapshots_restored_total").absolute(sums.snapshots_restored);
     counter!("odgm_log_compactions_total").absolute(sums.log_compactions);
-    gauge!("odgm_log_disk_bytes").set(context.stores.log.disk_bytes() as f64);
+    gauge!("odgm_log_disk_bytes").set(stores.log.disk_bytes() as f64);
 }

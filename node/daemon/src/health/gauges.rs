@@ -52,7 +52,7 @@ fn set_from_memory(context: &NodeContext) {
     gauge!("odgm_cluster_has_majority")
         .set(u8::from(node.system.is_some() && !availability.lacks_majority()));
     gauge!("odgm_sessions").set(resources.sessions as f64);
-    gauge!("odgm_inflight_bytes").set(context.budget.taken_bytes() as f64);
+    gauge!("odgm_inflight_bytes").set(context.host.budget.taken_bytes() as f64);
     if let Some(bytes) = resources.memory_bytes {
         gauge!("process_resident_memory_bytes").set(bytes as f64);
     }
@@ -68,8 +68,8 @@ fn set_from_memory(context: &NodeContext) {
 }
 
 fn set_from_replicas(context: &NodeContext) {
-    let (records, mut lags) = (context.records(), BTreeMap::new());
-    for (_, running) in context.shards.all() {
+    let (records, mut lags) = (context.member.records(), BTreeMap::new());
+    for (_, running) in context.member.shards.all() {
         let (replica, labels) = (own::replica(&running), [("collection", running.collection.to_string())]);
         // Only the serving replica counts, so that the sum over the nodes is the size of the collection.
         let served =

@@ -25,8 +25,8 @@ type Reports = BTreeMap<NodeId, NodeReport>;
 
 /// Returns the overview, with the traffic of the last `intervals` intervals.
 pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Value {
-    let others = context.links.peers().into_keys().map(|peer| async move {
-        match context.links.ask(peer, &NodeRequest::Report { intervals }).await {
+    let others = context.member.links.peers().into_keys().map(|peer| async move {
+        match context.member.links.ask(peer, &NodeRequest::Report { intervals }).await {
             Ok(NodeReply::Report(report)) => Some((NodeId(peer.0), *report)),
             _ => None,
         }
@@ -34,12 +34,12 @@ pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Va
     let (own, others) = tokio::join!(own::report(context, intervals), join_all(others));
     let node = NodeSnapshot::take(context);
     let members = others.into_iter().flatten().filter(|(id, _)| node.records.nodes.contains_key(id));
-    let reports: Reports = members.chain([(context.node, own)]).collect();
+    let reports: Reports = members.chain([(context.member.node, own)]).collect();
     let availability = Availability::of(&node);
     let mut problems = availability.diagnose();
     problems.extend(reports.values().flat_map(|report| report.problems.iter().cloned()));
     problems.sort_by_key(|problem| !problem.is_outage);
-    let config = &context.config.cluster;
+    let config = &context.member.config.cluster;
     json!({
         "node": node.name,
         "cluster": {"id": node.cluster, "name": config.name, "root": config.root},
@@ -97,7 +97,7 @@ fn traffic(reports: &Reports) -> Value {
 
 /// Returns the slow requests of this node, oldest first.
 pub(crate) fn slow_requests(context: &NodeContext) -> Value {
-    let requests = context.budget.traffic().slow().into_iter().map(|request| {
+    let requests = context.host.budget.traffic().slow().into_iter().map(|request| {
         let [queued, syncing, replicating, applying] = request.phases.map(milliseconds);
         json!({
             "age_ms": request.age.as_millis() as u64, "kind": request.kind, "key": request.key,
@@ -106,8 +106,8 @@ pub(crate) fn slow_requests(context: &NodeContext) -> Value {
         })
     });
     json!({
-        "node": context.config.node.name,
-        "threshold_ms": milliseconds(context.config.limits.slow_request.duration()),
+        "node": context.member.config.node.name,
+        "threshold_ms": milliseconds(context.member.config.limits.slow_request.duration()),
         "requests": Value::from_iter(requests),
     })
 }

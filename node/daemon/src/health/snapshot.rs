@@ -21,8 +21,9 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_storage::composite::Health;
 use uuid::Uuid;
 
-use crate::context::{Failure, NodeContext};
+use crate::context::NodeContext;
 use crate::health::readiness::Readiness;
+use crate::member::Failure;
 use crate::membership::system::SYSTEM_GROUP;
 use crate::peers::messages::OtherCluster;
 use crate::peers::reports::PeerReports;
@@ -107,39 +108,45 @@ pub(crate) enum CatchUp {
 impl NodeSnapshot {
     /// Reads the current state of the node.
     pub(crate) fn take(context: &NodeContext) -> Self {
-        let (now, readiness) = (context.now(), *context.readiness.borrow());
+        let (now, readiness) = (context.member.now(), *context.host.readiness.borrow());
         // The system replica is read first: the records must not be older than its progress suggests.
-        let system_shard = context.system();
+        let system_shard = context.member.system();
         let system = system_shard.as_ref().map(|system| ReplicaSnapshot::of_system(&system.raft));
-        let (records, links) = (context.records(), context.links.stats());
-        let missing = records.lacking(&context.config.collections).map(|spec| spec.name.clone());
+        let (records, links) = (context.member.records(), context.member.links.stats());
+        let missing = records.lacking(&context.member.config.collections).map(|spec| spec.name.clone());
         NodeSnapshot {
-            node: context.node,
-            name: context.config.node.name.clone(),
+            node: context.member.node,
+            name: context.member.config.node.name.clone(),
             now,
             readiness,
-            is_stopping: context.stop.is_cancelled(),
-            failure: context.failure.borrow().clone(),
-            storage: context.stores.storage.health(),
-            log_failure: context.stores.log.poisoned().map(|error| error.to_string()),
-            disk_hangs: context.disk.hangs(now),
-            recovery: context.volume.recovery(),
-            cluster: context.enrolment.cluster(),
-            waiting_reason: context.enrolment.waiting_reason(),
-            was_removed: context.was_removed.load(Ordering::Relaxed),
+            is_stopping: context.member.stop.is_cancelled(),
+            failure: context.member.failure.borrow().clone(),
+            storage: context.host.stores.storage.health(),
+            log_failure: context.host.stores.log.poisoned().map(|error| error.to_string()),
+            disk_hangs: context.disk.state.hangs(now),
+            recovery: context.host.volume.recovery(),
+            cluster: context.host.enrolment.cluster(),
+            waiting_reason: context.host.enrolment.waiting_reason(),
+            was_removed: context.member.was_removed.load(Ordering::Relaxed),
             missing_collections: missing.collect(),
             records,
             system,
             is_system_quarantined: system_shard.is_some_and(|system| system.raft.is_quarantined()),
             replicas: data_replicas(context, readiness),
-            failing: context.shards.failing(),
+            failing: context.member.shards.failing(),
             left_behind: left_behind(context),
-            peers: context.links.peers().into_iter().map(|(peer, name)| (NodeId(peer.0), name)).collect(),
+            peers: context
+                .member
+                .links
+                .peers()
+                .into_iter()
+                .map(|(peer, name)| (NodeId(peer.0), name))
+                .collect(),
             secret_differs: links.unauthentic > 0 && links.frames_received == 0,
-            reports: context.reports(),
+            reports: context.member.reports(),
             visible_to_clients: context.client_reach.visible(),
             clients_closed: context.clients.closed().map(str::to_owned),
-            other_clusters: context.other_clusters.met(now),
+            other_clusters: context.survey.known.met(now),
             access_problems: context.access.problems(),
         }
     }
@@ -200,7 +207,7 @@ impl CatchUp {
 }
 
 fn data_replicas(context: &NodeContext, readiness: Readiness) -> Vec<ReplicaSnapshot> {
-    let replicas = context.shards.visible().into_iter().map(|(group, running)| {
+    let replicas = context.member.shards.visible().into_iter().map(|(group, running)| {
         let raft = running.replica.raft.as_deref().filter(|_| readiness == Readiness::Starting);
         let (catch_up, status) = (raft.map(CatchUp::of), running.replica.state.status().borrow().clone());
         ReplicaSnapshot {
@@ -220,9 +227,9 @@ fn data_replicas(context: &NodeContext, readiness: Readiness) -> Vec<ReplicaSnap
 }
 
 fn left_behind(context: &NodeContext) -> BTreeSet<GroupId> {
-    let (room, mut groups) = (context.factory.raft_router.room(), context.groups_out_of_space());
+    let (room, mut groups) = (context.host.factory.raft_router.room(), context.disk.groups_out_of_space());
     groups.retain(|group| {
-        let status = context.raft(*group).map(|raft| raft.status().borrow().clone());
+        let status = context.member.raft(*group).map(|raft| raft.status().borrow().clone());
         status.is_some_and(|status| room.has_majority_elsewhere(status.voters.iter().map(|(_, node)| *node)))
     });
     groups

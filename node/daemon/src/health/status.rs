@@ -14,14 +14,15 @@ use crate::context::NodeContext;
 use crate::health::availability::Availability;
 use crate::health::checks;
 use crate::health::snapshot::NodeSnapshot;
+use crate::member::Member;
 use crate::membership::restore_status;
 use crate::membership::system::SYSTEM_GROUP;
 use crate::shards::table::RunningReplica;
 
 /// Returns the status of a data shard replica.
-pub(crate) fn shard(context: &NodeContext, group: GroupId, running: &RunningReplica) -> Value {
+pub(crate) fn shard(member: &Member, group: GroupId, running: &RunningReplica) -> Value {
     let Opened { state, raft, mst } = &running.replica;
-    let mut shown = replica(context, (group, running.record.replica), &**state, raft.as_deref());
+    let mut shown = replica(member, (group, running.record.replica), &**state, raft.as_deref());
     shown["collection"] = json!(running.collection.as_str());
     shown["partition"] = json!(running.partition.0);
     shown["incarnation"] = json!(running.incarnation);
@@ -51,7 +52,7 @@ fn digest(mst: &MstShard<CoreRuntime>) -> Value {
 }
 
 fn replica(
-    context: &NodeContext,
+    member: &Member,
     (group, replica): (GroupId, ReplicaId),
     state: &dyn ShardState,
     raft: Option<&RaftShard<CoreRuntime>>,
@@ -59,7 +60,7 @@ fn replica(
     let status = raft.map_or_else(|| state.status().borrow().clone(), RaftShard::present_status);
     // The status may be a few milliseconds old, so read the current position.
     let applied = raft.map_or(status.applied, RaftShard::applied);
-    let map = context.records();
+    let map = member.records();
     let members = |members: &[(ReplicaId, odgm_shard_protocol::object::NodeId)]| -> Value {
         members
             .iter()
@@ -140,16 +141,23 @@ fn disk(measured: &DiskMeasurement) -> Value {
 /// Returns the status of the node, its shards and its storage layers.
 pub(crate) fn status(context: &NodeContext) -> Value {
     let mut shards = Vec::new();
-    if let Some(system) = context.system() {
+    if let Some(system) = context.member.system() {
         let raft = &*system.raft;
-        let mut shard = replica(context, (SYSTEM_GROUP, raft.replica()), raft, Some(raft));
+        let mut shard = replica(&context.member, (SYSTEM_GROUP, raft.replica()), raft, Some(raft));
         shard["collection"] = json!("@system");
         shard["partition"] = json!(0);
         shards.push(shard);
     }
-    shards.extend(context.shards.visible().iter().map(|(group, running)| shard(context, *group, running)));
+    shards.extend(
+        context
+            .member
+            .shards
+            .visible()
+            .iter()
+            .map(|(group, running)| shard(&context.member, *group, running)),
+    );
     // Reading the replicas and the log may wait for the disk, so the snapshot is taken afterwards.
-    let log_bytes = context.stores.log.disk_bytes();
+    let log_bytes = context.host.stores.log.disk_bytes();
     let node = NodeSnapshot::take(context);
     let (map, reasons, cluster) = (&node.records, checks::reasons(&node), Availability::of(&node));
     let versions: Map<String, Value> = map
@@ -165,16 +173,16 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "log": log,
         "snapshot": layer(&node.storage.snapshot),
         "data": layer(&node.storage.data),
-        "disk": disk(&context.stores.storage.disk_measurement()),
+        "disk": disk(&context.host.stores.storage.disk_measurement()),
         "shards": node.failing.iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
     });
     json!({
         "node": {
-            "name": node.name, "id": node.node, "zone": context.config.node.zone,
+            "name": node.name, "id": node.node, "zone": context.member.config.node.zone,
             "version": env!("CARGO_PKG_VERSION"), "uptime_ms": node.now.as_millis() as u64,
         },
         "cluster": {
-            "name": context.config.cluster.name,
+            "name": context.member.config.cluster.name,
             "id": node.cluster,
             "peers": node.peers.values().collect::<Vec<_>>(),
             "others_met": node.other_clusters,
@@ -188,7 +196,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
         "shards": shards,
         "health": health,
         "access": context.access.to_json(),
-        "consistency": context.consistency.status(node.now),
+        "consistency": context.host.consistency.status(node.now),
         "restore": restore_status::status(&node.recovery, map),
     })
 }

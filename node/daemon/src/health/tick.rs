@@ -14,11 +14,12 @@ use odgm_storage::composite::{Health, Status};
 
 use super::outages::OutageLog;
 use super::readiness_log::ReadinessLog;
-use crate::context::{Failure, NodeContext};
+use crate::context::NodeContext;
 use crate::disk::storage_health;
 use crate::health::checks;
 use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
+use crate::member::Failure;
 use crate::peers::messages::{self, NodeRequest};
 use crate::peers::reports::ReportSchedule;
 
@@ -36,10 +37,10 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// Reports and outage warnings begin when `is_announced` is set, because the other nodes expect to see every
 /// node that reports on the client session.
 pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>) {
-    let (mut tick, mut peers) = (Tick::default(), context.links.watch());
-    while !context.stop.is_cancelled() {
+    let (mut tick, mut peers) = (Tick::default(), context.member.links.watch());
+    while !context.member.stop.is_cancelled() {
         let node = NodeSnapshot::take(&context);
-        let base = if context.readiness.receiver_count() > 0 { AWAITED_INTERVAL } else { INTERVAL };
+        let base = if context.host.readiness.receiver_count() > 0 { AWAITED_INTERVAL } else { INTERVAL };
         let pause = interval(base, node.replicas.len());
         tick.check_storage(&context, &node);
         let readiness = tick.check_readiness(&node);
@@ -47,9 +48,9 @@ pub(crate) async fn run(context: Arc<NodeContext>, is_announced: Arc<AtomicBool>
             tick.outages.update(&node);
             tick.report(&context, node, readiness);
         }
-        context.readiness.send_replace(readiness);
+        context.host.readiness.send_replace(readiness);
         tokio::select! {
-            () = context.stop.cancelled() => {}
+            () = context.member.stop.cancelled() => {}
             () = tokio::time::sleep(pause) => {}
             Ok(()) = peers.changed() => {}
         }
@@ -82,7 +83,7 @@ impl Tick {
             self.storage = node.storage.clone();
         }
         if let Some(failure) = storage_failure(node) {
-            context.fail(failure);
+            context.member.fail(failure);
         }
     }
 
@@ -100,9 +101,12 @@ impl Tick {
         metrics::counter!("odgm_elections_total").increment(won.count() as u64);
         // The table would be copied if the snapshot still shared it.
         drop(node.reports);
-        context.update_reports(|reports| reports.record_serving(node.node, &groups, node.now));
+        context.member.update_reports(|reports| reports.record_serving(node.node, &groups, node.now));
         if let Some(due) = self.reports.due(Report { groups, ready, receivers: node.peers }, node.now) {
-            messages::broadcast(&context.links, &NodeRequest::Serving { groups: due.groups.clone(), ready });
+            messages::broadcast(
+                &context.member.links,
+                &NodeRequest::Serving { groups: due.groups.clone(), ready },
+            );
         }
     }
 }

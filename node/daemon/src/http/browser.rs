@@ -30,7 +30,7 @@ const HEADERS: [(&str, &str); 5] = [
 ];
 
 pub(super) async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let mut response = match check(&site.context.config.http, &request) {
+    let mut response = match check(&site.context.member.config.http, &request) {
         Ok(()) => next.run(request).await,
         Err(error) => error.into_response(),
     };

@@ -67,8 +67,8 @@ async fn session(
     let user = site.admit(&caller, &headers).await?.0;
     let key = query.get("key").and_then(|key| odgm_transport::keyexpr::new(key.as_str()).ok());
     Ok(Json(json!({
-        "node": site.context.config.node.name,
-        "root": site.context.config.cluster.root,
+        "node": site.context.member.config.node.name,
+        "root": site.context.member.config.cluster.root,
         "data": site.data,
         "user": user.as_ref().map(|user| &user.name),
         "may_query": key.map(|key| user.as_ref().is_none_or(|user| User::may_query(user, key))),

@@ -70,8 +70,8 @@ impl Site {
         settings: Settings,
     ) -> Result<Self, ClientError> {
         let session = Arc::new(LocalSession(context.clients.clone()));
-        let client = GridClient::new(session, ClientOptions::under(&context.config.cluster.root)?);
-        let limits = context.config.http.limits;
+        let client = GridClient::new(session, ClientOptions::under(&context.member.config.cluster.root)?);
+        let limits = context.member.config.http.limits;
         let responses = || SharedBuffer::new(limits.response_bytes.bytes());
         let requests = SharedBuffer::new(limits.body_bytes.bytes());
         Ok(Site {
@@ -113,7 +113,7 @@ impl Site {
             return Err(unauthorized("a user name and a password are required", CHALLENGE));
         };
         let (name, password) = login.split_once(':').unwrap_or((&login, ""));
-        let root = &self.context.config.cluster.root;
+        let root = &self.context.member.config.cluster.root;
         let user = self.access.borrow().as_ref().and_then(|access| access.log_in(root, name, password));
         if let Some(user) = user {
             return Ok(user);

@@ -27,8 +27,8 @@ const QUEUE: usize = 1024;
 /// Forwards shard messages to their routers, and enqueues node requests.
 pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
-    let (raft, mst) = (context.factory.raft_router.clone(), context.factory.mst_router.clone());
-    let volume = context.volume.clone();
+    let (raft, mst) = (context.host.factory.raft_router.clone(), context.host.factory.mst_router.clone());
+    let volume = context.host.volume.clone();
     let deliver = move |incoming: Incoming| match incoming.payload.first() {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
@@ -38,7 +38,10 @@ pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
         }
         _ => tracing::debug!(from = %incoming.from, "dropping a message of an unknown family"),
     };
-    context.links.serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
+    context
+        .member
+        .links
+        .serve(Arc::new(move |incoming| volume.admit(incoming).into_iter().for_each(&deliver)));
     receiver
 }
 
@@ -47,15 +50,15 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
     let tracker = TaskTracker::new();
     loop {
         let message = tokio::select! {
-            () = context.stop.cancelled() => break,
+            () = context.member.stop.cancelled() => break,
             message = incoming.recv() => message,
         };
         let Some(message) = message else { break };
         if message.payload.first() == Some(&repartition::messages::FAMILY) {
             let (context, Some(reply)) = (context.clone(), message.reply) else { continue };
             tracker.spawn(async move {
-                let answer = repartition::messages::answer(&context, &message.payload);
-                if let Some(answer) = context.stop.run_until_cancelled(answer).await {
+                let answer = repartition::messages::answer(&context.member, &message.payload);
+                if let Some(answer) = context.member.stop.run_until_cancelled(answer).await {
                     reply.send(answer);
                 }
             });
@@ -67,16 +70,16 @@ pub(crate) async fn serve(context: Arc<NodeContext>, mut incoming: mpsc::Receive
             }
             continue;
         };
-        let (from, now) = (NodeId(message.from.0), context.now());
+        let (from, now) = (NodeId(message.from.0), context.member.now());
         if let NodeRequest::Serving { groups, ready } = &request {
-            context.update_reports(|reports| {
+            context.member.update_reports(|reports| {
                 reports.record_serving(from, groups, now);
                 reports.record_ready(from, *ready);
             });
             continue;
         }
         if let NodeRequest::DiskSpace { low, behind } = request {
-            context.update_reports(|reports| reports.record_disk(from, low, behind, now));
+            context.member.update_reports(|reports| reports.record_disk(from, low, behind, now));
             continue;
         }
         let context = context.clone();
@@ -98,47 +101,49 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Report { intervals } => {
             NodeReply::Report(Box::new(overview::own::report(context, intervals).await))
         }
-        NodeRequest::ClientEndpoint { own } => discovery::reply(context, cluster, own).await,
+        NodeRequest::ClientEndpoint { own } => {
+            discovery::reply(&context.member, &context.clients, cluster, own).await
+        }
         NodeRequest::Bootstrap { cluster, members } => {
-            if let Err(reason) = bootstrap::check_no_old_data(&context.stores, &context.enrolment) {
+            if let Err(reason) = bootstrap::check_no_old_data(&context.host.stores, &context.host.enrolment) {
                 return NodeReply::Refused(reason);
             }
-            let enrolment = context.enrolment.clone();
+            let enrolment = context.host.enrolment.clone();
             enrolled(tokio::task::spawn_blocking(move || enrolment.bootstrap(cluster, &members)).await)
         }
         NodeRequest::Join { cluster, record } => {
-            let enrolment = context.enrolment.clone();
+            let enrolment = context.host.enrolment.clone();
             enrolled(tokio::task::spawn_blocking(move || enrolment.join(cluster, &record)).await)
         }
         NodeRequest::CreateCollections { .. }
         | NodeRequest::KeepReplica { .. }
         | NodeRequest::PreferReplica { .. }
         | NodeRequest::RenewIncarnation { .. }
-        | NodeRequest::Records => system_requests::answer(context, NodeId(from.0), request).await,
-        NodeRequest::IsRemoved { group, replica } => match context.raft(group) {
+        | NodeRequest::Records => system_requests::answer(&context.member, NodeId(from.0), request).await,
+        NodeRequest::IsRemoved { group, replica } => match context.member.raft(group) {
             Some(raft) if raft.is_without(replica) => NodeReply::Done,
             _ => NodeReply::Refused(
                 "this node does not serve the group, or the group still depends on the replica".into(),
             ),
         },
-        NodeRequest::StandBy { group, term } => match context.shards.get(group) {
+        NodeRequest::StandBy { group, term } => match context.member.shards.get(group) {
             Some(running) if running.object.stand_by(term).await => NodeReply::Done,
             _ => NodeReply::Refused("this node cannot stand by for the group".into()),
         },
-        NodeRequest::Succeed { group, term, served } => match context.shards.get(group) {
+        NodeRequest::Succeed { group, term, served } => match context.member.shards.get(group) {
             Some(running) if running.object.succeed(term, &served) => NodeReply::Done,
             _ => NodeReply::Refused("this node does not stand by for the group".into()),
         },
-        NodeRequest::Log { group } => match context.raft(group) {
+        NodeRequest::Log { group } => match context.member.raft(group) {
             Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
             None => NodeReply::Refused("no replica of the group runs on this node".into()),
         },
-        NodeRequest::Consistency { group, request } => {
-            NodeReply::Consistency(consistency::answer::answer(context, group, request).await)
-        }
+        NodeRequest::Consistency { group, request } => NodeReply::Consistency(
+            consistency::answer::answer(&context.host.consistency, group, request).await,
+        ),
         NodeRequest::Replicas => NodeReply::Replicas {
-            replicas: context.replica_reports(),
-            met: context.other_clusters.met(context.now()),
+            replicas: context.member.replica_reports(),
+            met: context.survey.known.met(context.member.now()),
         },
         NodeRequest::Serving { .. } | NodeRequest::DiskSpace { .. } => NodeReply::Done,
     }
@@ -153,30 +158,32 @@ fn enrolled(outcome: Result<Result<(), String>, tokio::task::JoinError>) -> Node
 }
 
 async fn hello(context: &NodeContext, from: PeerId, their_cluster: Uuid) -> Hello {
-    let cluster = context.enrolment.cluster();
+    let cluster = context.host.enrolment.cluster();
     let ours = cluster.is_some_and(|cluster| cluster == their_cluster);
     Hello {
-        node: context.node,
-        name: context.config.node.name.clone(),
-        zone: context.config.node.zone.clone(),
+        node: context.member.node,
+        name: context.member.config.node.name.clone(),
+        zone: context.member.config.node.zone.clone(),
         cluster,
         you_were_replaced: ours && was_removed(context, NodeId(from.0)).await,
         you_are_member: ours && is_member(context, NodeId(from.0)),
-        holds_data: cluster.is_none() && context.stores.old_data.is_some(),
-        auto_join: cluster.is_none() && context.stores.old_data.is_none() && context.config.cluster.auto_join,
+        holds_data: cluster.is_none() && context.host.stores.old_data.is_some(),
+        auto_join: cluster.is_none()
+            && context.host.stores.old_data.is_none()
+            && context.member.config.cluster.auto_join,
         program: Program::this(),
     }
 }
 
 fn is_member(context: &NodeContext, node: NodeId) -> bool {
-    let system = context.system().filter(|system| system.serves());
+    let system = context.member.system().filter(|system| system.serves());
     system.is_some_and(|system| system.map().borrow().nodes.contains_key(&node))
 }
 
 /// Whether a node was removed from this cluster. Only the leader of the system shard reports this, after a
 /// quorum has confirmed its leadership, because other nodes may not know about a new member yet.
 async fn was_removed(context: &NodeContext, node: NodeId) -> bool {
-    let Some(system) = context.system().filter(|system| system.serves()) else { return false };
+    let Some(system) = context.member.system().filter(|system| system.serves()) else { return false };
     if system.map().borrow().nodes.contains_key(&node) || system.raft.read_barrier().await.is_err() {
         return false;
     }

@@ -8,7 +8,7 @@ use odgm_shard_server::replication::ShardState;
 use odgm_transport::link::{PeerId, RpcError};
 use uuid::Uuid;
 
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::membership::system::{ChangeError, SystemShard};
 use crate::peers::messages::{NodeReply, NodeRequest};
 
@@ -16,26 +16,26 @@ use crate::peers::messages::{NodeReply, NodeRequest};
 ///
 /// # Errors
 /// Fails if no node serves the system shard, there was no reply, or the request was rejected.
-pub(crate) async fn ask_system_shard(context: &NodeContext, request: NodeRequest) -> Result<(), RpcError> {
-    let reply = match context.system().and_then(|system| system.raft.status().borrow().serving) {
+pub(crate) async fn ask_system_shard(member: &Member, request: NodeRequest) -> Result<(), RpcError> {
+    let reply = match member.system().and_then(|system| system.raft.status().borrow().serving) {
         None => return Err(RpcError::Rejected("no node serves the system shard".into())),
-        Some(node) if node == context.node => answer(context, node, request).await.accepted()?,
-        Some(node) => context.links.ask(PeerId(node.0), &request).await?,
+        Some(node) if node == member.node => answer(member, node, request).await.accepted()?,
+        Some(node) => member.links.ask(PeerId(node.0), &request).await?,
     };
     if reply == NodeReply::Done { Ok(()) } else { Err(RpcError::Malformed) }
 }
 
-pub(super) async fn answer(context: &NodeContext, from: NodeId, request: NodeRequest) -> NodeReply {
-    let Some(system) = context.system().filter(|system| system.serves()) else {
+pub(super) async fn answer(member: &Member, from: NodeId, request: NodeRequest) -> NodeReply {
+    let Some(system) = member.system().filter(|system| system.serves()) else {
         return NodeReply::Refused("this node does not serve the system shard".into());
     };
-    execute(context, &system, from, request)
+    execute(member, &system, from, request)
         .await
         .unwrap_or_else(|error| NodeReply::Refused(error.to_string()))
 }
 
 async fn execute(
-    context: &NodeContext,
+    member: &Member,
     system: &SystemShard,
     from: NodeId,
     request: NodeRequest,
@@ -46,7 +46,7 @@ async fn execute(
             return Ok(NodeReply::Records(Box::new(ClusterMap::read(&system.raft.view())?)));
         }
         NodeRequest::CreateCollections { collections } => {
-            create_missing(context, system, &collections).await?
+            create_missing(member, system, &collections).await?
         }
         NodeRequest::KeepReplica { group, replica } => {
             let kept = ReplicaRecord { replica, node: from };
@@ -66,14 +66,14 @@ async fn execute(
 
 /// Creates the collections that do not exist and were not deleted.
 async fn create_missing(
-    context: &NodeContext,
+    member: &Member,
     system: &SystemShard,
     descriptions: &[CollectionDescription],
 ) -> Result<(), ChangeError> {
     for description in descriptions {
         let spec = &description.spec;
         let incarnation = *Uuid::new_v4().as_bytes();
-        let per_node = context.config.limits.replicas_per_node as usize;
+        let per_node = member.config.limits.replicas_per_node as usize;
         let created = system.change_if(|map| {
             if map.lacking(std::slice::from_ref(spec)).next().is_none() {
                 return Ok((None, false));

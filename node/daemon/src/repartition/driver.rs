@@ -16,7 +16,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 
 use self::survey::Survey;
 use super::messages::{Reply, Request, ask};
-use crate::context::NodeContext;
+use crate::repartition::state::Repartitions;
 
 /// Interval between surveys while writes are paused.
 const PAUSED_INTERVAL: Duration = Duration::from_millis(10);
@@ -45,8 +45,8 @@ impl Attempts {
 }
 
 /// Runs until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
-    let Some(system) = context.system() else { return };
+pub(crate) async fn follow(repartitions: Arc<Repartitions>) {
+    let Some(system) = repartitions.member.system() else { return };
     let (mut records, mut known) = (system.map(), BTreeMap::<String, Attempts>::new());
     loop {
         let map = records.borrow_and_update().clone();
@@ -66,14 +66,11 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 steps.push((name, collection, running.incarnation.clone(), attempts));
             }
         }
-        context
-            .repartitions
-            .progress
-            .lock()
-            .unpoisoned()
-            .retain(|name, _| steps.iter().any(|step| step.0 == name));
+        repartitions.progress.lock().unpoisoned().retain(|name, _| steps.iter().any(|step| step.0 == name));
         let advancing = steps.iter().map(async |(name, collection, _, attempts)| {
-            let Some(operation) = next_step(&context, &map, name, collection, attempts).await else { return };
+            let Some(operation) = next_step(&repartitions, &map, name, collection, attempts).await else {
+                return;
+            };
             // The operation depends on the record that the survey was compared with.
             let is_current = |map: &ClusterMap| map.collections.get(*name) == Some(collection);
             if let Err(error) =
@@ -82,12 +79,12 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 tracing::debug!(collection = %name, %error, "failed to advance a repartition; retrying");
             }
         });
-        if context.stop.run_until_cancelled(join_all(advancing)).await.is_none() {
+        if repartitions.member.stop.run_until_cancelled(join_all(advancing)).await.is_none() {
             return;
         }
         known = steps.into_iter().map(|(.., incarnation, attempts)| (incarnation, attempts)).collect();
         tokio::select! {
-            () = context.stop.cancelled() => return,
+            () = repartitions.member.stop.cancelled() => return,
             changed = records.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause) => {}
         }
@@ -95,22 +92,21 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
 }
 
 async fn next_step(
-    context: &Arc<NodeContext>,
+    repartitions: &Arc<Repartitions>,
     map: &ClusterMap,
     name: &CollectionName,
     collection: &Revised<CollectionRecord>,
     attempts: &Attempts,
 ) -> Option<Operation> {
     let (phase, since) = attempts.phase;
-    let mut survey = take_survey(context, map, name, collection).await?;
+    let mut survey = take_survey(repartitions, map, name, collection).await?;
     let mut ready = survey.check_phase();
     if phase == Phase::Sealing && ready.is_ok() {
         // The new partitions must be observed after the last handoff.
-        survey = take_survey(context, map, name, collection).await?;
+        survey = take_survey(repartitions, map, name, collection).await?;
         ready = survey.check_phase().and_then(|()| survey.check_converged());
     }
-    context
-        .repartitions
+    repartitions
         .progress
         .lock()
         .unpoisoned()
@@ -139,14 +135,20 @@ async fn next_step(
 }
 
 async fn take_survey<'a>(
-    context: &Arc<NodeContext>,
+    repartitions: &Arc<Repartitions>,
     map: &'a ClusterMap,
     name: &CollectionName,
     collection: &'a Revised<CollectionRecord>,
 ) -> Option<Survey<'a>> {
     let request = Request::Report(name.clone());
-    let nodes = context.links.peers().into_keys().map(|peer| NodeId(peer.0)).chain([context.node]);
-    let replies = join_all(nodes.map(|node| ask(context, node, &request))).await;
+    let nodes = repartitions
+        .member
+        .links
+        .peers()
+        .into_keys()
+        .map(|peer| NodeId(peer.0))
+        .chain([repartitions.member.node]);
+    let replies = join_all(nodes.map(|node| ask(&repartitions.member, node, &request))).await;
     let reports = replies.into_iter().flat_map(|reply| match reply {
         Ok(Reply::Report(reports)) => reports,
         _ => Vec::new(),

@@ -13,7 +13,7 @@ use odgm_shard_server::cluster::repartition::Phase;
 use odgm_transport::session::{Declaration, QueryHandler};
 
 use crate::clients::endpoint::refuse;
-use crate::context::NodeContext;
+use crate::repartition::state::Repartitions;
 
 /// How long removed partitions are answered. Each declaration slows down the routing of all requests.
 const LIFETIME: Duration = Duration::from_secs(600);
@@ -35,10 +35,10 @@ impl FormerPartitions {
     }
 
     /// May block on the network.
-    pub(super) fn update(&mut self, context: &NodeContext, map: &ClusterMap) {
+    pub(super) fn update(&mut self, repartitions: &Repartitions, map: &ClusterMap) {
         self.0.retain(|name, _| map.collections.get(name).is_some_and(|it| it.record.repartition.is_some()));
         for (name, collection) in map.collections.iter().filter(|(_, it)| it.record.repartition.is_some()) {
-            let (partitions, now) = (collection.record.spec.partitions, context.now());
+            let (partitions, now) = (collection.record.spec.partitions, repartitions.member.now());
             let first = || Layout { partitions, former: (partitions, now), declared: Vec::new() };
             let layout = self.0.entry(name.clone()).or_insert_with(first);
             if layout.former.1 < now {
@@ -54,14 +54,14 @@ impl FormerPartitions {
                 let former = (partitions..layout.former.0).map(Partition);
                 let address = |partition| ShardAddress { collection: name.clone(), partition, partitions };
                 layout.declared =
-                    former.flat_map(|partition| declare(context, &address(partition))).collect();
+                    former.flat_map(|partition| declare(repartitions, &address(partition))).collect();
             }
         }
     }
 }
 
-fn declare(context: &NodeContext, former: &ShardAddress) -> Vec<Box<dyn Declaration>> {
-    let Ok(keys) = Keys::new(&context.config.cluster.root) else { return Vec::new() };
+fn declare(repartitions: &Repartitions, former: &ShardAddress) -> Vec<Box<dyn Declaration>> {
+    let Ok(keys) = Keys::new(&repartitions.member.config.cluster.root) else { return Vec::new() };
     let serve = |plane| {
         let key = keys.shard(plane, &former.collection, former.partition);
         let (keys, former) = (keys.clone(), former.clone());
@@ -75,7 +75,7 @@ fn declare(context: &NodeContext, former: &ShardAddress) -> Vec<Box<dyn Declarat
             }
         });
         // Without the declaration, clients get no reply and read `@meta`.
-        context.client.serve(&key, false, handler).ok()
+        repartitions.client.serve(&key, false, handler).ok()
     };
     [Plane::Data, Plane::Command, Plane::Event, Plane::Near].into_iter().filter_map(serve).collect()
 }

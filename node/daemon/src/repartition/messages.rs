@@ -1,7 +1,6 @@
 //! The requests between nodes during a repartition, and their handling. A message is one byte that distinguishes
 //! it from other messages, followed by bincode.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,7 +13,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Class, PeerId, Rpc, RpcError, longest_way};
 use serde::{Deserialize, Serialize};
 
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::repartition::progress::Sending;
 use crate::shards::table::RunningReplica;
 
@@ -90,28 +89,24 @@ impl Rpc for Request {
 }
 
 /// Sends a request to a node, which may be this one.
-pub(super) async fn ask(
-    context: &Arc<NodeContext>,
-    node: NodeId,
-    request: &Request,
-) -> Result<Reply, RpcError> {
-    if node == context.node {
-        return handle(context, request.clone()).await.map_err(RpcError::Rejected);
+pub(super) async fn ask(member: &Member, node: NodeId, request: &Request) -> Result<Reply, RpcError> {
+    if node == member.node {
+        return handle(member, request.clone()).await.map_err(RpcError::Rejected);
     }
-    context.links.ask(PeerId(node.0), request).await
+    member.links.ask(PeerId(node.0), request).await
 }
 
 /// Returns the reply to a message from another node.
-pub(crate) async fn answer(context: &Arc<NodeContext>, message: &[u8]) -> Bytes {
+pub(crate) async fn answer(member: &Member, message: &[u8]) -> Bytes {
     let reply = match codec::decode_versioned(FAMILY, message) {
-        Some(request) => handle(context, request).await,
+        Some(request) => handle(member, request).await,
         None => Err("malformed request".to_owned()),
     };
     codec::encode_versioned(FAMILY, &reply).into()
 }
 
-async fn handle(context: &Arc<NodeContext>, request: Request) -> Result<Reply, String> {
-    let running = |group| context.shards.get(group).ok_or("the new partition has not started yet");
+async fn handle(member: &Member, request: Request) -> Result<Reply, String> {
+    let running = |group| member.shards.get(group).ok_or("the new partition has not started yet");
     match request {
         Request::Adopt(group, handoff) => {
             let proposal = running(group)?.object.adopt(handoff).map_err(|error| error.to_string())?;
@@ -129,7 +124,7 @@ async fn handle(context: &Arc<NodeContext>, request: Request) -> Result<Reply, S
             blocking(move || keys_of(&state.view(), old, after.as_ref())).await.map(Reply::Keys)
         }
         Request::Report(collection) => {
-            let replicas = context.shards.all().into_iter().map(|(_, running)| running);
+            let replicas = member.shards.all().into_iter().map(|(_, running)| running);
             let replicas: Vec<_> = replicas.filter(|running| running.collection == collection).collect();
             let reports = blocking(move || replicas.iter().map(|running| report(running)).collect());
             tokio::time::timeout(REPORT_TIMEOUT, reports)

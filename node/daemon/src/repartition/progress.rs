@@ -1,29 +1,7 @@
 //! The progress of the repartitions that this node takes part in.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
-
-use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::repartition::Mark;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Semaphore;
-
-/// Number of old partitions of a node that send a part of their scan at the same time.
-const SCANS: usize = 4;
-
-/// The state that the tasks of a node's repartitions share.
-#[derive(Debug)]
-pub(crate) struct Repartitions {
-    pub(crate) scans: Semaphore,
-    /// The progress of each collection, on the node that serves the system shard.
-    pub(crate) progress: Mutex<BTreeMap<CollectionName, Progress>>,
-}
-
-impl Default for Repartitions {
-    fn default() -> Self {
-        Repartitions { scans: Semaphore::new(SCANS), progress: Mutex::default() }
-    }
-}
 
 /// The progress of a collection's repartition.
 #[derive(Debug, Clone, Default, Serialize)]

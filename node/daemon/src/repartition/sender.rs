@@ -14,8 +14,8 @@ use odgm_shard_server::state::Handoff;
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::messages::{Reply, Request, ask, blocking};
-use crate::context::NodeContext;
 use crate::repartition::progress::Sending;
+use crate::repartition::state::Repartitions;
 use crate::shards::table::RunningReplica;
 
 /// Delay after a round that left nothing to send, so that the next changes share a round.
@@ -26,7 +26,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RESTART_DELAY: Duration = Duration::from_millis(500);
 
 struct Sender {
-    context: Arc<NodeContext>,
+    repartitions: Arc<Repartitions>,
     running: Arc<RunningReplica>,
     old: ShardAddress,
     target: Repartition,
@@ -36,7 +36,7 @@ struct Sender {
 
 /// Copies a replica of one of `partitions` old partitions, and keeps the copy up to date until it is aborted.
 pub(super) async fn run(
-    context: Arc<NodeContext>,
+    repartitions: Arc<Repartitions>,
     running: Arc<RunningReplica>,
     partitions: u32,
     target: Repartition,
@@ -44,7 +44,7 @@ pub(super) async fn run(
     let old =
         ShardAddress { collection: running.collection.clone(), partition: running.partition, partitions };
     let receivers = target.shards.iter().map(|_| AtomicUsize::new(0)).collect();
-    let sender = Sender { context, running, old, target, receivers };
+    let sender = Sender { repartitions, running, old, target, receivers };
     loop {
         let Err(reason) = sender.copy().await;
         let ShardAddress { collection, partition, .. } = &sender.old;
@@ -62,7 +62,7 @@ impl Sender {
             blocking(move || Ok(Source::new(state, tracker, &old, partitions, rand::random()))).await?;
         let mut is_first = true;
         loop {
-            let scans = &self.context.repartitions.scans;
+            let scans = &self.repartitions.scans;
             let turn = if is_first || source.is_scanned() { None } else { scans.acquire().await.ok() };
             let round;
             (round, source) = blocking(move || Ok((source.next_round()?, source))).await?;
@@ -120,14 +120,13 @@ impl Sender {
             let (first, mut problems) = (receiver.load(Ordering::Relaxed), Vec::new());
             for at in (first..count).chain(0..first) {
                 let node = shard.replicas[at].node;
-                match ask(&self.context, node, request).await {
+                match ask(&self.repartitions.member, node, request).await {
                     Ok(reply) => {
                         receiver.store(at, Ordering::Relaxed);
                         return reply;
                     }
-                    Err(reason) => {
-                        problems.push(format!("{}: {reason}", self.context.records().name_of(node)))
-                    }
+                    Err(reason) => problems
+                        .push(format!("{}: {reason}", self.repartitions.member.records().name_of(node))),
                 }
             }
             let problem =

@@ -9,18 +9,18 @@ use odgm_shard_server::cluster::capture::{self, Capture, CaptureSpec};
 use odgm_shard_server::shard::CapturingReplica;
 
 use super::start::WantedReplica;
-use crate::context::NodeContext;
+use crate::shards::host::ShardHost;
 
 /// Makes the subscriptions match the running replicas and the wanted ones, before those start. Returns `false` if another pass is
 /// needed.
 pub(super) async fn subscribe(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     map: &ClusterMap,
     wanted: &BTreeMap<GroupId, WantedReplica>,
 ) -> bool {
     let usable = |spec: &CaptureSpec| {
         // The root may have changed since the capture was created.
-        let checked = capture::check_root(std::slice::from_ref(spec), &context.config.cluster.root);
+        let checked = capture::check_root(std::slice::from_ref(spec), &host.member.config.cluster.root);
         checked.inspect_err(|error| tracing::error!(%error, "ignoring a capture")).ok()?;
         Capture::new(spec).map(Arc::new)
     };
@@ -28,7 +28,7 @@ pub(super) async fn subscribe(
         .map(|(name, collection)| (name, collection.record.capture.iter().filter_map(usable).collect()))
         .collect();
     // A replica that is moving away may still be serving.
-    let is_here = |group| wanted.contains_key(&group) || context.shards.get(group).is_some();
+    let is_here = |group| wanted.contains_key(&group) || host.member.shards.get(group).is_some();
     let replicas = map.placed().filter(|placed| is_here(placed.shard.group)).map(|placed| CapturingReplica {
         group: placed.shard.group,
         collection: placed.name.clone(),
@@ -36,9 +36,9 @@ pub(super) async fn subscribe(
         partitions: placed.partitions,
         captures: captures.get(placed.name).cloned().unwrap_or_default(),
     });
-    let (replicas, context) = (replicas.collect::<Vec<_>>(), context.clone());
+    let (replicas, host) = (replicas.collect::<Vec<_>>(), host.clone());
     let routed = tokio::task::spawn_blocking(move || {
-        let routed = context.captures.route(&replicas);
+        let routed = host.captures.route(&replicas);
         routed.inspect_err(|error| tracing::warn!(%error, "failed to subscribe to captured keys")).is_ok()
     });
     routed.await.unwrap_or(false)

@@ -12,7 +12,7 @@ use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_storage::data::{DataView, Direction, Keyspace};
 
-use crate::context::NodeContext;
+use crate::disk::local::LocalDisk;
 use crate::shards::table::RunningReplica;
 
 /// Minimum interval between rounds.
@@ -29,15 +29,15 @@ enum Fit {
 }
 
 /// Monitors the followers of the shards that this node serves, until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
+pub(crate) async fn follow(disk: Arc<LocalDisk>) {
     let (mut pause, mut known) = (INTERVAL, BTreeSet::new());
-    while context.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
+    while disk.member.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some() {
         let (begun, before) = (Instant::now(), std::mem::take(&mut known));
         let mut full_followers = BTreeSet::new();
-        let lagging = context.reports().behind(context.now());
+        let lagging = disk.member.reports().behind(disk.member.now());
         for (node, behind) in lagging {
             for group in behind.groups {
-                let Some(running) = context.shards.get(group).filter(|running| is_served(running)) else {
+                let Some(running) = disk.member.shards.get(group).filter(|running| is_served(running)) else {
                     continue;
                 };
                 let fit = measure(&running, behind.snapshot_bytes).await;
@@ -46,11 +46,11 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
                 // A follower that has just fallen behind often recovers on its own once its node has
                 // reclaimed space.
                 if before.contains(&(group, node)) {
-                    context.stop.run_until_cancelled(recover_follower(&context, &running, node, fit)).await;
+                    disk.member.stop.run_until_cancelled(recover_follower(&disk, &running, node, fit)).await;
                 }
             }
         }
-        context.factory.raft_router.room().set_without_room(full_followers);
+        disk.raft_router.room().set_without_room(full_followers);
         pause = INTERVAL.max(begun.elapsed() * SHARE);
     }
 }
@@ -59,7 +59,7 @@ fn is_served(running: &RunningReplica) -> bool {
     running.replica.state.status().borrow().role == Role::Serving
 }
 
-async fn recover_follower(context: &NodeContext, running: &RunningReplica, node: NodeId, fit: Fit) {
+async fn recover_follower(disk: &LocalDisk, running: &RunningReplica, node: NodeId, fit: Fit) {
     match (fit, &running.replica.raft) {
         (Fit::Whole, Some(raft)) => {
             let status = raft.status().borrow().clone();
@@ -69,7 +69,7 @@ async fn recover_follower(context: &NodeContext, running: &RunningReplica, node:
                 tracing::warn!(group = %running.group, %error, "failed to take a snapshot for a follower that is out of disk space");
             }
         }
-        (Fit::WithoutHistory, _) => context.disk.trim_wanted.store(true, Ordering::Relaxed),
+        (Fit::WithoutHistory, _) => disk.state.trim_wanted.store(true, Ordering::Relaxed),
         (Fit::Whole | Fit::TooLarge, _) => {}
     }
 }

@@ -11,7 +11,7 @@ use odgm_shard_server::shard::Departure;
 use odgm_transport::link::PeerId;
 use tokio::time::Instant;
 
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Timeout of a request to the successor.
@@ -22,11 +22,11 @@ const PROPAGATION: Duration = Duration::from_millis(50);
 /// Like [`RaftShard::transfer_leader_to_any`]. Without a candidate that can stand by, for example on older nodes,
 /// requests during the transfer fail as they do during an election.
 pub(crate) async fn transfer(
-    context: &NodeContext,
+    member: &Member,
     raft: &RaftShard<CoreRuntime>,
     candidates: &[ReplicaId],
 ) -> odgm_shard_server::Result<ReplicaId> {
-    let Some((successor, departure)) = prepare(context, raft, candidates).await else {
+    let Some((successor, departure)) = prepare(member, raft, candidates).await else {
         return raft.transfer_leader_to_any(candidates).await;
     };
     let leader = raft.transfer_leader_to_any(&[successor]).await?;
@@ -36,12 +36,12 @@ pub(crate) async fn transfer(
 
 /// Returns a candidate that holds all requests that this replica has not served.
 async fn prepare(
-    context: &NodeContext,
+    member: &Member,
     raft: &RaftShard<CoreRuntime>,
     candidates: &[ReplicaId],
 ) -> Option<(ReplicaId, Departure<CoreRuntime>)> {
     let (group, status, progress) = (raft.group(), raft.status().borrow().clone(), raft.progress());
-    let (term, peers) = (status.term, context.links.peers());
+    let (term, peers) = (status.term, member.links.peers());
     let (successor, node) =
         candidates.iter().filter(|_| status.role == Role::Serving).find_map(|candidate| {
             let (_, node) = status.voters.iter().find(|(voter, _)| voter == candidate)?;
@@ -50,10 +50,10 @@ async fn prepare(
             (has_caught_up && peers.contains_key(&PeerId(node.0))).then_some((*candidate, PeerId(node.0)))
         })?;
     let agrees = async |request: NodeRequest| {
-        let reply = tokio::time::timeout(TIMEOUT, context.links.ask(node, &request)).await;
+        let reply = tokio::time::timeout(TIMEOUT, member.links.ask(node, &request)).await;
         matches!(reply, Ok(Ok(NodeReply::Done))).then_some(())
     };
-    let (departure, began) = (context.shards.get(group)?.object.depart()?, Instant::now());
+    let (departure, began) = (member.shards.get(group)?.object.depart()?, Instant::now());
     agrees(NodeRequest::StandBy { group, term }).await?;
     tokio::time::sleep(PROPAGATION + began.elapsed()).await;
     let served = departure.close().await;

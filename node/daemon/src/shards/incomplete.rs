@@ -21,10 +21,10 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
-use crate::context::NodeContext;
 use crate::health::readiness::Readiness;
 use crate::peers::messages::{LogEnd, NodeReply, NodeRequest};
 use crate::peers::system_requests::ask_system_shard;
+use crate::shards::host::ShardHost;
 
 /// How long a majority of incomplete replicas waits for the remaining replicas, one of which may have a
 /// longer log.
@@ -49,21 +49,21 @@ enum Next {
 
 /// Recovers a replica and clears its incomplete flag. `incarnation` is the incarnation of its collection.
 pub(crate) async fn recover(
-    context: Arc<NodeContext>,
+    host: Arc<ShardHost>,
     raft: Arc<Raft>,
     incarnation: String,
     stop: CancellationToken,
 ) {
-    let Some(may_have_lost) = stop.run_until_cancelled(catch_up(&context, &raft, &[])).await else { return };
+    let Some(may_have_lost) = stop.run_until_cancelled(catch_up(&host, &raft, &[])).await else { return };
     if may_have_lost || raft.status().borrow().voters.len() == 1 {
         let renewing = async {
-            wait_until_complete(&context, &raft).await;
-            renew_incarnation(&context, raft.group(), &incarnation).await;
+            wait_until_complete(&host, &raft).await;
+            renew_incarnation(&host, raft.group(), &incarnation).await;
         };
         // The replica restarts under the new incarnation, which cancels this task.
         stop.run_until_cancelled(renewing).await;
     }
-    let (stores, group, replica) = (context.stores.clone(), raft.group(), raft.replica());
+    let (stores, group, replica) = (host.stores.clone(), raft.group(), raft.replica());
     match tokio::task::spawn_blocking(move || stores.set_complete(group, replica)).await {
         Ok(Ok(())) => tracing::info!(%group, "the replica is complete again after a machine crash"),
         Ok(Err(error)) => {
@@ -75,46 +75,51 @@ pub(crate) async fn recover(
 
 /// Rejoins a restored replica to its group. `placement` is used as the voter list if the log lists no other
 /// voters.
-pub(super) async fn rejoin(context: &NodeContext, raft: &Raft, placement: Vec<ReplicaRecord>) {
+pub(super) async fn rejoin(host: &ShardHost, raft: &Raft, placement: Vec<ReplicaRecord>) {
     let placement: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
     let was_in_time = raft.is_incomplete();
-    if !context.links.peers().is_empty() {
-        let _ = tokio::time::timeout(WAIT_FOR_LEADER, context.volume.rejoin(raft)).await;
+    if !host.member.links.peers().is_empty() {
+        let _ = tokio::time::timeout(WAIT_FOR_LEADER, host.volume.rejoin(raft)).await;
     }
-    let ((), may_have_lost) = join(context.volume.rejoin(raft), catch_up(context, raft, &placement)).await;
+    let ((), may_have_lost) = join(host.volume.rejoin(raft), catch_up(host, raft, &placement)).await;
     if may_have_lost || !was_in_time {
         // The new incarnation restarts the replicas, and a replica that is still incomplete at that point
         // would need a leader elected without it.
-        let until = context.now() + WAIT_FOR_OTHERS;
+        let until = host.member.now() + WAIT_FOR_OTHERS;
         let voters = raft.status().borrow().voters.clone();
-        while context.now() < until && logs(context, raft, &voters).await.values().any(|log| log.incomplete) {
+        while host.member.now() < until && logs(host, raft, &voters).await.values().any(|log| log.incomplete)
+        {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        report_loss(context, raft.group());
+        report_loss(host, raft.group());
     }
-    context.volume.set_rejoined(raft.group());
+    host.volume.set_rejoined(raft.group());
 }
 
 /// Logs and records that a group continues from a restored data directory.
-pub(super) fn report_loss(context: &NodeContext, group: GroupId) {
+pub(super) fn report_loss(host: &ShardHost, group: GroupId) {
     tracing::warn!(%group, "the group continues from a restored data directory: acknowledged writes may be lost");
-    context.volume.set_lost(group);
+    host.volume.set_lost(group);
 }
 
 /// Waits until the replica is complete. Returns `true` if the group continued despite possibly missing
 /// entries.
-async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, NodeId)]) -> bool {
-    let begun = context.now();
+async fn catch_up(host: &ShardHost, raft: &Raft, placement: &[(ReplicaId, NodeId)]) -> bool {
+    let begun = host.member.now();
     let mut may_have_lost = false;
     while raft.is_incomplete() {
         let status = raft.status().borrow().clone();
         if status.serving.is_none() {
             let members =
                 if status.voters.len() <= 1 && !placement.is_empty() { placement } else { &status.voters };
-            let logs = logs(context, raft, members).await;
+            let logs = logs(host, raft, members).await;
             let voters: Vec<ReplicaId> = members.iter().map(|(voter, _)| *voter).collect();
-            let next =
-                next(raft.replica(), &voters, &logs, context.now().saturating_sub(begun) >= WAIT_FOR_OTHERS);
+            let next = next(
+                raft.replica(),
+                &voters,
+                &logs,
+                host.member.now().saturating_sub(begun) >= WAIT_FOR_OTHERS,
+            );
             match next {
                 Next::Wait => {}
                 Next::Vote => raft.vote_incomplete(),
@@ -144,13 +149,13 @@ async fn catch_up(context: &NodeContext, raft: &Raft, placement: &[(ReplicaId, N
 
 /// Waits until no replica of the group is incomplete and the other local partitions have also recovered. A
 /// new incarnation restarts all partitions of the collection, which would interrupt their recovery.
-async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
-    let until = context.now() + WAIT_FOR_OTHERS;
-    while context.now() < until {
+async fn wait_until_complete(host: &ShardHost, raft: &Raft) {
+    let until = host.member.now() + WAIT_FOR_OTHERS;
+    while host.member.now() < until {
         let voters = raft.status().borrow().voters.clone();
-        let logs = logs(context, raft, &voters).await;
+        let logs = logs(host, raft, &voters).await;
         let group_is_complete = logs.len() >= voters.len() && logs.values().all(|log| !log.incomplete);
-        if group_is_complete && *context.readiness.borrow() == Readiness::Ready {
+        if group_is_complete && *host.readiness.borrow() == Readiness::Ready {
             return;
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -159,26 +164,23 @@ async fn wait_until_complete(context: &NodeContext, raft: &Raft) {
 
 /// Requests a new incarnation of the collection. The numbers of lost revisions will be reused, and the new
 /// incarnation signals this to watchers.
-async fn renew_incarnation(context: &Arc<NodeContext>, group: GroupId, incarnation: &str) {
+async fn renew_incarnation(host: &Arc<ShardHost>, group: GroupId, incarnation: &str) {
     let request = NodeRequest::RenewIncarnation { group, incarnation: incarnation.to_owned() };
-    while let Err(reason) = ask_system_shard(context, request.clone()).await {
+    while let Err(reason) = ask_system_shard(&host.member, request.clone()).await {
         tracing::debug!(%group, %reason, "failed to renew the incarnation; retrying");
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Returns the log ends of this replica and of all other voters that reply.
-async fn logs(
-    context: &NodeContext,
-    raft: &Raft,
-    voters: &[(ReplicaId, NodeId)],
-) -> BTreeMap<ReplicaId, LogEnd> {
+async fn logs(host: &ShardHost, raft: &Raft, voters: &[(ReplicaId, NodeId)]) -> BTreeMap<ReplicaId, LogEnd> {
     let request = NodeRequest::Log { group: raft.group() };
     let others = voters.iter().filter(|(voter, _)| *voter != raft.replica());
-    let asked = others.map(async |(voter, node)| match context.links.ask(PeerId(node.0), &request).await {
-        Ok(NodeReply::Log(end)) => Some((*voter, end)),
-        _ => None,
-    });
+    let asked =
+        others.map(async |(voter, node)| match host.member.links.ask(PeerId(node.0), &request).await {
+            Ok(NodeReply::Log(end)) => Some((*voter, end)),
+            _ => None,
+        });
     let mut logs: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
     logs.insert(raft.replica(), LogEnd::of(raft));
     logs

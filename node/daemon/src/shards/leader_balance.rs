@@ -14,7 +14,7 @@ use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 
 use super::handover;
-use crate::context::NodeContext;
+use crate::member::Member;
 
 /// Interval between checks of the groups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,25 +54,25 @@ impl Deputy {
 }
 
 /// Rebalances the groups that this node leads until the node stops.
-pub(crate) async fn follow(context: Arc<NodeContext>) {
+pub(crate) async fn follow(member: Arc<Member>) {
     let (mut ready_since, mut deputies) = (BTreeMap::new(), BTreeMap::<GroupId, Deputy>::new());
-    while context.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
-        let map = context.records();
-        note_ready(&context, &map, &mut ready_since);
-        deputies.retain(|group, _| context.shards.get(*group).is_some());
+    while member.stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+        let map = member.records();
+        note_ready(&member, &map, &mut ready_since);
+        deputies.retain(|group, _| member.shards.get(*group).is_some());
         for (.., shard) in map.shards() {
-            let Some(first) = shard.replicas.first().filter(|first| first.node != context.node) else {
+            let Some(first) = shard.replicas.first().filter(|first| first.node != member.node) else {
                 deputies.remove(&shard.group);
                 continue;
             };
-            let Some(raft) = context.raft(shard.group) else { continue };
-            let (deputy, now) = (deputies.entry(shard.group).or_default(), context.now());
+            let Some(raft) = member.raft(shard.group) else { continue };
+            let (deputy, now) = (deputies.entry(shard.group).or_default(), member.now());
             let leads = raft.status().borrow().role == Role::Serving;
             let settled =
                 ready_since.get(&first.node).is_some_and(|since| now.saturating_sub(*since) >= SETTLED);
             if deputy.is_due(leads, now) && settled && can_lead(&raft, first) {
                 deputy.note_return(now);
-                give_back(&context, &raft, first.replica, &map.name_of(first.node)).await;
+                give_back(&member, &raft, first.replica, &map.name_of(first.node)).await;
                 tokio::time::sleep(PAUSE).await;
             }
         }
@@ -80,8 +80,8 @@ pub(crate) async fn follow(context: Arc<NodeContext>) {
 }
 
 /// Records when each other node became ready to lead.
-fn note_ready(context: &NodeContext, map: &ClusterMap, since: &mut BTreeMap<NodeId, Duration>) {
-    let (now, present, reports) = (context.now(), context.links.peers(), context.reports());
+fn note_ready(member: &Member, map: &ClusterMap, since: &mut BTreeMap<NodeId, Duration>) {
+    let (now, present, reports) = (member.now(), member.links.peers(), member.reports());
     let is_ready = |node: NodeId| {
         present.contains_key(&PeerId(node.0))
             && reports.ready(node) == Some(true)
@@ -101,8 +101,8 @@ fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
     votes && raft.progress().iter().any(|other| other.replica == to.replica && other.has_caught_up())
 }
 
-async fn give_back(context: &NodeContext, raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
-    match handover::transfer(context, raft, &[to]).await {
+async fn give_back(member: &Member, raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
+    match handover::transfer(member, raft, &[to]).await {
         Ok(_) => tracing::info!(group = %raft.group(), node, "returned leadership to the preferred node"),
         Err(error) => {
             tracing::warn!(group = %raft.group(), node, %error, "failed to return leadership to the preferred node")

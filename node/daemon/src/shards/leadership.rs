@@ -10,21 +10,21 @@ use odgm_shard_server::runtime::CoreRuntime;
 use tokio::task::JoinSet;
 
 use super::handover;
-use crate::context::NodeContext;
+use crate::member::Member;
 
 /// How long a stopping node waits for leadership transfers. If the other nodes take longer or are also
 /// stopping, they elect a leader without it.
 const LONGEST_TRANSFER: Duration = Duration::from_secs(3);
 
 /// Transfers the leadership of all groups that this node leads, where another replica can take over.
-pub(crate) async fn transfer_all_leadership(context: &Arc<NodeContext>) {
+pub(crate) async fn transfer_all_leadership(member: &Arc<Member>) {
     let mut rafts: Vec<Arc<RaftShard<CoreRuntime>>> =
-        context.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
-    rafts.extend(context.system().map(|system| system.raft.clone()));
+        member.shards.all().into_iter().filter_map(|(_, running)| running.replica.raft.clone()).collect();
+    rafts.extend(member.system().map(|system| system.raft.clone()));
     let mut tasks = JoinSet::new();
     for raft in rafts {
-        let context = context.clone();
-        tasks.spawn(async move { transfer_leadership(&context, &raft, |_| true).await });
+        let member = member.clone();
+        tasks.spawn(async move { transfer_leadership(&member, &raft, |_| true).await });
     }
     let transferred = async { while tasks.join_next().await.is_some() {} };
     if tokio::time::timeout(LONGEST_TRANSFER, transferred).await.is_err() {
@@ -35,7 +35,7 @@ pub(crate) async fn transfer_all_leadership(context: &Arc<NodeContext>) {
 /// Transfers leadership to a responsive, caught-up replica on a node accepted by `may_lead`. Returns whether
 /// such a replica is now the leader.
 pub(crate) async fn transfer_leadership(
-    context: &NodeContext,
+    member: &Member,
     raft: &RaftShard<CoreRuntime>,
     may_lead: impl Fn(&NodeId) -> bool,
 ) -> bool {
@@ -53,7 +53,7 @@ pub(crate) async fn transfer_leadership(
     if candidates.is_empty() {
         return false;
     }
-    let transferred = handover::transfer(context, raft, &candidates).await;
+    let transferred = handover::transfer(member, raft, &candidates).await;
     if let Err(error) = &transferred {
         tracing::warn!(group = %raft.group(), %error, "failed to transfer leadership");
     }
@@ -62,10 +62,10 @@ pub(crate) async fn transfer_leadership(
 
 /// Skips the random part of the election timeout when the leader's node has disappeared from the cluster
 /// session. Lease and pre-vote still apply.
-pub(super) async fn campaign_if_leader_is_gone(context: &NodeContext, raft: &RaftShard<CoreRuntime>) {
+pub(super) async fn campaign_if_leader_is_gone(member: &Member, raft: &RaftShard<CoreRuntime>) {
     let status = raft.status().borrow().clone();
     let Some(serving) = status.serving else { return };
-    let gone = serving != context.node && !context.links.peers().keys().any(|peer| peer.0 == serving.0);
+    let gone = serving != member.node && !member.links.peers().keys().any(|peer| peer.0 == serving.0);
     if gone && let Err(error) = raft.campaign().await {
         tracing::debug!(group = %raft.group(), %error, "failed to start an early election");
     }

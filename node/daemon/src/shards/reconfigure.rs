@@ -16,7 +16,7 @@ use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
 use super::leadership;
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::membership::system::SYSTEM_GROUP;
 
 /// Retry interval while a group's membership differs from the records.
@@ -36,14 +36,14 @@ fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {
 
 /// Reconciles one group with the records until `stop` is cancelled.
 pub(crate) async fn follow(
-    context: Arc<NodeContext>,
+    member: Arc<Member>,
     group: GroupId,
     raft: Arc<RaftShard<CoreRuntime>>,
     stop: CancellationToken,
 ) {
-    let Some(system) = context.system() else { return };
+    let Some(system) = member.system() else { return };
     let mut map = system.map();
-    let mut peers = context.links.watch();
+    let mut peers = member.links.watch();
     let mut statuses = raft.status();
     loop {
         let status = statuses.borrow_and_update().clone();
@@ -51,15 +51,15 @@ pub(crate) async fn follow(
         if status.role == Role::Serving {
             let present = map.borrow_and_update().clone();
             let wanted = wanted(&present, group);
-            let peers_now = context.links.peers();
-            let is_present = |node: &NodeId| *node == context.node || peers_now.contains_key(&PeerId(node.0));
+            let peers_now = member.links.peers();
+            let is_present = |node: &NodeId| *node == member.node || peers_now.contains_key(&PeerId(node.0));
             let is_drained = |node: &NodeId| present.nodes.get(node).is_some_and(|node| node.record.drained);
             let may_serve = |node: &NodeId| {
                 !is_drained(node) && is_present(node) && wanted.iter().any(|replica| replica.node == *node)
             };
-            let may_lead_here = wanted.is_empty() || may_serve(&context.node);
+            let may_lead_here = wanted.is_empty() || may_serve(&member.node);
             settled = may_lead_here;
-            if may_lead_here || !leadership::transfer_leadership(&context, &raft, may_serve).await {
+            if may_lead_here || !leadership::transfer_leadership(&member, &raft, may_serve).await {
                 match step(&raft, &wanted, group, &status, is_present).await {
                     Ok(complete) => settled &= complete,
                     Err(error) => {
@@ -81,7 +81,7 @@ pub(crate) async fn follow(
             changed = status_changed => if changed.is_err() { return },
             changed = peers.changed() => {
                 if changed.is_err() { return }
-                leadership::campaign_if_leader_is_gone(&context, &raft).await;
+                leadership::campaign_if_leader_is_gone(&member, &raft).await;
             }
         }
     }

@@ -28,11 +28,12 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio_util::sync::CancellationToken;
 
 use super::incomplete;
-use crate::context::{Failure, NodeContext};
+use crate::member::Failure;
 use crate::membership::abandoned_records;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::peers::messages::NodeRequest;
 use crate::peers::system_requests::ask_system_shard;
+use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
 /// How long a starting node waits for the first comparison with the other nodes.
@@ -44,52 +45,52 @@ const WAIT_FOR_ALL: Duration = Duration::from_secs(15);
 /// cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-impl VolumeHost<CoreRuntime> for NodeContext {
+impl VolumeHost<CoreRuntime> for ShardHost {
     fn writes(&self) -> u64 {
         let metrics = self.stores.storage.metrics();
         metrics.log.bytes_written.wrapping_add(metrics.data.bytes_written)
     }
 
     fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
-        NodeContext::raft(self, group)
+        self.member.raft(group)
     }
 
     fn mst(&self, group: GroupId) -> Option<Arc<MstShard<CoreRuntime>>> {
-        self.shards.get(group)?.replica.mst.clone()
+        self.member.shards.get(group)?.replica.mst.clone()
     }
 }
 
 /// Compares the data directory with what the other nodes have recorded about it, until the node stops.
-pub(crate) async fn watch(context: Arc<NodeContext>) {
-    context.stop.run_until_cancelled(context.volume.run(&*context)).await;
+pub(crate) async fn watch(host: Arc<ShardHost>) {
+    host.member.stop.run_until_cancelled(host.volume.run(&*host)).await;
 }
 
 /// Queries the connected nodes before the first replica starts, and deletes forked replicas. Returns whether
 /// the system replica starts as restored.
-pub(crate) async fn before_system_shard(context: &NodeContext) -> anyhow::Result<bool> {
-    if !context.config.cluster.peers.is_empty() {
+pub(crate) async fn before_system_shard(host: &ShardHost) -> anyhow::Result<bool> {
+    if !host.member.config.cluster.peers.is_empty() {
         let asking = async {
             // The links have just been opened and need a moment to discover the other nodes.
-            let _ = context.links.watch().wait_for(|peers| !peers.is_empty()).await.map(drop);
-            context.volume.compare_with_all().await;
+            let _ = host.member.links.watch().wait_for(|peers| !peers.is_empty()).await.map(drop);
+            host.volume.compare_with_all().await;
         };
         // A later reply is still handled, but by then replicas without a log may have served from the copy.
         let _ = tokio::time::timeout(FIRST_COMPARISON, asking).await;
     }
-    context.volume.quarantine(std::future::ready(())).await;
-    for group in context.volume.recovery().discard {
-        discard(context, group).await?;
+    host.volume.quarantine(std::future::ready(())).await;
+    for group in host.volume.recovery().discard {
+        discard(host, group).await?;
     }
-    Ok(context.volume.is_restored(SYSTEM_GROUP))
+    Ok(host.volume.is_restored(SYSTEM_GROUP))
 }
 
 /// Reports a Raft replica for deletion when its group turns out to have abandoned its history.
 pub(crate) async fn watch_for_fork(
-    context: Arc<NodeContext>,
+    host: Arc<ShardHost>,
     raft: Arc<RaftShard<CoreRuntime>>,
     stop: CancellationToken,
 ) {
-    if stop.run_until_cancelled(context.volume.forked(&raft)).await.is_none() {
+    if stop.run_until_cancelled(host.volume.forked(&raft)).await.is_none() {
         return;
     }
     tracing::error!(
@@ -98,23 +99,23 @@ pub(crate) async fn watch_for_fork(
          committed, because another data directory was restored or lost writes; this replica will be \
          deleted and rebuilt from the leader"
     );
-    context.volume.set_forked(raft.group());
+    host.volume.set_forked(raft.group());
 }
 
 /// Prepares the restart in which the forked system replica is rebuilt.
-async fn abandon_records(context: &NodeContext) -> anyhow::Result<()> {
-    let (stores, records) = (context.stores.clone(), context.records());
+async fn abandon_records(host: &ShardHost) -> anyhow::Result<()> {
+    let (stores, records) = (host.stores.clone(), host.member.records());
     tokio::task::spawn_blocking(move || abandoned_records::save(&stores.disk, &stores.dir, &records))
         .await??;
-    save(context).await
+    save(host).await
 }
 
 /// Reports the replicas of collections that existed only in the abandoned records. Returns whether there were such records.
-async fn abandon_foreign_groups(context: &NodeContext) -> anyhow::Result<bool> {
-    if context.volume.recovery().incident.is_none() || context.was_removed.load(Ordering::Relaxed) {
+async fn abandon_foreign_groups(host: &ShardHost) -> anyhow::Result<bool> {
+    if host.volume.recovery().incident.is_none() || host.member.was_removed.load(Ordering::Relaxed) {
         return Ok(false);
     }
-    let (stores, volume, records) = (context.stores.clone(), context.volume.clone(), context.records());
+    let (stores, volume, records) = (host.stores.clone(), host.volume.clone(), host.member.records());
     tokio::task::spawn_blocking(move || {
         let Some(groups) = abandoned_records::foreign_groups(&stores.dir, &records)? else {
             return Ok(false);
@@ -128,93 +129,93 @@ async fn abandon_foreign_groups(context: &NodeContext) -> anyhow::Result<bool> {
 
 /// Handles detected restores and forks before replicas are started or stopped. Waits while the system replica
 /// recovers, since its records are stale. Returns `false` when the node stops.
-pub(super) async fn before_reconcile(context: &Arc<NodeContext>, system: &SystemShard) -> bool {
-    let volume = &context.volume;
+pub(super) async fn before_reconcile(host: &Arc<ShardHost>, system: &SystemShard) -> bool {
+    let volume = &host.volume;
     loop {
-        volume.quarantine(quarantine(context, system)).await;
+        volume.quarantine(quarantine(host, system)).await;
         let forked = volume.recovery().discard;
         if forked.contains(&SYSTEM_GROUP) {
             let reason = "the cluster has abandoned this node's copy of its records: the node must restart to rebuild it";
-            context.fail(match abandon_records(context).await {
+            host.member.fail(match abandon_records(host).await {
                 Ok(()) => Failure::Start(reason.to_owned()),
                 Err(error) => Failure::Storage(format!("{error:#}")),
             });
             return false;
         }
         for group in forked {
-            if let Err(error) = discard(context, group).await {
+            if let Err(error) = discard(host, group).await {
                 tracing::warn!(%group, error = format!("{error:#}"), "failed to delete a forked replica, retrying");
             }
         }
         if !volume.is_restored(SYSTEM_GROUP) {
-            match abandon_foreign_groups(context).await {
+            match abandon_foreign_groups(host).await {
                 Ok(true) => continue,
                 Ok(false) => return true,
                 Err(error) => {
-                    context.fail(Failure::Storage(format!("{error:#}")));
+                    host.member.fail(Failure::Storage(format!("{error:#}")));
                     return false;
                 }
             }
         }
-        let members = context.enrolment.membership().borrow().clone().map(|known| known.initial_members);
+        let members = host.enrolment.membership().borrow().clone().map(|known| known.initial_members);
         let members = members.iter().flatten();
         let founders =
             members.map(|node| ReplicaRecord { replica: node.system_replica, node: node.id }).collect();
         tokio::select! {
-            () = context.stop.cancelled() => return false,
-            () = incomplete::rejoin(context, &system.raft, founders) => system.refresh(),
-            () = removed(context) => volume.set_rejoined(SYSTEM_GROUP),
+            () = host.member.stop.cancelled() => return false,
+            () = incomplete::rejoin(host, &system.raft, founders) => system.refresh(),
+            () = removed(host) => volume.set_rejoined(SYSTEM_GROUP),
             () = volume.changed() => {}
         }
     }
 }
 
-async fn removed(context: &NodeContext) {
-    while !context.was_removed.load(Ordering::Relaxed) {
+async fn removed(host: &ShardHost) {
+    while !host.member.was_removed.load(Ordering::Relaxed) {
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
 /// Withdraws the running replicas from their groups. Those that are closed restart as restored.
-async fn quarantine(context: &NodeContext, system: &SystemShard) {
+async fn quarantine(host: &ShardHost, system: &SystemShard) {
     system.raft.set_restored();
-    for (group, running) in context.shards.all() {
+    for (group, running) in host.member.shards.all() {
         match &running.replica.raft {
             // Too late to withdraw: the group may have relied on this replica, and may now need it for a
             // majority.
             Some(raft) if raft.has_caught_up() => {
-                incomplete::report_loss(context, group);
-                context.volume.set_rejoined(group);
+                incomplete::report_loss(host, group);
+                host.volume.set_rejoined(group);
             }
-            _ => close(context, &running).await,
+            _ => close(host, &running).await,
         }
     }
 }
 
-async fn close(context: &NodeContext, running: &RunningReplica) {
+async fn close(host: &ShardHost, running: &RunningReplica) {
     running.close().await;
-    context.shards.remove(running.group);
+    host.member.shards.remove(running.group);
 }
 
-async fn save(context: &NodeContext) -> anyhow::Result<()> {
-    let volume = context.volume.clone();
+async fn save(host: &ShardHost) -> anyhow::Result<()> {
+    let volume = host.volume.clone();
     tokio::task::spawn_blocking(move || volume.save()).await?.context("saving the recovery state")
 }
 
 /// Deletes the forked replica of a group.
-async fn discard(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
-    if let Some(running) = context.shards.get(group) {
-        close(context, &running).await;
+async fn discard(host: &ShardHost, group: GroupId) -> anyhow::Result<()> {
+    if let Some(running) = host.member.shards.get(group) {
+        close(host, &running).await;
     }
-    delete(context, group).await?;
-    context.volume.set_discarded(group);
+    delete(host, group).await?;
+    host.volume.set_discarded(group);
     Ok(())
 }
 
-async fn delete(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
+async fn delete(host: &ShardHost, group: GroupId) -> anyhow::Result<()> {
     // After a crash, the empty replica must not be mistaken for a complete one.
-    save(context).await?;
-    let stores = context.stores.clone();
+    save(host).await?;
+    let stores = host.stores.clone();
     tokio::task::spawn_blocking(move || {
         for (_, replica) in stores.replicas()?.into_iter().filter(|(of, _)| *of == group) {
             anyhow::ensure!(
@@ -232,48 +233,48 @@ async fn delete(context: &NodeContext, group: GroupId) -> anyhow::Result<()> {
 /// # Errors
 /// Fails if the replica cannot start yet.
 pub(super) async fn before_start(
-    context: &NodeContext,
+    host: &ShardHost,
     (group, replica): (GroupId, ReplicaId),
     replication: Replication,
     placement: &[ReplicaRecord],
 ) -> anyhow::Result<bool> {
     anyhow::ensure!(
-        !context.volume.recovery().discard.contains(&group),
+        !host.volume.recovery().discard.contains(&group),
         "the forked replica is not deleted yet"
     );
-    if !context.volume.is_restored(group) {
+    if !host.volume.is_restored(group) {
         return Ok(false);
     }
     match replication {
         Replication::Raft => return Ok(true),
-        Replication::None => incomplete::report_loss(context, group),
+        Replication::None => incomplete::report_loss(host, group),
         Replication::Mst | Replication::Eventual => {
-            let rebuilt = rebuild(context, (group, replica), placement).await;
+            let rebuilt = rebuild(host, (group, replica), placement).await;
             rebuilt.context("the data directory was restored, and the replica is not rebuilt yet")?;
         }
     }
-    context.volume.set_rejoined(group);
+    host.volume.set_rejoined(group);
     Ok(false)
 }
 
 /// Replaces a restored `mst` or `eventual` replica with a copy of another replica.
 async fn rebuild(
-    context: &NodeContext,
+    host: &ShardHost,
     (group, replica): (GroupId, ReplicaId),
     placement: &[ReplicaRecord],
 ) -> anyhow::Result<()> {
-    let (volume, router) = (&context.volume, &context.factory.mst_router);
-    let others: Vec<_> = placement.iter().filter(|other| other.node != context.node).copied().collect();
-    let quorum = if context.now() < WAIT_FOR_ALL { others.len() } else { 1 };
-    let data = open_data(context, group, replica).await?;
+    let (volume, router) = (&host.volume, &host.factory.mst_router);
+    let others: Vec<_> = placement.iter().filter(|other| other.node != host.member.node).copied().collect();
+    let quorum = if host.member.now() < WAIT_FOR_ALL { others.len() } else { 1 };
+    let data = open_data(host, group, replica).await?;
     match volume.salvage::<CoreRuntime>(router, (group, replica), data, &others, quorum).await? {
-        Salvage::Keep => incomplete::report_loss(context, group),
+        Salvage::Keep => incomplete::report_loss(host, group),
         Salvage::Discard { heir } => {
             volume.set_renumbered(group);
-            delete(context, group).await?;
+            delete(host, group).await?;
             // A replica that leaves the placement gets no copy.
             if others.len() < placement.len() {
-                let empty = open_data(context, group, replica).await?;
+                let empty = open_data(host, group, replica).await?;
                 volume.refill::<CoreRuntime>(router, (group, replica), empty, heir).await?;
             }
             tracing::info!(%group, "rebuilt a restored replica from another replica");
@@ -283,50 +284,46 @@ async fn rebuild(
 }
 
 async fn open_data(
-    context: &NodeContext,
+    host: &ShardHost,
     group: GroupId,
     replica: ReplicaId,
 ) -> anyhow::Result<Arc<dyn ApplicationDataStorage>> {
-    let stores = context.stores.clone();
+    let stores = host.stores.clone();
     let parts = tokio::task::spawn_blocking(move || stores.replica(group, replica, Arc::new(|_| ())));
     Ok(parts.await??.data.storage())
 }
 
 /// Starts the restore-related tasks of a Raft replica.
 pub(super) fn supervise(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     running: &RunningReplica,
     restored_among: Option<Vec<ReplicaRecord>>,
 ) {
     let Some(raft) = running.replica.raft.clone() else { return };
-    let (context, stop) = (context.clone(), running.stop.clone());
+    let (host, stop) = (host.clone(), running.stop.clone());
     let mut tasks = running.tasks.lock().unpoisoned();
-    tasks.push(tokio::spawn(watch_for_fork(context.clone(), raft.clone(), stop.clone())));
+    tasks.push(tokio::spawn(watch_for_fork(host.clone(), raft.clone(), stop.clone())));
     if let Some(placement) = restored_among {
         tasks.push(tokio::spawn(async move {
-            stop.run_until_cancelled(incomplete::rejoin(&context, &raft, placement)).await;
+            stop.run_until_cancelled(incomplete::rejoin(&host, &raft, placement)).await;
         }));
     }
 }
 
 /// Renews incarnations, and finishes the recovery once all replicas have rejoined. Returns `false` while work
 /// remains.
-pub(super) async fn after_reconcile(
-    context: &Arc<NodeContext>,
-    system: &SystemShard,
-    map: &ClusterMap,
-) -> bool {
-    let (volume, recovery) = (&context.volume, context.volume.recovery());
+pub(super) async fn after_reconcile(host: &Arc<ShardHost>, system: &SystemShard, map: &ClusterMap) -> bool {
+    let (volume, recovery) = (&host.volume, host.volume.recovery());
     if recovery.is_complete() {
         return true;
     }
     if !system.raft.has_caught_up() || map.counters.is_none() {
-        return context.was_removed.load(Ordering::Relaxed);
+        return host.member.was_removed.load(Ordering::Relaxed);
     }
     let here = map
         .placed()
         .map(|placed| placed.shard)
-        .filter(|shard| shard.replicas.iter().any(|one| one.node == context.node));
+        .filter(|shard| shard.replicas.iter().any(|one| one.node == host.member.node));
     let placed: BTreeSet<GroupId> = here.map(|shard| shard.group).chain([SYSTEM_GROUP]).collect();
     for group in recovery.rebuilding.difference(&placed).filter(|group| !recovery.discard.contains(group)) {
         volume.set_rejoined(*group);
@@ -341,7 +338,7 @@ pub(super) async fn after_reconcile(
             continue;
         }
         let incarnation = collection.record.incarnation.clone();
-        match ask_system_shard(context, NodeRequest::RenewIncarnation { group, incarnation }).await {
+        match ask_system_shard(&host.member, NodeRequest::RenewIncarnation { group, incarnation }).await {
             Ok(()) => {
                 tracing::warn!(collection = %name, "revisions were rolled back: the collection has a new incarnation");
                 renumbered.into_iter().for_each(|group| volume.set_renewed(group));

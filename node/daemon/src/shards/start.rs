@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::{incomplete, reconfigure, restore};
 use crate::admin;
-use crate::context::NodeContext;
+use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
 /// A replica assigned to this node, with the settings of its collection.
@@ -53,20 +53,20 @@ impl WantedReplica {
 }
 
 pub(super) async fn start(
-    context: &Arc<NodeContext>,
+    host: &Arc<ShardHost>,
     group: GroupId,
     mut wanted: WantedReplica,
 ) -> anyhow::Result<Arc<RunningReplica>> {
     let (id, placement) = ((group, wanted.record.replica), wanted.shard.replicas.clone());
-    let is_restored = restore::before_start(context, id, wanted.replication, &placement).await?;
+    let is_restored = restore::before_start(host, id, wanted.replication, &placement).await?;
     if is_restored {
         // The group may already exist, with different members.
         wanted.shard.founders.clear();
     }
     let events = EventManager::new(wanted.settings.history.is_some());
-    let inbox = context.captures.inbox(group, &wanted.collection);
+    let inbox = host.captures.inbox(group, &wanted.collection);
     let tracker = Arc::<ChangeTracker>::default();
-    let (stores, sink) = (context.stores.clone(), tracker.sink(inbox.sink(events.sink())));
+    let (stores, sink) = (host.stores.clone(), tracker.sink(inbox.sink(events.sink())));
     let replica = wanted.record.replica;
     let opening =
         move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
@@ -74,29 +74,29 @@ pub(super) async fn start(
         tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
     let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
-    let changed = incomplete.then(|| context.factory.incomplete());
-    let factory = changed.as_ref().unwrap_or(&context.factory);
+    let changed = incomplete.then(|| host.factory.incomplete());
+    let factory = changed.as_ref().unwrap_or(&host.factory);
     let opening = odgm_shard_server::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
     let replica = opening.await.context("starting the replica")?;
     let settings = watch::Sender::new(wanted.settings.clone());
     let limits = watch::Sender::new(wanted.limits.clone());
     let object = odgm_shard_server::start::object_shard(ShardParts {
-        root: context.config.cluster.root.clone(),
+        root: host.member.config.cluster.root.clone(),
         collection: wanted.collection.clone(),
         partition: wanted.partition,
         partitions: wanted.partitions,
         incarnation,
         settings: settings.subscribe(),
         limits: limits.subscribe(),
-        budget: context.budget.clone(),
-        election_timeout: context.config.raft_options().election_max,
+        budget: host.budget.clone(),
+        election_timeout: host.member.config.raft_options().election_max,
         state: replica.state.clone(),
-        session: context.client.clone(),
+        session: host.client.clone(),
         events,
     })
     .context("serving the shard")?;
     object.allow_formats(wanted.formats);
-    let stop = context.stop.child_token();
+    let stop = host.member.stop.child_token();
     let running = Arc::new(RunningReplica {
         group,
         collection: wanted.collection,
@@ -115,21 +115,21 @@ pub(super) async fn start(
         stop: stop.clone(),
         tasks: Mutex::default(),
     });
-    let mut tasks = vec![tokio::spawn(admin::shards::serve(context.clone(), running.clone(), stop.clone()))];
+    let mut tasks = vec![tokio::spawn(admin::shards::serve(host.clone(), running.clone(), stop.clone()))];
     tasks.push(tokio::spawn(odgm_shard_server::start::capture(&running.object, inbox, stop.clone())));
     if let Some(raft) = running.replica.raft.clone() {
         if incomplete {
             let incarnation = running.incarnation.clone();
             tasks.push(tokio::spawn(incomplete::recover(
-                context.clone(),
+                host.clone(),
                 raft.clone(),
                 incarnation,
                 stop.clone(),
             )));
         }
-        tasks.push(tokio::spawn(reconfigure::follow(context.clone(), group, raft, stop)));
+        tasks.push(tokio::spawn(reconfigure::follow(host.member.clone(), group, raft, stop)));
     }
     running.tasks.lock().unpoisoned().extend(tasks);
-    restore::supervise(context, &running, is_restored.then_some(placement));
+    restore::supervise(host, &running, is_restored.then_some(placement));
     Ok(running)
 }

@@ -11,16 +11,16 @@ use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, ShardRecord};
 use odgm_transport::link::PeerId;
 
-use crate::context::NodeContext;
 use crate::peers::messages::{NodeReply, NodeRequest};
 use crate::peers::system_requests::ask_system_shard;
+use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
 /// Requests that the records keep the old replica when they assign a new replica of the same group to this
 /// node. A node cannot run both.
-pub(super) async fn keep_replica(context: &Arc<NodeContext>, running: &RunningReplica) {
+pub(super) async fn keep_replica(host: &Arc<ShardHost>, running: &RunningReplica) {
     let (group, replica) = (running.group, running.record.replica);
-    match ask_system_shard(context, NodeRequest::KeepReplica { group, replica }).await {
+    match ask_system_shard(&host.member, NodeRequest::KeepReplica { group, replica }).await {
         Ok(()) => tracing::info!(%group, %replica, "cancelled replica removal"),
         Err(reason) => {
             tracing::warn!(%group, %replica, %reason, "failed to cancel replica removal")
@@ -31,33 +31,33 @@ pub(super) async fn keep_replica(context: &Arc<NodeContext>, running: &RunningRe
 /// Stops a replica that is no longer assigned to this node, and marks it for deletion. If its group has not
 /// released it yet, leaves it running and returns `false`.
 pub(super) async fn stop_when_released(
-    context: &NodeContext,
+    host: &ShardHost,
     map: &ClusterMap,
     group: GroupId,
     running: Arc<RunningReplica>,
 ) -> bool {
     if let Some(shard) = map.placed().map(|placed| placed.shard).find(|shard| shard.group == group)
-        && !is_released(context, shard, &running).await
+        && !is_released(host, shard, &running).await
     {
         return false;
     }
     running.close().await;
-    context.shards.remove(group);
-    context.shards.to_delete().insert((group, running.record.replica));
+    host.member.shards.remove(group);
+    host.member.shards.to_delete().insert((group, running.record.replica));
     true
 }
 
 /// Deletes the marked replicas from the log and the disk. Returns `false` if a retry is needed.
-pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
+pub(super) async fn delete_unwanted(host: &ShardHost) -> bool {
     let mut complete = true;
-    let unwanted = context.shards.to_delete().clone();
+    let unwanted = host.member.shards.to_delete().clone();
     for (group, replica) in unwanted {
-        let stores = context.stores.clone();
+        let stores = host.stores.clone();
         let removed = tokio::task::spawn_blocking(move || stores.remove_replica(group, replica)).await;
         match removed {
             Ok(Ok(true)) => {
                 tracing::info!(%group, %replica, "removed an unassigned replica");
-                context.shards.to_delete().remove(&(group, replica));
+                host.member.shards.to_delete().remove(&(group, replica));
             }
             // An in-flight reply holds the replica's files open.
             Ok(Ok(false)) => complete = false,
@@ -80,20 +80,20 @@ pub(super) async fn delete_unwanted(context: &NodeContext) -> bool {
 /// because group ids are never reused. If the group still exists, its replica runs until it is released.
 ///
 /// Returns `false` if the records are not known yet or the disk cannot be read.
-pub(super) async fn find_unwanted(context: &NodeContext, map: &ClusterMap) -> bool {
+pub(super) async fn find_unwanted(host: &ShardHost, map: &ClusterMap) -> bool {
     let Some(counters) = &map.counters else { return false };
     let wanted: BTreeMap<GroupId, &ShardRecord> =
         map.placed().map(|placed| (placed.shard.group, placed.shard)).collect();
     let used_ids = GroupId(1)..GroupId(counters.record.next_group);
-    let stores = context.stores.clone();
+    let stores = host.stores.clone();
     match tokio::task::spawn_blocking(move || stores.replicas()).await {
         Ok(Ok(replicas)) => {
             for (group, replica) in replicas.into_iter().filter(|(group, _)| used_ids.contains(group)) {
                 match wanted.get(&group) {
-                    None => drop(context.shards.to_delete().insert((group, replica))),
+                    None => drop(host.member.shards.to_delete().insert((group, replica))),
                     Some(shard)
-                        if shard.replicas.contains(&ReplicaRecord { replica, node: context.node }) => {}
-                    Some(_) => drop(context.shards.not_released().insert(group, replica)),
+                        if shard.replicas.contains(&ReplicaRecord { replica, node: host.member.node }) => {}
+                    Some(_) => drop(host.member.shards.not_released().insert(group, replica)),
                 }
             }
             true
@@ -109,10 +109,10 @@ pub(super) async fn find_unwanted(context: &NodeContext, map: &ClusterMap) -> bo
     }
 }
 
-async fn is_released(context: &NodeContext, shard: &ShardRecord, running: &RunningReplica) -> bool {
+async fn is_released(host: &ShardHost, shard: &ShardRecord, running: &RunningReplica) -> bool {
     let replica = &running.replica;
     if replica.raft.is_some() {
-        return is_removed_from_group(context, shard.group, running.record.replica).await;
+        return is_removed_from_group(host, shard.group, running.record.replica).await;
     }
     let Some(mst) = &replica.mst else { return true };
     mst.place(shard.replicas.clone());
@@ -127,8 +127,8 @@ async fn is_released(context: &NodeContext, shard: &ShardRecord, running: &Runni
 
 /// Whether a replica is no longer a member of its Raft group. The group sends nothing to a removed replica,
 /// not even its removal, so this queries the node that serves the group.
-pub(super) async fn is_removed_from_group(context: &NodeContext, group: GroupId, replica: ReplicaId) -> bool {
-    let Some(serving) = context.reports().server(group, context.now()) else { return false };
+pub(super) async fn is_removed_from_group(host: &ShardHost, group: GroupId, replica: ReplicaId) -> bool {
+    let Some(serving) = host.member.reports().server(group, host.member.now()) else { return false };
     let request = NodeRequest::IsRemoved { group, replica };
-    context.links.ask(PeerId(serving.0), &request).await == Ok(NodeReply::Done)
+    host.member.links.ask(PeerId(serving.0), &request).await == Ok(NodeReply::Done)
 }

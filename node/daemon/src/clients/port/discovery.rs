@@ -13,8 +13,9 @@ use odgm_transport::link::PeerId;
 use uuid::Uuid;
 
 use super::ClientPort;
+use crate::clients::endpoint::ClientEndpoint;
 use crate::config::NodeConfig;
-use crate::context::NodeContext;
+use crate::member::Member;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
 /// Interval between requests to a node whose endpoint is not known, and between checks for restarted and removed
@@ -32,22 +33,22 @@ struct Known {
 
 /// Dials the other nodes as they appear on the cluster session, until they leave the cluster or change their
 /// endpoint: a stranger may get the old address. Never completes while the links are open.
-pub(crate) async fn dial_peers(context: Arc<NodeContext>, port: Arc<ClientPort>) {
-    let mut present = context.links.watch();
+pub(crate) async fn dial_peers(member: Arc<Member>, port: Arc<ClientPort>) {
+    let mut present = member.links.watch();
     let mut known = BTreeMap::<PeerId, Known>::new();
     loop {
         let peers = present.borrow_and_update().clone();
-        let records = context.records();
+        let records = member.records();
         known.retain(|peer, _| peers.contains_key(peer) || records.nodes.contains_key(&NodeId(peer.0)));
         let is_current =
-            |peer: &PeerId| known.get(peer).is_some_and(|known| known.epoch == context.links.epoch_of(*peer));
+            |peer: &PeerId| known.get(peer).is_some_and(|known| known.epoch == member.links.epoch_of(*peer));
         let unknown: Vec<(PeerId, String)> = peers
             .iter()
             .filter(|(peer, _)| !is_current(peer))
             .map(|(peer, name)| (*peer, name.clone()))
             .collect();
         let is_settled = known.is_empty() && peers.is_empty();
-        known.extend(learn(&context, unknown).await);
+        known.extend(learn(&member, &port.endpoint(), unknown).await);
         port.set_dialed(known.values().flat_map(|known| known.endpoints.clone()).collect()).await;
         tokio::select! {
             changed = present.changed() => if changed.is_err() { return },
@@ -57,37 +58,41 @@ pub(crate) async fn dial_peers(context: Arc<NodeContext>, port: Arc<ClientPort>)
 }
 
 /// Returns the client ports of those of the named nodes for which they can be determined now.
-async fn learn(context: &NodeContext, nodes: Vec<(PeerId, String)>) -> Vec<(PeerId, Known)> {
-    let config = &context.config;
+async fn learn(
+    member: &Member,
+    clients: &ClientEndpoint,
+    nodes: Vec<(PeerId, String)>,
+) -> Vec<(PeerId, Known)> {
+    let config = &member.config;
     if !config.discovers_client_endpoints() {
         let by_ordinal = |(peer, name): (PeerId, String)| {
             // Without access control, the nodes with higher ordinals dial this one, which is enough.
             let endpoints = if config.access.is_some() { config.later_nodes(&name) } else { Vec::new() };
-            (peer, Known { epoch: context.links.epoch_of(peer), endpoints })
+            (peer, Known { epoch: member.links.epoch_of(peer), endpoints })
         };
         return nodes.into_iter().map(by_ordinal).collect();
     }
-    if nodes.is_empty() || context.links.cluster().is_nil() {
+    if nodes.is_empty() || member.links.cluster().is_nil() {
         return Vec::new();
     }
-    let own = advertise(context, None).await;
-    let requests = nodes.into_iter().map(|(peer, name)| request(context, peer, name, own.clone()));
+    let own = advertise(&member.config, clients, None).await;
+    let requests = nodes.into_iter().map(|(peer, name)| request(member, peer, name, own.clone()));
     join_all(requests).await.into_iter().flatten().collect()
 }
 
 /// Returns `None` if the node does not reply, belongs to another cluster or runs an earlier version.
 async fn request(
-    context: &NodeContext,
+    member: &Member,
     peer: PeerId,
     name: String,
     own: Option<String>,
 ) -> Option<(PeerId, Known)> {
-    let epoch = context.links.epoch_of(peer);
-    let endpoint = match context.links.ask(peer, &NodeRequest::ClientEndpoint { own }).await {
+    let epoch = member.links.epoch_of(peer);
+    let endpoint = match member.links.ask(peer, &NodeRequest::ClientEndpoint { own }).await {
         Ok(NodeReply::ClientEndpoint(endpoint)) if is_plain(&endpoint) => endpoint,
         _ => return None,
     };
-    if endpoint::is_own(&context.config.zenoh.listen, &endpoint) {
+    if endpoint::is_own(&member.config.zenoh.listen, &endpoint) {
         tracing::warn!(
             peer = name,
             endpoint,
@@ -100,16 +105,25 @@ async fn request(
 }
 
 /// Replies to a node of `cluster` whose own client endpoint is `requester`.
-pub(crate) async fn reply(context: &NodeContext, cluster: Uuid, requester: Option<String>) -> NodeReply {
-    if cluster.is_nil() || cluster != context.links.cluster() {
+pub(crate) async fn reply(
+    member: &Member,
+    clients: &ClientEndpoint,
+    cluster: Uuid,
+    requester: Option<String>,
+) -> NodeReply {
+    if cluster.is_nil() || cluster != member.links.cluster() {
         return NodeReply::Refused("this node is not a member of the requester's cluster".into());
     }
     let unknown = || NodeReply::Refused("this node has no client endpoint that other nodes can reach".into());
-    advertise(context, requester).await.map_or_else(unknown, NodeReply::ClientEndpoint)
+    advertise(&member.config, clients, requester).await.map_or_else(unknown, NodeReply::ClientEndpoint)
 }
 
-async fn advertise(context: &NodeContext, requester: Option<String>) -> Option<String> {
-    let (config, bound) = (context.config.clone(), context.clients.locators());
+async fn advertise(
+    config: &NodeConfig,
+    clients: &ClientEndpoint,
+    requester: Option<String>,
+) -> Option<String> {
+    let (config, bound) = (config.clone(), clients.locators());
     // Resolves host names.
     tokio::task::spawn_blocking(move || advertised(&config, &bound, requester.as_ref())).await.ok()?
 }

@@ -19,7 +19,8 @@ const READ_TIMEOUT: Duration = Duration::from_millis(700);
 /// Returns the report, with the traffic of the last `intervals` intervals.
 pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> NodeReport {
     let reading = async {
-        let (turn, replicas) = (context.activity.reading.clone().lock_owned().await, context.shards.all());
+        let (turn, replicas) =
+            (context.activity.reading.clone().lock_owned().await, context.member.shards.all());
         tokio::task::spawn_blocking(move || {
             let _turn = turn;
             replicas.iter().map(|(_, running)| replica(running)).collect()
@@ -56,14 +57,14 @@ pub(crate) fn replica(running: &RunningReplica) -> ReplicaState {
 }
 
 pub(crate) fn resources(context: &NodeContext) -> Resources {
-    let space = context.stores.storage.disk_measurement().space();
+    let space = context.host.stores.storage.disk_measurement().space();
     let known = |bytes: u64| (space.total_bytes != u64::MAX).then_some(bytes);
     Resources {
-        uptime_ms: context.now().as_millis() as u64,
+        uptime_ms: context.member.now().as_millis() as u64,
         memory_bytes: resident_bytes(),
         disk_free_bytes: known(space.free_bytes),
         disk_total_bytes: known(space.total_bytes),
-        sessions: context.client.connections(),
+        sessions: context.host.client.connections(),
     }
 }
 
@@ -74,7 +75,7 @@ fn resident_bytes() -> Option<u64> {
 }
 
 fn problems(context: &NodeContext, node: &NodeSnapshot) -> Vec<Problem> {
-    let (name, disk, mut problems) = (&node.name, context.stores.storage.disk_measurement(), Vec::new());
+    let (name, disk, mut problems) = (&node.name, context.host.stores.storage.disk_measurement(), Vec::new());
     if disk.space().state != DiskSpaceState::Ample {
         let message = format!("{name} accepts only deletes: {disk}");
         problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
@@ -85,7 +86,7 @@ fn problems(context: &NodeContext, node: &NodeSnapshot) -> Vec<Problem> {
             "A node that has just started needs a moment. Otherwise read its log and /readyz?verbose.";
         problems.push(Problem::warning(format!("{name} is not ready: {reason}"), remedy));
     }
-    let inconsistent = context.consistency.inconsistent();
+    let inconsistent = context.host.consistency.inconsistent();
     if inconsistent > 0 {
         let message = format!("the replicas of {inconsistent} shards on {name} differ");
         problems.push(Problem::warning(message, "Run `odgm cluster check`."));

@@ -4,7 +4,7 @@ pub(crate) mod lineage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -12,7 +12,19 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use self::lineage::Lineage;
+use crate::clients::endpoint::ClientEndpoint;
+use crate::disk::stores::Stores;
+use crate::member::Member;
 use crate::peers::messages::OtherCluster;
+
+/// The handles of the search for other clusters.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    pub(crate) member: Arc<Member>,
+    pub(crate) stores: Arc<Stores>,
+    pub(crate) clients: Arc<ClientEndpoint>,
+    pub(crate) known: OtherClusters,
+}
 
 /// Known other clusters, and the age of this cluster.
 #[derive(Debug, Default)]

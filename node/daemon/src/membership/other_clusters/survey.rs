@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use super::copies::{Answer, Process, Quorum};
 use super::rank::Rank;
-use crate::context::NodeContext;
+use crate::membership::other_clusters::known::Survey;
 use crate::membership::succession::supersedes;
 
 /// Timeout for a node's reply.
@@ -30,102 +30,98 @@ const STARTING: Duration = Duration::from_secs(15);
 /// The size that a recovered cluster reports while nodes of its predecessor are on the network.
 const MORE_NODES_THAN_ANY: usize = 1_000_000;
 
-pub(super) fn own_rank(context: &NodeContext, cluster: Uuid) -> Rank {
+pub(super) fn own_rank(survey: &Survey, cluster: Uuid) -> Rank {
     // Earlier versions know nothing of recoveries, and yield only to a cluster with more nodes.
-    let meets_predecessor = context
-        .other_clusters
-        .present
-        .lock()
-        .unpoisoned()
-        .iter()
-        .any(|(other, ..)| supersedes(cluster, *other));
+    let meets_predecessor =
+        survey.known.present.lock().unpoisoned().iter().any(|(other, ..)| supersedes(cluster, *other));
     Rank {
-        nodes: if meets_predecessor { MORE_NODES_THAN_ANY } else { context.records().nodes.len().max(1) },
-        age_ms: context.other_clusters.age(context.now()),
+        nodes: if meets_predecessor {
+            MORE_NODES_THAN_ANY
+        } else {
+            survey.member.records().nodes.len().max(1)
+        },
+        age_ms: survey.known.age(survey.member.now()),
         cluster,
     }
 }
 
-pub(super) fn own_process(context: &NodeContext) -> Process {
-    let me = context.links.me();
-    let connected: BTreeSet<PeerId> = context.links.peers().into_keys().chain([me]).collect();
-    let records = context.records();
+pub(super) fn own_process(survey: &Survey) -> Process {
+    let me = survey.member.links.me();
+    let connected: BTreeSet<PeerId> = survey.member.links.peers().into_keys().chain([me]).collect();
+    let records = survey.member.records();
     let members = records.nodes.keys().filter(|node| connected.contains(&PeerId(node.0))).count();
-    let is_starting = records.nodes.is_empty() || context.now() < STARTING;
+    let is_starting = records.nodes.is_empty() || survey.member.now() < STARTING;
     let quorum = match (2 * members > records.nodes.len(), is_starting) {
         (true, _) => Quorum::Majority,
         (false, true) => Quorum::Starting,
         (false, false) => Quorum::Minority,
     };
-    let lineage = context.other_clusters.lineage.get().map(|lineage| lineage.after(context.now()));
+    let lineage = survey.known.lineage.get().map(|lineage| lineage.after(survey.member.now()));
     Process {
-        node: context.node,
-        epoch: context.links.epoch_of(me).unwrap_or_default(),
-        side: connected.into_iter().filter_map(|node| context.links.epoch_of(node)).collect(),
+        node: survey.member.node,
+        epoch: survey.member.links.epoch_of(me).unwrap_or_default(),
+        side: connected.into_iter().filter_map(|node| survey.member.links.epoch_of(node)).collect(),
         quorum,
         lineage: lineage.unwrap_or_default(),
-        displaced: context.other_clusters.displaced.lock().unpoisoned().clone(),
+        displaced: survey.known.displaced.lock().unpoisoned().clone(),
     }
 }
 
 /// Announces this node, answers queries about it, and watches the announcements of other nodes. Blocks on the
 /// network.
-pub(super) fn declare(
-    context: &Arc<NodeContext>,
-    cluster: Uuid,
-) -> anyhow::Result<Vec<Box<dyn Declaration>>> {
-    let root = format!("{}/@cluster", context.config.cluster.root);
+pub(super) fn declare(survey: &Arc<Survey>, cluster: Uuid) -> anyhow::Result<Vec<Box<dyn Declaration>>> {
+    let root = format!("{}/@cluster", survey.member.config.cluster.root);
     let key = |text: String| KeyExpr::try_from(text).map_err(|error| anyhow::anyhow!("{error}"));
-    let own = key(format!("{root}/{}/{}", cluster.simple(), context.config.node.name))?;
-    let (watching, answering, answered) = (Arc::downgrade(context), Arc::downgrade(context), own.clone());
+    let own = key(format!("{root}/{}/{}", cluster.simple(), survey.member.config.node.name))?;
+    let (watching, answering, answered) = (Arc::downgrade(survey), Arc::downgrade(survey), own.clone());
     let prefix = format!("{root}/");
     let seen: LivenessHandler = Arc::new(move |key, alive| {
-        let Some(context) = watching.upgrade() else { return };
+        let Some(survey) = watching.upgrade() else { return };
         let mut chunks = key.as_str().strip_prefix(&prefix).unwrap_or_default().split('/');
         let (Some(Ok(other)), Some(node)) = (chunks.next().map(Uuid::try_parse), chunks.next()) else {
             return;
         };
         let token = (other, node.to_owned(), chunks.next().and_then(|epoch| epoch.parse().ok()));
         if other != cluster {
-            context.other_clusters.note(other, node, context.now());
+            survey.known.note(other, node, survey.member.now());
         }
-        let mut present = context.other_clusters.present.lock().unpoisoned();
+        let mut present = survey.known.present.lock().unpoisoned();
         if alive {
             present.insert(token)
         } else {
             present.remove(&token)
         };
         drop(present);
-        context.other_clusters.changed.notify_one();
+        survey.known.changed.notify_one();
     });
     let describe: QueryHandler = Arc::new(move |query: Query| {
-        let Some(context) = answering.upgrade() else { return };
-        let rank = own_rank(&context, cluster);
+        let Some(survey) = answering.upgrade() else { return };
+        let rank = own_rank(&survey, cluster);
         let payload = Some(format!("{} {}", rank.nodes, rank.age_ms).into());
-        let attachment = serde_json::to_vec(&own_process(&context)).ok().map(Into::into);
+        let attachment = serde_json::to_vec(&own_process(&survey)).ok().map(Into::into);
         let (encoding, key) = ("text/plain".to_owned(), answered.clone());
         query.respond(Ok(Sample { key, payload, encoding, attachment, timestamp: None }));
     });
     let mut declared = vec![
-        context.client.serve(&own, false, describe)?,
-        context.client.announce(&own)?,
-        context.client.announce(&key(format!("{own}/{}", own_process(context).epoch))?)?,
+        survey.clients.serve(&own, false, describe)?,
+        survey.clients.announce(&own)?,
+        survey.clients.announce(&key(format!("{own}/{}", own_process(survey).epoch))?)?,
     ];
-    for session in sessions(context) {
+    for session in sessions(survey) {
         declared.push(session.watch(&key(format!("{root}/**"))?, seen.clone())?);
     }
     Ok(declared)
 }
 
 /// Queries all nodes on the client network. This node may also reply, and a node may reply twice.
-pub(super) async fn ask_all(context: &NodeContext) -> Vec<Answer> {
-    let root = &context.config.cluster.root;
-    join_all(sessions(context).map(|session| ask(session, root))).await.concat()
+pub(super) async fn ask_all(survey: &Survey) -> Vec<Answer> {
+    let root = &survey.member.config.cluster.root;
+    join_all(sessions(survey).map(|session| ask(session, root))).await.concat()
 }
 
 /// The nodes that this node dials need not dial back, so the dialer is included.
-fn sessions(context: &NodeContext) -> impl Iterator<Item = Arc<dyn Session>> + use<> {
-    context.clients.dialer().into_iter().chain([context.client.clone()])
+fn sessions(survey: &Survey) -> impl Iterator<Item = Arc<dyn Session>> + use<> {
+    survey.clients.dialer().into_iter().chain([survey.clients.clone() as Arc<dyn Session>])
 }
 
 async fn ask(session: Arc<dyn Session>, root: &str) -> Vec<Answer> {

@@ -1,0 +1,19 @@
+//! What the administration of the cluster reads and changes.
+
+use std::sync::Arc;
+
+use crate::clients::endpoint::ClientEndpoint;
+use crate::consistency::state::Consistency;
+use crate::member::Member;
+use crate::membership::other_clusters::known::Survey;
+use crate::repartition::state::Repartitions;
+
+/// The handles of `@admin`.
+#[derive(Debug)]
+pub(crate) struct Admin {
+    pub(crate) member: Arc<Member>,
+    pub(crate) clients: Arc<ClientEndpoint>,
+    pub(crate) consistency: Arc<Consistency>,
+    pub(crate) repartitions: Arc<Repartitions>,
+    pub(crate) survey: Arc<Survey>,
+}

@@ -1,0 +1,139 @@
+//! This node as a member of its cluster: who it is, whom it reaches, and which replicas it runs.
+//!
+//! Every component starts from this handle. It gives no access to the node's storage or its client session.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::replication::raft::RaftShard;
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::link::Links;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::NodeConfig;
+use crate::membership::system::{SYSTEM_GROUP, SystemShard};
+use crate::peers::messages::ReplicaReport;
+use crate::peers::reports::PeerReports;
+use crate::shards::table::Shards;
+
+/// The reason why a node stopped on its own.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    /// The log could not be written or synced, so no further writes are acknowledged.
+    #[error("storage failure: {0}")]
+    Storage(String),
+    /// Another process runs as this node, or the node was replaced or removed.
+    #[error("{0}")]
+    Identity(String),
+    /// A component failed to start.
+    #[error("{0}")]
+    Start(String),
+}
+
+/// This node, from before it joins a cluster until it stops.
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) config: NodeConfig,
+    pub(crate) node: NodeId,
+    /// Links to the other nodes.
+    pub(crate) links: Arc<Links>,
+    pub(crate) system: OnceLock<Arc<SystemShard>>,
+    pub(crate) shards: Shards,
+    /// Copied on write, so that a snapshot shares the table.
+    reports: Mutex<Arc<PeerReports>>,
+    /// Whether this node was removed from its cluster. It keeps running until no group needs it.
+    pub(crate) was_removed: AtomicBool,
+    /// Cancelled when the node stops.
+    pub(crate) stop: CancellationToken,
+    pub(crate) failure: watch::Sender<Option<Failure>>,
+    started: Instant,
+}
+
+impl Member {
+    pub(crate) fn new(config: NodeConfig, links: Arc<Links>) -> Self {
+        Member {
+            config,
+            node: NodeId(links.me().0),
+            links,
+            system: OnceLock::new(),
+            shards: Shards::default(),
+            reports: Mutex::default(),
+            was_removed: AtomicBool::new(false),
+            stop: CancellationToken::new(),
+            failure: watch::Sender::new(None),
+            started: Instant::now(),
+        }
+    }
+
+    /// Returns the system shard, or `None` until this node is a member.
+    pub(crate) fn system(&self) -> Option<Arc<SystemShard>> {
+        self.system.get().cloned()
+    }
+
+    /// Returns this node's copy of the cluster records, which is empty until the node is a member.
+    pub(crate) fn records(&self) -> Arc<ClusterMap> {
+        self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
+    }
+
+    /// Returns the last reports of the nodes.
+    pub(crate) fn reports(&self) -> Arc<PeerReports> {
+        self.reports.lock().unpoisoned().clone()
+    }
+
+    /// Changes the table of reports.
+    pub(crate) fn update_reports(&self, update: impl FnOnce(&mut PeerReports)) {
+        update(Arc::make_mut(&mut self.reports.lock().unpoisoned()));
+    }
+
+    /// Returns the local Raft replica of a group.
+    pub(crate) fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {
+        match group {
+            SYSTEM_GROUP => self.system().map(|system| system.raft.clone()),
+            _ => self.shards.get(group).and_then(|running| running.replica.raft.clone()),
+        }
+    }
+
+    /// Returns the replicas of this node, with the voters of the groups that it leads.
+    pub(crate) fn replica_reports(&self) -> Vec<ReplicaReport> {
+        let system = self.system().map(|system| ReplicaReport {
+            group: SYSTEM_GROUP,
+            replica: system.raft.replica(),
+            votes: system.raft.votes(),
+        });
+        let shards = self.shards.all().into_iter().map(|(group, running)| ReplicaReport {
+            group,
+            replica: running.record.replica,
+            votes: running.replica.raft.as_ref().and_then(|raft| raft.votes()),
+        });
+        system.into_iter().chain(shards).collect()
+    }
+
+    /// Returns the node that serves a group, according to the local replica if possible, otherwise according
+    /// to the reports of the nodes.
+    pub(crate) fn server_of(&self, group: GroupId) -> Option<NodeId> {
+        let here = self.shards.get(group).and_then(|running| running.serving());
+        here.or_else(|| self.reports().server(group, self.now()))
+    }
+
+    /// Returns the node's uptime.
+    pub(crate) fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Stops the node. Only the first failure is recorded.
+    pub(crate) fn fail(&self, failure: Failure) {
+        tracing::error!(%failure, "stopping the node after a failure");
+        self.failure.send_if_modified(|known| {
+            let first = known.is_none();
+            if first {
+                *known = Some(failure);
+            }
+            first
+        });
+    }
+}

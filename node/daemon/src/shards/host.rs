@@ -1,0 +1,50 @@
+//! What this node needs to start, repair and delete replicas.
+
+use std::sync::Arc;
+
+use odgm_shard_protocol::quantity::Size;
+use odgm_shard_server::cluster::limits::LimitsSpec;
+use odgm_shard_server::replication::ShardFactory;
+use odgm_shard_server::replication::volume::VolumeGuard;
+use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::shard::{Budget, CaptureRouter, Limits, Quota};
+use odgm_transport::Session;
+use tokio::sync::watch;
+
+use crate::consistency::state::Consistency;
+use crate::disk::stores::Stores;
+use crate::health::readiness::Readiness;
+use crate::member::Member;
+use crate::membership::enrolment::Enrolment;
+
+/// The host of this node's replicas.
+#[derive(Debug)]
+pub(crate) struct ShardHost {
+    pub(crate) member: Arc<Member>,
+    pub(crate) stores: Arc<Stores>,
+    pub(crate) factory: ShardFactory<CoreRuntime>,
+    pub(crate) volume: Arc<VolumeGuard>,
+    pub(crate) enrolment: Arc<Enrolment>,
+    /// The session that clients connect to.
+    pub(crate) client: Arc<dyn Session>,
+    pub(crate) captures: CaptureRouter,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) consistency: Arc<Consistency>,
+    /// Written by the tick in every round. The tick runs more often while there is a receiver.
+    pub(crate) readiness: watch::Sender<Readiness>,
+}
+
+impl ShardHost {
+    /// Returns the request limits of a collection, capped by the limits of this node.
+    pub(crate) fn limits_of(&self, spec: &LimitsSpec) -> Limits {
+        let of_node = self.member.config.shard_limits();
+        let value_bytes =
+            spec.value_bytes.map_or(of_node.value_bytes, |size| size.bytes().min(of_node.value_bytes));
+        let quota = Quota {
+            objects: spec.objects,
+            bytes: spec.bytes.map(Size::bytes),
+            writes_per_second: spec.writes_per_second,
+        };
+        Limits { value_bytes, quota, ..of_node }
+    }
+}
