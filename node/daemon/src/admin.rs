@@ -107,7 +107,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         }
         (["system"], op) => Err(request::unknown_op(op.unwrap_or_default(), "check")),
         (["nodes"], None | Some("list")) => {
-            Ok(nodes::list(admin, &ClusterMap::read(&system.raft.view())?).await)
+            Ok(json!(nodes::list(admin, &ClusterMap::read(&system.raft.view())?).await))
         }
         (["nodes", name], None) => nodes::describe(admin, system, name).await,
         (["nodes", name], Some("replace")) => nodes::replace(admin, system, name, request).await,

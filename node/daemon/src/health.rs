@@ -4,11 +4,12 @@
 //! schedules, and the tick reads only their results.
 
 pub(crate) mod activity;
+pub(crate) mod assembly;
 pub mod availability;
 pub(crate) mod checks;
 pub(crate) mod gauges;
 pub(crate) mod outages;
-pub(crate) mod overview;
+pub mod overview;
 pub(crate) mod readiness;
 pub(crate) mod readiness_log;
 pub mod report;
@@ -16,3 +17,4 @@ pub(crate) mod sampling;
 pub(crate) mod snapshot;
 pub mod status;
 pub(crate) mod tick;
+pub(crate) mod view;

@@ -97,11 +97,10 @@ async fn list_collections(client: &GridClient, format: Format) -> Result<(), Fai
     let overview = health::overview(client).await.unwrap_or_default();
     for collection in listed.as_array_mut().into_iter().flatten().filter(|collection| collection.is_object())
     {
-        let mut sized = overview["collections"].as_array().into_iter().flatten();
-        let sized = sized.find(|sized| sized["name"] == collection["name"]).unwrap_or(&Value::Null);
-        for field in ["objects", "bytes", "disk_bytes"] {
-            collection[field] = sized[field].clone();
-        }
+        let sized = overview.collections.iter().find(|sized| collection["name"] == sized.name);
+        collection["objects"] = sized.and_then(|sized| sized.objects).into();
+        collection["bytes"] = sized.and_then(|sized| sized.bytes).into();
+        collection["disk_bytes"] = sized.and_then(|sized| sized.disk_bytes).into();
     }
     show_collections(format, &listed)
 }
@@ -114,15 +113,18 @@ pub(super) fn show_collections(format: Format, collections: &Value) -> Result<()
     let row = |collection: &Value| {
         let counts =
             ["name", "replication", "partitions", "replicas", "objects"].map(|it| plain(&collection[it]));
-        counts.into_iter().chain(["bytes", "disk_bytes"].map(|field| size(&collection[field]))).collect()
+        counts
+            .into_iter()
+            .chain(["bytes", "disk_bytes"].map(|field| size(collection[field].as_u64())))
+            .collect()
     };
     let rows = collections.as_array().into_iter().flatten().map(row).collect();
     let header = ["NAME", "REPLICATION", "PARTITIONS", "REPLICAS", "OBJECTS", "SIZE", "DISK"];
     Ok(output::table(&header, rows, "no collections")?)
 }
 
-pub(super) fn size(bytes: &Value) -> String {
-    bytes.as_u64().map_or_else(|| "-".to_owned(), |bytes| indicatif::HumanBytes(bytes).to_string())
+pub(super) fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "-".to_owned(), |bytes| indicatif::HumanBytes(bytes).to_string())
 }
 
 /// Asks for confirmation on a terminal. Scripts are not prompted.

@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use odgm_node_daemon::health::availability::Availability;
+use odgm_node_daemon::health::overview::Overview;
 use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_transport::session::Call;
@@ -81,8 +82,8 @@ fn rank(view: &Availability) -> (bool, bool, usize, usize) {
 }
 
 /// Returns the overview of the nearest node.
-pub(super) async fn overview(client: &GridClient) -> Option<Value> {
-    ask(client, "op=overview", false).await.into_iter().find(Value::is_object)
+pub(super) async fn overview(client: &GridClient) -> Option<Overview> {
+    ask(client, "op=overview", false).await.into_iter().next()
 }
 
 /// Queries all nodes once, ignoring refusals and malformed replies.

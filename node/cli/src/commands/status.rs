@@ -4,10 +4,10 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use odgm_node_daemon::health::availability::Availability;
+use odgm_node_daemon::health::overview::{NodeOverview, NodeState, Overview};
 use odgm_node_daemon::health::report::Problem;
 use odgm_shard_client::{ClientError, CollectionMeta, GridClient};
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::administration::{NODE_COLUMNS, show_collections, show_list, size};
@@ -49,39 +49,42 @@ fn clear_terminal() -> std::io::Result<()> {
     if stdout.is_terminal() { stdout.write_all(b"\x1b[H\x1b[2J") } else { Ok(()) }
 }
 
-fn show_overview(overview: &Value) -> Result<(), Failure> {
-    let problems = Vec::<Problem>::deserialize(&overview["problems"]).unwrap_or_default();
-    show_headline(&problems, &overview["nodes"], &overview["collections"])?;
-    let last = &overview["traffic"][0];
-    let number = |value: &Value, unit: &str| {
-        value.as_f64().map_or_else(|| "-".to_owned(), |it| format!("{it:.1}{unit}"))
-    };
-    let traffic = ["reads", "writes", "lists"].map(|kind| {
-        let latencies = ["p50_ms", "p99_ms"].map(|quantile| number(&last[kind][quantile], " ms"));
-        [kind.to_owned(), number(&last[kind]["per_second"], "")].into_iter().chain(latencies).collect()
-    });
-    let failed = vec!["failed".to_owned(), number(&last["failed_per_second"], "")];
+fn show_overview(overview: &Overview) -> Result<(), Failure> {
+    let partitions: Vec<_> = overview.collections.iter().map(|collection| collection.shards.len()).collect();
+    show_headline(&overview.problems, overview.nodes.len(), &partitions)?;
+    let last = overview.traffic.first().cloned().unwrap_or_default();
+    let traffic =
+        [("reads", last.reads), ("writes", last.writes), ("lists", last.lists)].map(|(kind, it)| {
+            let [p50, p99] = [it.p50_ms, it.p99_ms].map(|ms| or_dash(ms.map(|ms| format!("{ms:.1} ms"))));
+            vec![kind.to_owned(), format!("{:.1}", it.per_second), p50, p99]
+        });
+    let failed = vec!["failed".to_owned(), format!("{:.1}", last.failed_per_second)];
     output::table(
         &["REQUESTS", "PER SECOND", "P50", "P99"],
         traffic.into_iter().chain([failed]).collect(),
         "",
     )?;
     output::line("")?;
-    let row = |node: &Value| {
-        let resources = &node["resources"];
-        let sizes = ["memory_bytes", "disk_free_bytes"].map(|field| size(&resources[field]));
-        let counts =
-            [&node["name"], &node["state"], &node["replicas"], &node["serving"], &resources["sessions"]];
-        counts.map(plain).into_iter().chain(sizes).collect()
+    let row = |node: &NodeOverview| {
+        let resources = node.resources.as_ref();
+        vec![
+            node.name.clone(),
+            plain(&json!(node.state)),
+            node.replicas.to_string(),
+            or_dash(node.serving),
+            or_dash(resources.map(|it| it.sessions)),
+            size(resources.and_then(|it| it.memory_bytes)),
+            size(resources.and_then(|it| it.disk_free_bytes)),
+        ]
     };
-    let rows = overview["nodes"].as_array().into_iter().flatten().map(row).collect();
+    let rows = overview.nodes.iter().map(row).collect();
     output::table(
         &["NAME", "STATE", "REPLICAS", "SERVING", "SESSIONS", "MEMORY", "DISK FREE"],
         rows,
         "no nodes",
     )?;
     output::line("")?;
-    show_collections(Format::Text, &overview["collections"])?;
+    show_collections(Format::Text, &json!(overview.collections))?;
     Ok(output::line("")?)
 }
 
@@ -122,14 +125,20 @@ async fn show_local_status(
 /// Returns the status according to the leader of the system shard.
 async fn agreed_status(client: &GridClient) -> Result<ClusterStatus, Failure> {
     let nodes = client.admin("nodes", None, &[], None).await?;
-    let collections = client.admin("collections", None, &[], None).await?;
-    // Nodes of earlier versions do not report it.
-    let cluster = client.admin("cluster", None, &[], None).await.unwrap_or_default();
-    Ok(ClusterStatus { health: health::availability(client).await, cluster, nodes, collections })
+    let (collections, cluster, health) = tokio::join!(
+        client.admin("collections", None, &[], None),
+        client.admin("cluster", None, &[], None),
+        health::availability(client)
+    );
+    // Nodes of earlier versions do not describe the cluster.
+    Ok(ClusterStatus { health, cluster: cluster.unwrap_or_default(), nodes, collections: collections? })
 }
 
 async fn show_status(client: &GridClient, format: Format, status: ClusterStatus) -> Result<(), Failure> {
-    let problems = diagnose(client, &status).await;
+    // The overview is that of the nearest node, and the availability that of the best connected one.
+    let reported =
+        health::overview(client).await.unwrap_or_default().nodes.into_iter().flat_map(|node| node.problems);
+    let problems = status.health.clone().unwrap_or_default().diagnose(reported);
     if format == Format::Json {
         let mut shown = json!(status);
         shown["state"] = json!(status.health.map(|_| Problem::state(&problems)));
@@ -137,14 +146,17 @@ async fn show_status(client: &GridClient, format: Format, status: ClusterStatus)
         return Ok(output::line(shown.to_string())?);
     }
     let ClusterStatus { health, cluster, nodes, collections } = status;
+    let collections: Vec<CollectionMeta> =
+        serde_json::from_value(collections).map_err(|error| ClientError::Malformed(error.to_string()))?;
     // Nodes of earlier versions do not report their health.
     if health.is_some() {
-        show_headline(&problems, &nodes, &collections)?;
+        let members =
+            nodes.as_array().into_iter().flatten().filter(|node| node["state"] != json!(NodeState::Waiting));
+        let partitions: Vec<_> = collections.iter().map(|collection| collection.shards.len()).collect();
+        show_headline(&problems, members.count(), &partitions)?;
     }
     show_list(format, &nodes, &NODE_COLUMNS, "no nodes")?;
     output::line("")?;
-    let collections: Vec<CollectionMeta> =
-        serde_json::from_value(collections).map_err(|error| ClientError::Malformed(error.to_string()))?;
     let mut rows = Vec::new();
     for meta in &collections {
         for shard in &meta.shards {
@@ -172,8 +184,9 @@ async fn show_status(client: &GridClient, format: Format, status: ClusterStatus)
     Ok(())
 }
 
-/// Prints whether the cluster is healthy, or each problem with its remedy.
-fn show_headline(problems: &[Problem], nodes: &Value, collections: &Value) -> Result<(), Failure> {
+/// Prints whether the cluster is healthy, or each problem with its remedy. `partitions` has the number of partitions
+/// of each collection.
+fn show_headline(problems: &[Problem], members: usize, partitions: &[usize]) -> Result<(), Failure> {
     let line = |problem: &Problem| {
         format!(
             "{}: {}. {}\n",
@@ -185,24 +198,14 @@ fn show_headline(problems: &[Problem], nodes: &Value, collections: &Value) -> Re
     if !problems.is_empty() {
         return Ok(output::line(problems.iter().map(line).collect::<String>())?);
     }
-    let collections = collections.as_array().map(Vec::as_slice).unwrap_or_default();
-    let partitions = collections.iter().filter_map(|collection| collection["partitions"].as_u64()).sum();
-    let members = nodes.as_array().into_iter().flatten().filter(|node| node["state"] != "waiting").count();
     let counts =
-        [(members as u64, "node"), (collections.len() as u64, "collection"), (partitions, "partition")];
+        [(members, "node"), (partitions.len(), "collection"), (partitions.iter().sum(), "partition")];
     let counts = counts.map(|(count, noun)| format!("{count} {noun}{}", if count == 1 { "" } else { "s" }));
     Ok(output::line(format!("healthy: {}\n", counts.join(", ")))?)
 }
 
-/// Returns the problems of the cluster and of each node, the most severe first.
-async fn diagnose(client: &GridClient, status: &ClusterStatus) -> Vec<Problem> {
-    let mut problems = status.health.as_ref().map(Availability::diagnose).unwrap_or_default();
-    let overview = health::overview(client).await.unwrap_or_default();
-    for node in overview["nodes"].as_array().into_iter().flatten() {
-        problems.extend(Vec::<Problem>::deserialize(&node["problems"]).unwrap_or_default());
-    }
-    problems.sort_by_key(|problem| !problem.is_outage);
-    problems
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Names the nodes that prevent the use of newer formats. Nodes of earlier versions do not report this.

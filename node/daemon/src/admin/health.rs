@@ -1,11 +1,9 @@
-//! `ROOT/@admin/health`: the [`Availability`] of the cluster. Every node answers from its own state, so this key works
+//! `ROOT/@admin/health`: the view of the cluster. Every node answers from its own state, so this key works
 //! when the rest of `@admin` does not.
 
 use std::sync::Arc;
 
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_shard_server::cluster::ClusterMap;
-use odgm_shard_server::cluster::formats::{common_formats, held_back_by};
 use odgm_shard_server::containment::{contain, contain_future};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
@@ -14,11 +12,12 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::collections;
+use super::nodes::{ListedNode, describe_cluster};
 use super::request::{self, AdminRequest, respond};
 use crate::context::NodeContext;
-use crate::health::availability::Availability;
-use crate::health::overview;
+use crate::health::assembly;
 use crate::health::snapshot::NodeSnapshot;
+use crate::health::view::ClusterView;
 use crate::member::Member;
 
 /// Capacity of the request queue. Further requests are rejected as busy.
@@ -62,7 +61,8 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
                 }
                 let context = context.clone();
                 overviews.spawn(async move {
-                    respond(query, contain_future(overview::overview(&context, INTERVALS)).await)
+                    let overview = contain_future(assembly::overview(&context, INTERVALS)).await;
+                    respond(query, overview.map(|overview| json!(overview)))
                 });
             }
             request => respond(query, request.and_then(|request| contain(|| answer(&context, &request))?)),
@@ -72,9 +72,9 @@ pub(crate) async fn serve(context: Arc<NodeContext>) {
 
 fn answer(context: &NodeContext, request: &AdminRequest) -> Result<Value, Refusal> {
     match request.op.as_deref() {
-        None => Ok(json!(Availability::of(&NodeSnapshot::take(context)))),
+        None => Ok(json!(ClusterView::of(NodeSnapshot::take(context)).availability)),
         Some("status") => Ok(status(context)),
-        Some("slow") => Ok(overview::slow_requests(context)),
+        Some("slow") => Ok(assembly::slow_requests(context)),
         Some(op) => Err(request::unknown_op(op, "status, overview, slow")),
     }
 }
@@ -82,48 +82,22 @@ fn answer(context: &NodeContext, request: &AdminRequest) -> Result<Value, Refusa
 /// Returns the replies of `cluster`, `nodes` and `collections`, computed from the local copy of the records,
 /// which may be stale.
 fn status(context: &NodeContext) -> Value {
-    let node = NodeSnapshot::take(context);
-    let (health, map, config) = (Availability::of(&node), &node.records, &context.member.config.cluster);
-    json!({
-        "cluster": {
-            "id": node.cluster, "name": config.name, "root": config.root,
-            "others_met": node.other_clusters,
-            "formats": common_formats(map), "formats_wait_for": held_back_by(map),
-        },
-        "nodes": nodes(map, &health),
-        "collections": collections(context, map, &health),
-        "health": health,
-    })
-}
-
-fn nodes(map: &ClusterMap, health: &Availability) -> Value {
-    let nodes = map.nodes.values().map(|node| &node.record).map(|node| {
-        let state = match (health.absent.contains(&node.name), node.drained) {
-            (true, _) => "absent",
-            (false, true) => "drained",
-            (false, false) => "present",
-        };
-        json!({
-            "name": node.name, "id": node.id, "zone": node.zone, "state": state,
-            "replicas": map.replicas_on(node.id),
-            // Unknown without querying the other nodes.
-            "moving": null,
-            "version": Some(&node.program.version).filter(|version| !version.is_empty()),
-        })
-    });
-    nodes.collect()
-}
-
-/// Lists the collections, omitting the last known servers of unavailable shards.
-fn collections(context: &NodeContext, map: &ClusterMap, health: &Availability) -> Value {
-    let mut listed = collections::list(&context.admin, map);
-    for shard in health.without_majority.iter().chain(&health.without_leader) {
-        let Some((name, partition)) = shard.split_once('/') else { continue };
-        let index = map.collections.keys().position(|known| known.as_str() == name);
-        let path = index.map(|index| format!("/{index}/shards/{partition}/serving"));
-        if let Some(serving) = path.and_then(|path| listed.pointer_mut(&path)) {
+    let view = ClusterView::of(NodeSnapshot::take(context));
+    let (node, map) = (&view.node, &view.node.records);
+    let mut collections = collections::list(&context.admin, map);
+    // Omit the last known servers of unavailable shards.
+    for (name, partition) in view.unserved() {
+        if let Some(index) = map.collections.keys().position(|known| known.as_str() == name)
+            && let Some(serving) = collections.pointer_mut(&format!("/{index}/shards/{partition}/serving"))
+        {
             *serving = Value::Null;
         }
     }
-    listed
+    let nodes = view.members().map(|(record, state)| ListedNode::member(map, record, state));
+    json!({
+        "cluster": describe_cluster(&context.member, node.cluster, &node.other_clusters),
+        "nodes": Vec::from_iter(nodes),
+        "collections": collections,
+        "health": view.availability,
+    })
 }

@@ -6,85 +6,105 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::cluster::formats::{check_new_member, common_formats, held_back_by};
 use odgm_shard_server::cluster::moves::{self, PlacementLimits};
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::transaction::Refused;
+use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::Operation;
 use odgm_transport::link::PeerId;
+use serde::Serialize;
 use serde_json::{Value, json};
+use uuid::Uuid;
 
 use crate::admin::handles::Admin;
 use crate::admin::idempotent_request::{self, Changed, IdempotentRequest};
 use crate::admin::replica_survey::ReplicaSurvey;
 use crate::admin::request::AdminRequest;
+use crate::health::overview::NodeState;
+use crate::member::Member;
 use crate::membership::system::SystemShard;
-use crate::peers::messages::hello_all;
+use crate::peers::messages::{OtherCluster, hello_all};
 
 /// How long a replacement waits for the new node to answer. Less than the timeout of a client's attempt, so that the
 /// client gets the reason.
 const NEW_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A node in the reply to `@admin/nodes`.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct ListedNode {
+    name: String,
+    id: NodeId,
+    zone: String,
+    state: NodeState,
+    replicas: usize,
+    /// `None` unless the other nodes were asked.
+    moving: Option<usize>,
+    version: Option<String>,
+}
+
+impl ListedNode {
+    pub(super) fn member(map: &ClusterMap, record: &NodeRecord, state: NodeState) -> Self {
+        let NodeRecord { name, id, zone, program, .. } = record.clone();
+        ListedNode {
+            name,
+            id,
+            zone,
+            state,
+            replicas: map.replicas_on(id),
+            moving: None,
+            version: version(program),
+        }
+    }
+}
+
+fn version(program: Program) -> Option<String> {
+    Some(program.version).filter(|version| !version.is_empty())
+}
+
 /// Describes the cluster, and any other clusters with the same root that its nodes have seen.
 pub(super) async fn cluster(admin: &Admin) -> Value {
-    let met = ReplicaSurvey::take(admin).await.met;
-    let (id, config, map) =
-        (admin.member.links.cluster(), &admin.member.config.cluster, admin.member.records());
+    describe_cluster(&admin.member, Some(admin.member.links.cluster()), &ReplicaSurvey::take(admin).await.met)
+}
+
+pub(super) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCluster]) -> Value {
+    let (config, map) = (&member.config.cluster, member.records());
     json!({
         "id": id, "name": config.name, "root": config.root, "others_met": met,
         "formats": common_formats(&map), "formats_wait_for": held_back_by(&map),
     })
 }
 
-pub(super) async fn list(admin: &Admin, map: &ClusterMap) -> Value {
-    let present = admin.member.links.peers();
+pub(super) async fn list(admin: &Admin, map: &ClusterMap) -> Vec<ListedNode> {
+    let (me, peers) = (admin.member.node, admin.member.links.peers());
     let (survey, hellos) = tokio::join!(ReplicaSurvey::take(admin), hello_all(&admin.member.links));
-    let mut moving = survey.moving(map);
-    // The version that the node currently reports, or else its last recorded version.
-    let version = |id: NodeId, last: &Program| {
-        let reported = hellos.iter().find(|hello| hello.node == id).map(|hello| &hello.program);
-        let program =
-            if id == admin.member.node { Program::this() } else { reported.unwrap_or(last).clone() };
-        Some(program.version).filter(|version| !version.is_empty())
+    let moving = survey.moving(map);
+    let members = map.nodes.iter().map(|(id, known)| {
+        let is_present = *id == me || peers.contains_key(&PeerId(id.0));
+        ListedNode::member(map, &known.record, NodeState::of(&known.record, is_present))
+    });
+    let leaving = moving.keys().filter(|id| !map.nodes.contains_key(id)).map(|id| {
+        let name = survey.nodes.get(id).cloned().unwrap_or_else(|| id.to_string());
+        ListedNode { name, id: *id, state: NodeState::Leaving, ..ListedNode::default() }
+    });
+    let waiting = hellos.iter().filter(|hello| hello.cluster.is_none()).map(|hello| {
+        let (name, zone) = (hello.name.clone(), hello.zone.clone());
+        ListedNode { name, id: hello.node, zone, state: NodeState::Waiting, ..ListedNode::default() }
+    });
+    let complete = |node: ListedNode| {
+        // The version that a node runs now takes precedence over the recorded one.
+        let reported = hellos.iter().find(|hello| hello.node == node.id).map(|hello| hello.program.clone());
+        let running = (node.id == me).then(Program::this).or(reported);
+        let moving = Some(moving.get(&node.id).copied().unwrap_or(0));
+        ListedNode { moving, version: running.map_or(node.version, version), ..node }
     };
-    let mut nodes: Vec<Value> = map
-        .nodes
-        .values()
-        .map(|node| {
-            let node = &node.record;
-            let here = node.id == admin.member.node || present.contains_key(&PeerId(node.id.0));
-            json!({
-                "name": node.name, "id": node.id, "zone": node.zone,
-                "state": if !here { "absent" } else if node.drained { "drained" } else { "present" },
-                "replicas": map.replicas_on(node.id), "moving": moving.remove(&node.id).unwrap_or(0),
-                "version": version(node.id, &node.program),
-            })
-        })
-        .collect();
-    // The remaining nodes were removed or replaced.
-    for (id, moving) in moving {
-        let name = survey.nodes.get(&id).cloned().unwrap_or_else(|| id.to_string());
-        nodes.push(json!({
-            "name": name, "id": id, "zone": "", "state": "leaving", "replicas": 0, "moving": moving,
-            "version": version(id, &Program::default()),
-        }));
-    }
-    for hello in hellos.iter().filter(|hello| hello.cluster.is_none()) {
-        let (name, id, zone) = (&hello.name, hello.node, &hello.zone);
-        nodes.push(json!({
-            "name": name, "id": id, "zone": zone, "state": "waiting", "replicas": 0, "moving": 0,
-            "version": version(id, &Program::default()),
-        }));
-    }
-    Value::Array(nodes)
+    members.chain(leaving).chain(waiting).map(complete).collect()
 }
 
 pub(super) async fn describe(admin: &Admin, system: &SystemShard, name: &str) -> Result<Value, Refusal> {
     let nodes = list(admin, &ClusterMap::read(&system.raft.view())?).await;
-    let found = nodes.as_array().into_iter().flatten().find(|node| node["name"] == name);
-    found.cloned().ok_or_else(|| no_node(name))
+    nodes.iter().find(|node| node.name == name).map(|node| json!(node)).ok_or_else(|| no_node(name))
 }
 
 /// Changes the placement of replicas in the records. The nodes that serve the shards then move the replicas.

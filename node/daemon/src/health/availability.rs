@@ -122,18 +122,21 @@ impl Availability {
         self.without_majority.iter().any(|shard| shard == SYSTEM_SHARD)
     }
 
-    /// Returns the problems with their remedies, including absent nodes even if all shards have a majority.
-    pub fn diagnose(&self) -> Vec<Problem> {
+    /// Returns these problems with their remedies, together with those of single nodes. Outages come first. Absent
+    /// nodes are included even if all shards have a majority.
+    pub fn diagnose(&self, of_nodes: impl IntoIterator<Item = Problem>) -> Vec<Problem> {
+        let mut problems = self.outages();
         if self.present.is_empty() {
             let remedy = "Start the other nodes, and check cluster.peers and cluster.bootstrap.";
-            return self.problems.iter().map(|message| Problem::outage(message.clone(), remedy)).collect();
+            problems.extend(self.problems.iter().map(|message| Problem::outage(message.clone(), remedy)));
         }
-        let mut problems = self.outages();
         if self.without_majority.is_empty() && !self.absent.is_empty() {
             let remedy =
                 "Start them. If a node has lost its data, start an empty one and run `odgm node replace`.";
             problems.push(Problem::warning(format!("absent nodes: {}", listed(&self.absent)), remedy));
         }
+        problems.extend(of_nodes);
+        problems.sort_by_key(|problem| !problem.is_outage);
         problems
     }
 

@@ -9,10 +9,9 @@ use metrics::gauge;
 use tokio::runtime::Handle;
 
 use crate::context::NodeContext;
-use crate::health::availability::Availability;
-use crate::health::checks;
-use crate::health::overview::own;
+use crate::health::assembly::own;
 use crate::health::snapshot::NodeSnapshot;
+use crate::health::view::ClusterView;
 use crate::process::telemetry::render_once;
 
 /// How long a scrape waits for the sizes of the replicas.
@@ -44,9 +43,12 @@ impl Gauges {
 }
 
 fn set_from_memory(context: &NodeContext) {
-    let node = NodeSnapshot::take(context);
-    let (availability, resources) = (Availability::of(&node), own::resources(context));
-    gauge!("odgm_ready").set(u8::from(checks::reasons(&node).is_empty()));
+    let (view, resources) = (ClusterView::of(NodeSnapshot::take(context)), own::resources(context));
+    let (node, availability, problems) = (&view.node, &view.availability, view.problems());
+    gauge!("odgm_ready").set(u8::from(view.reasons.is_empty()));
+    let outages = problems.iter().filter(|problem| problem.is_outage).count();
+    gauge!("odgm_problems", "state" => "unavailable").set(outages as f64);
+    gauge!("odgm_problems", "state" => "degraded").set((problems.len() - outages) as f64);
     gauge!("odgm_nodes", "state" => "present").set(availability.present.len() as f64);
     gauge!("odgm_nodes", "state" => "absent").set(availability.absent.len() as f64);
     gauge!("odgm_cluster_has_majority")
@@ -63,8 +65,7 @@ fn set_from_memory(context: &NodeContext) {
         leaderless(name.as_str()).set(0);
         gauge!("odgm_partitions", "collection" => name.to_string()).set(spec.partitions);
     }
-    let unserved = availability.without_leader.iter().chain(&availability.without_majority);
-    unserved.filter_map(|shard| shard.split_once('/')).for_each(|(name, _)| leaderless(name).increment(1));
+    view.unserved().for_each(|(name, _)| leaderless(name).increment(1));
 }
 
 fn set_from_replicas(context: &NodeContext) {

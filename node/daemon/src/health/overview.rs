@@ -1,117 +1,149 @@
-//! The overview of a cluster, which the console and `odgm cluster status` show. Any node assembles it from its own
-//! snapshot and the reports of the nodes that it reaches, so it needs no majority.
+//! The overview of a cluster, as nodes write it and the console and the command line read it.
+//!
+//! A figure is `None` if its node did not report: the node is absent, slow, or runs an earlier version.
 
-mod collections;
-pub(crate) mod own;
+#![allow(missing_docs, reason = "most fields are described by their names in JSON")]
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
 
-use futures_util::future::join_all;
-use odgm_shard_protocol::object::NodeId;
-use odgm_shard_server::shard::traffic::{Interval, Latencies};
-use odgm_storage::unpoisoned::Unpoisoned;
-use serde_json::{Value, json};
+use odgm_shard_server::cluster::NodeRecord;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use uuid::Uuid;
 
-use crate::context::NodeContext;
-use crate::health::activity::INTERVAL;
-use crate::health::availability::Availability;
-use crate::health::report::{NodeReport, Problem};
-use crate::health::snapshot::NodeSnapshot;
-use crate::peers::messages::{NodeReply, NodeRequest};
+use super::report::{Problem, Resources};
 
-type Reports = BTreeMap<NodeId, NodeReport>;
+/// The reply to `@admin/health?op=overview`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overview {
+    /// The node that assembled the overview.
+    pub node: String,
+    pub cluster: ClusterName,
+    /// See [`Problem::state`].
+    pub state: String,
+    pub problems: Vec<Problem>,
+    pub nodes: Vec<NodeOverview>,
+    pub collections: Vec<CollectionOverview>,
+    pub interval_ms: u64,
+    /// Newest first.
+    pub traffic: Vec<Traffic>,
+}
 
-/// Returns the overview, with the traffic of the last `intervals` intervals.
-pub(crate) async fn overview(context: &Arc<NodeContext>, intervals: usize) -> Value {
-    let others = context.member.links.peers().into_keys().map(|peer| async move {
-        match context.member.links.ask(peer, &NodeRequest::Report { intervals }).await {
-            Ok(NodeReply::Report(report)) => Some((NodeId(peer.0), *report)),
-            _ => None,
+/// What identifies a cluster.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterName {
+    pub id: Option<Uuid>,
+    pub name: String,
+    pub root: String,
+}
+
+/// A member.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeOverview {
+    pub name: String,
+    pub zone: String,
+    pub state: NodeState,
+    pub version: String,
+    pub replicas: usize,
+    pub round_trip_ms: Option<f64>,
+    pub serving: Option<usize>,
+    pub resources: Option<Resources>,
+    pub problems: Vec<Problem>,
+}
+
+/// The relation of a node to the cluster.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    Present,
+    Drained,
+    #[default]
+    Absent,
+    /// Removed or replaced, but its replicas have not moved yet.
+    Leaving,
+    /// Connected, but not a member of any cluster.
+    Waiting,
+}
+
+impl NodeState {
+    /// Returns the state of a member.
+    pub(crate) fn of(record: &NodeRecord, is_present: bool) -> Self {
+        match (is_present, record.drained) {
+            (false, _) => NodeState::Absent,
+            (true, true) => NodeState::Drained,
+            (true, false) => NodeState::Present,
         }
-    });
-    let (own, others) = tokio::join!(own::report(context, intervals), join_all(others));
-    let node = NodeSnapshot::take(context);
-    let members = others.into_iter().flatten().filter(|(id, _)| node.records.nodes.contains_key(id));
-    let reports: Reports = members.chain([(context.member.node, own)]).collect();
-    let availability = Availability::of(&node);
-    let mut problems = availability.diagnose();
-    problems.extend(reports.values().flat_map(|report| report.problems.iter().cloned()));
-    problems.sort_by_key(|problem| !problem.is_outage);
-    let config = &context.member.config.cluster;
-    json!({
-        "node": node.name,
-        "cluster": {"id": node.cluster, "name": config.name, "root": config.root},
-        "state": Problem::state(&problems),
-        "problems": problems,
-        "nodes": nodes(context, &node, &reports),
-        "collections": collections::describe(&node, &availability, &reports),
-        "interval_ms": INTERVAL.as_millis() as u64,
-        "traffic": traffic(&reports),
-    })
-}
-
-fn nodes(context: &NodeContext, node: &NodeSnapshot, reports: &Reports) -> Value {
-    let round_trips = context.activity.round_trips.lock().unpoisoned().clone();
-    let mut records: Vec<_> = node.records.nodes.values().map(|known| &known.record).collect();
-    records.sort_by_key(|record| &record.name);
-    let described = records.into_iter().map(|record| {
-        let report = reports.get(&record.id);
-        let state = match (record.id == node.node || node.peers.contains_key(&record.id), record.drained) {
-            (false, _) => "absent",
-            (true, true) => "drained",
-            (true, false) => "present",
-        };
-        json!({
-            "name": record.name, "zone": record.zone, "state": state, "version": record.program.version,
-            "replicas": node.records.replicas_on(record.id),
-            "round_trip_ms": round_trips.get(&record.id).filter(|_| state != "absent").map(|it| milliseconds(*it)),
-            // Null for a node that did not report: it is absent, slow, or runs an earlier version.
-            "serving": report.map(|report| report.replicas.iter().filter(|replica| replica.is_serving).count()),
-            "resources": report.map(|report| &report.resources),
-            "problems": report.map_or(&[][..], |report| &report.problems),
-        })
-    });
-    described.collect()
-}
-
-/// Adds up the intervals of equal age, newest first.
-fn traffic(reports: &Reports) -> Value {
-    let mut sums: Vec<Interval> = Vec::new();
-    for report in reports.values() {
-        sums.resize_with(sums.len().max(report.traffic.len()), Interval::default);
-        sums.iter_mut().zip(&report.traffic).for_each(|(sum, interval)| sum.add(interval));
     }
-    let rate = |count: u64| count as f64 / INTERVAL.as_secs_f64();
-    let summary = |latencies: &Latencies| {
-        let [p50, p99] = [0.5, 0.99].map(|fraction| latencies.quantile(fraction).map(milliseconds));
-        json!({"per_second": rate(latencies.count()), "p50_ms": p50, "p99_ms": p99})
-    };
-    let point = |interval: &Interval| {
-        let [reads, writes, lists] = interval.latencies.each_ref().map(summary);
-        json!({"reads": reads, "writes": writes, "lists": lists, "failed_per_second": rate(interval.failed)})
-    };
-    sums.iter().map(point).collect()
 }
 
-/// Returns the slow requests of this node, oldest first.
-pub(crate) fn slow_requests(context: &NodeContext) -> Value {
-    let requests = context.host.budget.traffic().slow().into_iter().map(|request| {
-        let [queued, syncing, replicating, applying] = request.phases.map(milliseconds);
-        json!({
-            "age_ms": request.age.as_millis() as u64, "kind": request.kind, "key": request.key,
-            "total_ms": milliseconds(request.phases.iter().sum()),
-            "queued_ms": queued, "syncing_ms": syncing, "replicating_ms": replicating, "applying_ms": applying,
-        })
-    });
-    json!({
-        "node": context.member.config.node.name,
-        "threshold_ms": milliseconds(context.member.config.limits.slow_request.duration()),
-        "requests": Value::from_iter(requests),
-    })
+/// A collection. A size is known only if a replica of every partition has reported.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CollectionOverview {
+    pub name: String,
+    pub partitions: u32,
+    pub objects: Option<u64>,
+    pub bytes: Option<u64>,
+    pub disk_bytes: Option<u64>,
+    pub is_restoring: bool,
+    pub is_repartitioning: bool,
+    pub shards: Vec<ShardOverview>,
+    /// Passed through, so that a reader need not know the settings of later versions.
+    #[serde(flatten)]
+    pub settings: BTreeMap<String, Value>,
 }
 
-fn milliseconds(duration: Duration) -> f64 {
-    duration.as_micros() as f64 / 1000.0
+/// A partition.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ShardOverview {
+    pub serving: Option<String>,
+    pub objects: Option<u64>,
+    pub bytes: Option<u64>,
+    pub disk_bytes: Option<u64>,
+    /// By node name.
+    pub replicas: BTreeMap<String, ReplicaOverview>,
+}
+
+/// A replica.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReplicaOverview {
+    pub role: ReplicaRole,
+    /// In log entries.
+    pub lag: Option<u64>,
+}
+
+/// The role of a replica in its shard.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReplicaRole {
+    Leader,
+    Follower,
+    Joining,
+    Leaving,
+    #[default]
+    Absent,
+}
+
+/// The requests to all nodes in one interval.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Traffic {
+    pub reads: Requests,
+    pub writes: Requests,
+    pub lists: Requests,
+    pub failed_per_second: f64,
+}
+
+/// The requests of one kind.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Requests {
+    pub per_second: f64,
+    pub p50_ms: Option<f64>,
+    pub p99_ms: Option<f64>,
 }

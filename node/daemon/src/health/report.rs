@@ -49,13 +49,17 @@ pub(crate) struct NodeReport {
 /// The resources that a node uses. Figures that the system does not report are `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Resources {
-    pub(crate) uptime_ms: u64,
-    pub(crate) memory_bytes: Option<u64>,
-    pub(crate) disk_free_bytes: Option<u64>,
-    pub(crate) disk_total_bytes: Option<u64>,
+pub struct Resources {
+    /// The time since the node started.
+    pub uptime_ms: u64,
+    /// The resident memory.
+    pub memory_bytes: Option<u64>,
+    /// The free space on the volume of the data directory.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that volume.
+    pub disk_total_bytes: Option<u64>,
     /// The connections to the client port, including those of other nodes.
-    pub(crate) sessions: usize,
+    pub sessions: usize,
 }
 
 /// The state of a replica.

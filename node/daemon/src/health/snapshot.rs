@@ -18,7 +18,7 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
-use odgm_storage::composite::Health;
+use odgm_storage::composite::{DiskMeasurement, Health};
 use uuid::Uuid;
 
 use crate::context::NodeContext;
@@ -41,6 +41,7 @@ pub(crate) struct NodeSnapshot {
     pub(crate) failure: Option<Failure>,
 
     pub(crate) storage: Health,
+    pub(crate) disk: DiskMeasurement,
     pub(crate) log_failure: Option<String>,
     /// How long the disk has been unresponsive, if that exceeds the timeout.
     pub(crate) disk_hangs: Option<Duration>,
@@ -63,6 +64,8 @@ pub(crate) struct NodeSnapshot {
     pub(crate) replicas: Vec<ReplicaSnapshot>,
     /// The assigned replicas that cannot run, with the reason.
     pub(crate) failing: BTreeMap<GroupId, String>,
+    /// The number of shards whose last consistency check found a difference.
+    pub(crate) inconsistent: usize,
     /// The groups whose local replica lags for lack of disk space, while a majority elsewhere has space.
     pub(crate) left_behind: BTreeSet<GroupId>,
 
@@ -122,6 +125,7 @@ impl NodeSnapshot {
             is_stopping: context.member.stop.is_cancelled(),
             failure: context.member.failure.borrow().clone(),
             storage: context.host.stores.storage.health(),
+            disk: context.host.stores.storage.disk_measurement(),
             log_failure: context.host.stores.log.poisoned().map(|error| error.to_string()),
             disk_hangs: context.disk.state.hangs(now),
             recovery: context.host.volume.recovery(),
@@ -134,6 +138,7 @@ impl NodeSnapshot {
             is_system_quarantined: system_shard.is_some_and(|system| system.raft.is_quarantined()),
             replicas: data_replicas(context, readiness),
             failing: context.member.shards.failing(),
+            inconsistent: context.host.consistency.inconsistent(),
             left_behind: left_behind(context),
             peers: context
                 .member

@@ -11,9 +11,8 @@ use odgm_storage::snapshot::SnapshotInfo;
 use serde_json::{Map, Value, json};
 
 use crate::context::NodeContext;
-use crate::health::availability::Availability;
-use crate::health::checks;
 use crate::health::snapshot::NodeSnapshot;
+use crate::health::view::ClusterView;
 use crate::member::Member;
 use crate::membership::restore_status;
 use crate::membership::system::SYSTEM_GROUP;
@@ -158,8 +157,8 @@ pub(crate) fn status(context: &NodeContext) -> Value {
     );
     // Reading the replicas and the log may wait for the disk, so the snapshot is taken afterwards.
     let log_bytes = context.host.stores.log.disk_bytes();
-    let node = NodeSnapshot::take(context);
-    let (map, reasons, cluster) = (&node.records, checks::reasons(&node), Availability::of(&node));
+    let view = ClusterView::of(NodeSnapshot::take(context));
+    let (node, map, reasons) = (&view.node, &view.node.records, &view.reasons);
     let versions: Map<String, Value> = map
         .nodes
         .values()
@@ -168,12 +167,13 @@ pub(crate) fn status(context: &NodeContext) -> Value {
     let mut log = layer(&node.storage.log);
     log["bytes"] = json!(log_bytes);
     let health = json!({
-        "state": overall_state(&node, &cluster),
-        "cluster": cluster,
+        "state": overall_state(&view),
+        "problems": view.problems(),
+        "cluster": view.availability,
         "log": log,
         "snapshot": layer(&node.storage.snapshot),
         "data": layer(&node.storage.data),
-        "disk": disk(&context.host.stores.storage.disk_measurement()),
+        "disk": disk(&node.disk),
         "shards": node.failing.iter().map(|(group, why)| json!({"group": group, "error": why})).collect::<Vec<_>>(),
     });
     json!({
@@ -202,7 +202,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
 }
 
 /// Returns the worst state of the storage layers, or `degraded` if only the cluster has a problem.
-fn overall_state(node: &NodeSnapshot, cluster: &Availability) -> &'static str {
+fn overall_state(ClusterView { node, availability: cluster, .. }: &ClusterView) -> &'static str {
     match node.storage.overall() {
         Status::Healthy if !cluster.problems.is_empty() || !cluster.access_problems.is_empty() => "degraded",
         overall => state(overall),
@@ -227,8 +227,8 @@ mod tests {
             ),
         ];
         for (change, expected) in cases {
-            let node = ready_node().with(change);
-            assert_eq!(overall_state(&node, &Availability::of(&node)), expected, "{node:?}");
+            let view = ClusterView::of(ready_node().with(change));
+            assert_eq!(overall_state(&view), expected, "{view:?}");
         }
     }
 }

@@ -18,7 +18,7 @@ use super::seats::Seat;
 use super::site::Site;
 use crate::clients::access::User;
 use crate::health::activity::INTERVALS;
-use crate::health::overview;
+use crate::health::assembly;
 
 /// The console loads only its own files, and cannot turn text into markup.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -82,5 +82,5 @@ async fn cluster(
     headers: HeaderMap,
 ) -> Result<Json<Value>> {
     site.admit(&caller, &headers).await?.check_query(&site.client.options().keys.admin(&["health"])?)?;
-    Ok(Json(overview::overview(&site.context, INTERVALS).await))
+    Ok(Json(json!(assembly::overview(&site.context, INTERVALS).await)))
 }

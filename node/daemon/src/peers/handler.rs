@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use crate::clients::port::discovery;
 use crate::context::NodeContext;
-use crate::health::overview;
+use crate::health::assembly;
 use crate::membership::bootstrap;
 use crate::peers::messages::{self, Hello, LogEnd, NodeReply, NodeRequest};
 use crate::peers::system_requests;
@@ -99,7 +99,7 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
         NodeRequest::Ping => NodeReply::Done,
         NodeRequest::Report { intervals } => {
-            NodeReply::Report(Box::new(overview::own::report(context, intervals).await))
+            NodeReply::Report(Box::new(assembly::own::report(context, intervals).await))
         }
         NodeRequest::ClientEndpoint { own } => {
             discovery::reply(&context.member, &context.clients, cluster, own).await

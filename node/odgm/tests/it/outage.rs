@@ -36,6 +36,8 @@ fn assert_alone(node: &Node, run: impl Fn(&[&str]) -> Output) {
     until("the status shows the problem", || health(node)["cluster"]["problems"][0] == problem);
     assert_eq!(health(node)["state"], "degraded");
     assert!(node.fetch("/readyz?verbose").contains(&format!("[!] cluster: {problem}")));
+    assert_eq!(health(node)["problems"][0]["message"], problem);
+    assert!(node.fetch("/metrics").contains("odgm_problems{state=\"unavailable\"} 2\n"));
     until("the log warns", || logged_last(node, problem));
 
     let text = run(&["cluster", "status"]);

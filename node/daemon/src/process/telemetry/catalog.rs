@@ -35,6 +35,7 @@ pub const CATALOG: &[(&str, &str)] = &[
         "Most log entries that a replica on the peer lacks, among the partitions that this node leads",
     ),
     ("odgm_elections_total", "Elections that replicas on this node have won, including planned transfers"),
+    ("odgm_problems", "Problems of the cluster and of this node, by the state that they cause"),
     ("odgm_ready", "1 while this node is ready"),
     (
         "odgm_nodes",

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::Role;
-use odgm_storage::composite::DiskSpaceState;
 
 use crate::context::NodeContext;
-use crate::health::checks;
-use crate::health::report::{NodeReport, Problem, ReplicaState, Resources};
+use crate::health::report::{NodeReport, ReplicaState, Resources};
 use crate::health::snapshot::NodeSnapshot;
+use crate::health::view::ClusterView;
 use crate::shards::table::RunningReplica;
 
 /// After this time the report is sent without the replicas, whose sizes are read from the disk.
@@ -30,7 +29,7 @@ pub(crate) async fn report(context: &Arc<NodeContext>, intervals: usize) -> Node
     let replicas = tokio::time::timeout(READ_TIMEOUT, reading).await.ok().and_then(Result::ok);
     NodeReport {
         resources: resources(context),
-        problems: problems(context, &NodeSnapshot::take(context)),
+        problems: ClusterView::of(NodeSnapshot::take(context)).own_problems(),
         replicas: replicas.unwrap_or_default(),
         traffic: context.activity.last(intervals),
     }
@@ -72,27 +71,4 @@ fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"))?;
     size.trim().parse::<u64>().ok().map(|kibibytes| kibibytes << 10)
-}
-
-fn problems(context: &NodeContext, node: &NodeSnapshot) -> Vec<Problem> {
-    let (name, disk, mut problems) = (&node.name, context.host.stores.storage.disk_measurement(), Vec::new());
-    if disk.space().state != DiskSpaceState::Ample {
-        let message = format!("{name} accepts only deletes: {disk}");
-        problems.push(Problem::outage(message, "Enlarge its volume, or delete data."));
-    }
-    // A node that has not joined is a problem of the cluster.
-    if let Some(reason) = checks::reasons(node).first().filter(|_| node.system.is_some()) {
-        let remedy =
-            "A node that has just started needs a moment. Otherwise read its log and /readyz?verbose.";
-        problems.push(Problem::warning(format!("{name} is not ready: {reason}"), remedy));
-    }
-    let inconsistent = context.host.consistency.inconsistent();
-    if inconsistent > 0 {
-        let message = format!("the replicas of {inconsistent} shards on {name} differ");
-        problems.push(Problem::warning(message, "Run `odgm cluster check`."));
-    }
-    let remedy = "Correct the file. The node reads it again by itself.";
-    let access = node.access_problems.iter().map(|problem| format!("access control on {name}: {problem}"));
-    problems.extend(access.map(|message| Problem::warning(message, remedy)));
-    problems
 }
