@@ -22,7 +22,7 @@ use crate::health::activity::Activity;
 use crate::member::Member;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Identity;
-use crate::membership::other_clusters::known::{OtherClusters, Survey};
+use crate::membership::survey::known::{OtherClusters, Survey};
 use crate::repartition::state::Repartitions;
 use crate::shards::host::ShardHost;
 

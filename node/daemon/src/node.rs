@@ -18,6 +18,7 @@ use odgm_transport::cores::Cores;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::zenoh::ZenohSession;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::admin::{self, auto_join, configured_collections, meta};
@@ -36,19 +37,16 @@ use crate::health::{sampling, tick};
 pub use crate::member::Failure;
 use crate::member::Member;
 use crate::membership::identity::{Identity, Membership};
-use crate::membership::presence::Presence;
+use crate::membership::survey::presence::Presence;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
-use crate::membership::{other_clusters, watchdog};
+use crate::membership::{removal, survey};
 use crate::peers::handler;
 use crate::process::tasks::Tasks;
 use crate::repartition;
 use crate::shards::full_followers;
 use crate::shards::{self, leader_balance, leadership, reconfigure, restore};
-
-/// Minimum time for which a starting node searches for another process with its node id.
-const DUPLICATE_SEARCH: Duration = Duration::from_secs(1);
 
 /// How long a process that is about to exit waits for its sessions to close.
 const CLOSE_BEFORE_EXIT: Duration = Duration::from_secs(1);
@@ -87,6 +85,7 @@ impl Node {
             .await
             .context("opening the storage")??;
         let stores = Arc::new(stores);
+        let is_new = Identity::read(&stores.dir)?.is_none();
         let identity = Identity::open(&stores.disk, &stores.dir)?;
         if identity.membership.is_none() {
             installation::note(&stores.disk, &stores.dir, &config.node.installation)?;
@@ -106,11 +105,14 @@ impl Node {
         tracing::info!(%node, "checking for other processes with this node id");
         let epoch = new_epoch();
         let mut presence = Presence::open(&cluster, &config.cluster.name, node, epoch, secrets.clone())?;
-        let listen = if config.cluster.peers.is_empty() { Duration::ZERO } else { DUPLICATE_SEARCH };
-        presence.admit(listen).await?;
+        // An id that was created just now has no duplicate.
+        let listen =
+            if is_new || config.cluster.peers.is_empty() { Duration::ZERO } else { survey::OBSERVATION };
 
         tracing::info!("opening the client session");
-        let port = Arc::new(ClientPort::open(&config, access, nodes).await?);
+        let opened = Instant::now();
+        let (admitted, port) = tokio::join!(presence.admit(listen), ClientPort::open(&config, access, nodes));
+        let port = Arc::new(admitted.and(port)?);
 
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
@@ -127,7 +129,7 @@ impl Node {
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
-        tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced));
+        tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));
         Ok(Node { context, cluster, port, tasks })
     }
 
@@ -298,7 +300,8 @@ fn new_epoch() -> u64 {
 
 /// Starts the monitoring tasks, which run whether or not the node is a member.
 fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence) {
-    tasks.spawn(watchdog::watch(context.member.clone(), context.host.stores.clone(), presence));
+    tasks.spawn(removal::watch(context.member.clone(), context.host.stores.clone()));
+    tasks.spawn(survey::watch(context.survey.clone(), presence));
     tasks.spawn(restore::watch(context.host.clone()));
     tasks.spawn(storage_health::watch(context.member.clone(), context.host.stores.clone()));
     tasks.spawn(space::watch(context.disk.clone()));
@@ -319,6 +322,7 @@ async fn join_cluster(
     port: Arc<ClientPort>,
     tasks: Tasks,
     is_announced: Arc<AtomicBool>,
+    opened: Instant,
 ) {
     let joining = context.member.stop.run_until_cancelled(start_system_shard(&context));
     let (membership, system) = match joining.await {
@@ -345,8 +349,8 @@ async fn join_cluster(
     });
 
     tracing::info!("checking for other clusters with the same root on the client network");
-    let announced = other_clusters::announce(&context.survey, membership.cluster).await;
-    tasks.spawn(other_clusters::follow(context.survey.clone(), membership.cluster, announced));
+    let announced = survey::announce(&context.survey, membership.cluster, opened).await;
+    tasks.spawn(survey::keep_announced(context.survey.clone(), announced));
 
     tracing::info!("starting the shards and serving clients");
     tasks.spawn(shards::follow(context.host.clone()));

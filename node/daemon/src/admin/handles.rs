@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::clients::endpoint::ClientEndpoint;
 use crate::consistency::state::Consistency;
 use crate::member::Member;
-use crate::membership::other_clusters::known::Survey;
+use crate::membership::survey::known::Survey;
 use crate::repartition::state::Repartitions;
 
 /// The handles of `@admin`.

@@ -11,16 +11,23 @@ use std::time::Duration;
 use odgm_transport::link::PeerId;
 
 use crate::disk::stores::Stores;
-use crate::member::Member;
+use crate::member::{Failure, Member};
 use crate::membership::installation;
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Stops the node when it has been removed from its cluster and is no longer needed.
+pub(crate) async fn watch(member: Arc<Member>, stores: Arc<Stores>) {
+    if let Some(name) = member.stop.run_until_cancelled(removed_and_unused(&member, &stores)).await {
+        member.fail(Failure::Identity(exit_reason(&member, &stores, &name)));
+    }
+}
+
 /// Completes when this node has been removed and no group needs it. Returns the name of the node that
 /// reported the removal.
-pub(crate) async fn removed_and_unused(member: &Member, stores: &Arc<Stores>) -> String {
+async fn removed_and_unused(member: &Member, stores: &Arc<Stores>) -> String {
     let (mut told, mut is_noted) = (String::new(), false);
     loop {
         if let Some(system) = member.system() {
@@ -50,7 +57,7 @@ pub(crate) async fn removed_and_unused(member: &Member, stores: &Arc<Stores>) ->
 /// Returns the exit reason of a node whose removal was reported by `name`. A node that was reinstalled after
 /// its removal starts as a new node next time, if it may join automatically. A node that was removed while
 /// running does not, because the operator would not want it to rejoin immediately.
-pub(crate) fn exit_reason(member: &Member, stores: &Arc<Stores>, name: &str) -> String {
+fn exit_reason(member: &Member, stores: &Arc<Stores>, name: &str) -> String {
     let config = &member.config;
     if config.cluster.auto_join && installation::is_new(&stores.dir, &config.node.installation) {
         return match installation::schedule_reset(&stores.disk, &stores.dir) {

@@ -34,6 +34,15 @@ pub(super) struct Start {
     pub(super) epoch: u64,
 }
 
+impl Start {
+    /// Returns whether this start must not run next to another start of its node.
+    pub(super) fn yields_to(&self, other: &Start) -> bool {
+        let runs = other.phase == Phase::Runs && other.epoch != self.epoch;
+        let is_earlier = other.epoch < self.epoch;
+        if self.phase == Phase::Asks { runs || is_earlier } else { runs && is_earlier }
+    }
+}
+
 pub(super) type Seen = Arc<Mutex<BTreeSet<(u64, Start)>>>;
 
 pub(super) fn starts_of(seen: &Seen, node: u64) -> BTreeSet<Start> {
@@ -60,6 +69,16 @@ pub(super) fn parse_key(key: &str) -> Option<(u64, Start)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn of_two_starts_the_later_one_in_the_same_phase_or_the_one_that_asks_yields() {
+        let [asks, runs] = [Phase::Asks, Phase::Runs].map(|phase| move |epoch| Start { phase, epoch });
+        for (yields, stays) in [(asks(2), asks(1)), (runs(2), runs(1)), (asks(2), runs(1))] {
+            assert!(yields.yields_to(&stays) && !stays.yields_to(&yields), "{yields:?} {stays:?}");
+        }
+        assert!(asks(1).yields_to(&runs(2)) && !runs(2).yields_to(&asks(1)));
+        assert!(!asks(1).yields_to(&runs(1)), "both announcements of one process may be visible");
+    }
 
     #[test]
     fn start_announcement_round_trips() {

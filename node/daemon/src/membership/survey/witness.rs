@@ -16,12 +16,13 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::secrets::Secrets;
-use odgm_transport::session::{Call, Query, Sample};
+use odgm_transport::session::{Query, Sample};
 use odgm_transport::{KeyExpr, Session, proof};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use super::query::ask_all;
 use super::starts::{Phase, Seen, Start, hex, parse_line, starts_of};
 
 /// Timeout of a proof request.
@@ -54,7 +55,7 @@ impl Witness {
     /// Returns the other starts with this node id that have a valid proof.
     pub(super) async fn proven(&self) -> BTreeSet<Start> {
         let nonce = Uuid::new_v4().simple().to_string();
-        let lines = self.ask("prove", self.node.0, &nonce, PROOF_TIMEOUT).await;
+        let lines = self.ask(&format!("prove={:x};nonce={nonce}", self.node.0), PROOF_TIMEOUT).await;
         let proven = lines.lines().filter_map(|line| self.check(line, &nonce));
         proven.filter(|start| start.epoch != self.epoch).collect()
     }
@@ -71,7 +72,7 @@ impl Witness {
         let Some(permit) = permit else { return respond(query, own_key, lines) };
         let (this, own_key) = (self.clone(), own_key.clone());
         self.runtime.spawn(async move {
-            lines.push_str(&this.ask("own", node, &nonce, FORWARDED_TIMEOUT).await);
+            lines.push_str(&this.ask(&format!("own={node:x};nonce={nonce}"), FORWARDED_TIMEOUT).await);
             respond(query, &own_key, lines);
             drop(permit);
         });
@@ -94,28 +95,12 @@ impl Witness {
     }
 
     /// Queries all connected processes and returns the lines of their replies.
-    async fn ask(&self, how: &str, node: u64, nonce: &str, timeout: Duration) -> String {
-        let mut told = String::new();
-        let (Some(session), Ok(all)) = (self.session.upgrade(), key(&format!("{}/starts/*", self.root)))
-        else {
-            return told;
-        };
-        let mut call = Call::new(all, timeout);
-        call.all = true;
-        call.parameters = format!("{how}={node:x};nonce={nonce}");
-        // The call may block on a link.
-        if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
-            while let Some(reply) = replies.next().await {
-                let lines = reply.ok().and_then(|sample| sample.payload).unwrap_or_default();
-                told.push_str(&String::from_utf8_lossy(&lines));
-            }
-        }
-        told
+    pub(super) async fn ask(&self, parameters: &str, timeout: Duration) -> String {
+        let Some(session) = self.session.upgrade() else { return String::new() };
+        let replies = ask_all(session, &format!("{}/starts/*?{parameters}", self.root), timeout).await;
+        let payloads = replies.iter().flat_map(|reply| &reply.payload);
+        payloads.map(|lines| String::from_utf8_lossy(lines)).collect()
     }
-}
-
-pub(super) fn key(text: &str) -> anyhow::Result<KeyExpr<'static>> {
-    KeyExpr::try_from(text.to_owned()).map_err(|error| anyhow::anyhow!("key {text:?}: {error}"))
 }
 
 fn statement(node: NodeId, start: &str, nonce: &str) -> String {

@@ -7,17 +7,13 @@
 //! A start is refused if another process with the same node id is running and does not disappear within the
 //! time that a killed process would. If two processes are both in phase `asks`, the later one waits for the
 //! earlier one. Anyone on the network can announce a start, so only starts with a valid proof count
-//! ([`witness`]).
+//! ([`Witness`]).
 //!
 //! ```text
 //! @odgm/{cluster}/start/{node}/{asks|runs}/{epoch}   announced by a process; an epoch grows with time
 //! @odgm/{cluster}/starts/{epoch}?node={node}         asked: a line "{asks|runs} {epoch}" for each start
 //! ```
 
-mod starts;
-mod witness;
-
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -25,11 +21,12 @@ use std::time::{Duration, Instant};
 use odgm_shard_protocol::object::NodeId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::secrets::Secrets;
-use odgm_transport::session::{Call, Declaration, LivenessHandler, Query, QueryHandler};
+use odgm_transport::session::{Declaration, LivenessHandler, Query, QueryHandler};
 use odgm_transport::{KeyExpr, Session};
 
-use self::starts::{Phase, Seen, Start, hex, parse_key, parse_line, starts_of};
-use self::witness::{Witness, key, respond};
+use super::query::key;
+use super::starts::{Phase, Seen, Start, hex, parse_key, parse_line, starts_of};
+use super::witness::{Witness, respond};
 
 /// An announcement that lasts this long is not from a recently killed process, whose announcement expires
 /// with its session lease after two seconds.
@@ -42,8 +39,6 @@ const DUPLICATE_CONFIRMED: Duration = Duration::from_secs(15);
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Poll interval in phase `asks`.
 const ASKS_INTERVAL: Duration = Duration::from_millis(100);
-/// Poll interval in phase `runs`.
-const RUNS_INTERVAL: Duration = Duration::from_secs(2);
 
 const NO_PROOF: &str = "ignoring an unproven claim on the cluster network that another process runs as this node; check who can \
  reach cluster.listen, and that all nodes have the same cluster.secret_file";
@@ -58,6 +53,9 @@ pub(crate) struct Presence {
     seen: Seen,
     witness: Arc<Witness>,
     own: Option<Box<dyn Declaration>>,
+    /// Since when a conflicting start has been visible.
+    suspected: Option<Instant>,
+    has_warned: bool,
     _declared: [Box<dyn Declaration>; 2],
 }
 
@@ -114,6 +112,8 @@ impl Presence {
             seen,
             witness,
             own: None,
+            suspected: None,
+            has_warned: false,
             _declared: declared,
         })
     }
@@ -126,53 +126,42 @@ impl Presence {
     pub(crate) async fn admit(&mut self, listen: Duration) -> anyhow::Result<()> {
         self.announce(Phase::Asks)?;
         let begun = Instant::now();
-        let mut met: Option<Instant> = None;
-        let is_conflicting = |other: &Start| other.phase == Phase::Runs || other.epoch < self.epoch;
         loop {
-            let others = self.others().await;
-            if !others.iter().any(is_conflicting) {
-                if begun.elapsed() >= listen {
-                    break;
-                }
-                met = None;
-            } else if met.get_or_insert_with(Instant::now).elapsed() >= STALE_START_TIMEOUT {
-                if let Some(other) = self.witness.proven().await.into_iter().find(is_conflicting) {
-                    anyhow::bail!(
-                        "another process runs as this node (start {:x}): this data directory is a copy; \
-                         start with an empty directory and use `odgm node replace`",
-                        other.epoch
-                    );
-                }
-                if met.is_some_and(|met| met.elapsed() >= PROOF_TIMEOUT) {
-                    tracing::warn!("{NO_PROOF}");
-                    break;
-                }
+            if let Some(epoch) = self.duplicate(Phase::Asks).await {
+                anyhow::bail!(
+                    "another process runs as this node (start {epoch:x}): this data directory is a copy; \
+                     start with an empty directory and use `odgm node replace`"
+                );
+            }
+            if self.has_warned || self.suspected.is_none() && begun.elapsed() >= listen {
+                break;
             }
             tokio::time::sleep(ASKS_INTERVAL).await;
         }
+        self.suspected = None;
         self.announce(Phase::Runs)
     }
 
-    /// Completes when it detects an earlier process with this node id that was not visible when this process
-    /// started.
-    pub(crate) async fn duplicate_found(&mut self) {
-        let mut met: Option<Instant> = None;
-        let mut has_warned = false;
-        loop {
-            let others = self.others().await;
-            let runs = |other: &Start| other.phase == Phase::Runs && other.epoch < self.epoch;
-            if !others.iter().any(runs) {
-                met = None;
-            } else if met.get_or_insert_with(Instant::now).elapsed() >= DUPLICATE_CONFIRMED {
-                if self.witness.proven().await.iter().any(runs) {
-                    return;
-                }
-                if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!("{NO_PROOF}");
-                }
-            }
-            tokio::time::sleep(RUNS_INTERVAL).await;
+    /// Checks once, and returns the epoch of a process that this one, in `phase`, must yield to.
+    pub(super) async fn duplicate(&mut self, phase: Phase) -> Option<u64> {
+        let own = Start { phase, epoch: self.epoch };
+        let reported = self.witness.ask(&format!("node={:x}", self.node.0), ASK_TIMEOUT).await;
+        let mut starts = starts_of(&self.seen, self.node.0);
+        starts.extend(reported.lines().filter_map(parse_line));
+        let has_conflict = starts.iter().any(|other| own.yields_to(other));
+        self.suspected = has_conflict.then(|| self.suspected.unwrap_or_else(Instant::now));
+        let since = self.suspected?;
+        if since.elapsed() < if phase == Phase::Asks { STALE_START_TIMEOUT } else { DUPLICATE_CONFIRMED } {
+            return None;
         }
+        let proven = self.witness.proven().await.into_iter().find(|other| own.yields_to(other));
+        if proven.is_none()
+            && since.elapsed() >= PROOF_TIMEOUT
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!("{NO_PROOF}");
+        }
+        proven.map(|other| other.epoch)
     }
 
     /// Replaces the announcement. The new one is declared before the old one is withdrawn.
@@ -181,26 +170,6 @@ impl Presence {
         self.own = Some(self.session.announce(&key)?);
         *self.witness.phase.lock().unpoisoned() = Some(phase);
         Ok(())
-    }
-
-    /// Returns the other starts with this node id that this process or its peers see.
-    async fn others(&self) -> BTreeSet<Start> {
-        let mut found = starts_of(&self.seen, self.node.0);
-        if let Ok(all) = key(&format!("{}/starts/*", self.root)) {
-            let mut call = Call::new(all, ASK_TIMEOUT);
-            call.all = true;
-            call.parameters = format!("node={:x}", self.node.0);
-            let session = self.session.clone();
-            // The call may block on a link.
-            if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
-                while let Some(reply) = replies.next().await {
-                    let lines = reply.ok().and_then(|sample| sample.payload).unwrap_or_default();
-                    found.extend(String::from_utf8_lossy(&lines).lines().filter_map(parse_line));
-                }
-            }
-        }
-        found.retain(|start| start.epoch != self.epoch);
-        found
     }
 }
 

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use odgm_shard_protocol::object::NodeId;
 use serde::{Deserialize, Serialize};
 
+use super::lineage::Lineage;
 use super::rank::Rank;
-use crate::membership::other_clusters::known::lineage::Lineage;
 
 /// Whether a process is connected to a majority of the members at the cluster port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,7 @@ pub(super) enum Decision {
 /// Decides for the process `me`. `answers` are the replies with its cluster id, including its own.
 pub(super) fn decide(me: &Process, answers: &[Answer]) -> Decision {
     let processes = || answers.iter().filter_map(|answer| Some((answer, answer.process.as_ref()?)));
-    // Twins that reach the same peers are handled by `membership::presence`, which stops one of them.
+    // Twins that reach the same peers are handled by `presence`, which stops one of them.
     let foreign = || processes().filter(|(_, other)| other.side.is_disjoint(&me.side));
     if let Some((answer, _)) = foreign().find(|(_, other)| !other.displaced.is_disjoint(&me.side)) {
         return Decision::Leave { other: answer.name.clone() };

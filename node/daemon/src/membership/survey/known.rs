@@ -1,7 +1,5 @@
 //! Other clusters with the same root that this node has seen on the client network.
 
-pub(crate) mod lineage;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -11,13 +9,13 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use self::lineage::Lineage;
+use super::lineage::Lineage;
 use crate::clients::endpoint::ClientEndpoint;
 use crate::disk::stores::Stores;
 use crate::member::Member;
 use crate::peers::messages::OtherCluster;
 
-/// The handles of the search for other clusters.
+/// The handles of the survey.
 #[derive(Debug)]
 pub(crate) struct Survey {
     pub(crate) member: Arc<Member>,
@@ -36,9 +34,11 @@ pub(crate) struct OtherClusters {
     /// How long this cluster had been serving clients when this node started.
     pub(crate) inherited_ms: AtomicU64,
     /// The lineage of the data directory when this node started.
-    pub(crate) lineage: OnceLock<Lineage>,
+    pub(super) lineage: OnceLock<Lineage>,
     /// The epochs of the processes of a copy that must yield to this node.
     pub(crate) displaced: Mutex<BTreeSet<u64>>,
+    /// The id of this cluster, once the first search has ended.
+    pub(super) searched: OnceLock<Uuid>,
     pub(crate) changed: Notify,
 }
 

@@ -13,14 +13,15 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::Session;
 use odgm_transport::link::PeerId;
-use odgm_transport::session::{Call, Declaration, LivenessHandler, Query, QueryHandler, Sample};
-use odgm_transport::{KeyExpr, Session};
+use odgm_transport::session::{Declaration, LivenessHandler, Query, QueryHandler, Sample};
 use uuid::Uuid;
 
 use super::copies::{Answer, Process, Quorum};
+use super::known::Survey;
+use super::query::{self, key};
 use super::rank::Rank;
-use crate::membership::other_clusters::known::Survey;
 use crate::membership::succession::supersedes;
 
 /// Timeout for a node's reply.
@@ -71,8 +72,7 @@ pub(super) fn own_process(survey: &Survey) -> Process {
 /// network.
 pub(super) fn declare(survey: &Arc<Survey>, cluster: Uuid) -> anyhow::Result<Vec<Box<dyn Declaration>>> {
     let root = format!("{}/@cluster", survey.member.config.cluster.root);
-    let key = |text: String| KeyExpr::try_from(text).map_err(|error| anyhow::anyhow!("{error}"));
-    let own = key(format!("{root}/{}/{}", cluster.simple(), survey.member.config.node.name))?;
+    let own = key(&format!("{root}/{}/{}", cluster.simple(), survey.member.config.node.name))?;
     let (watching, answering, answered) = (Arc::downgrade(survey), Arc::downgrade(survey), own.clone());
     let prefix = format!("{root}/");
     let seen: LivenessHandler = Arc::new(move |key, alive| {
@@ -105,37 +105,24 @@ pub(super) fn declare(survey: &Arc<Survey>, cluster: Uuid) -> anyhow::Result<Vec
     let mut declared = vec![
         survey.clients.serve(&own, false, describe)?,
         survey.clients.announce(&own)?,
-        survey.clients.announce(&key(format!("{own}/{}", own_process(survey).epoch))?)?,
+        survey.clients.announce(&key(&format!("{own}/{}", own_process(survey).epoch))?)?,
     ];
     for session in sessions(survey) {
-        declared.push(session.watch(&key(format!("{root}/**"))?, seen.clone())?);
+        declared.push(session.watch(&key(&format!("{root}/**"))?, seen.clone())?);
     }
     Ok(declared)
 }
 
 /// Queries all nodes on the client network. This node may also reply, and a node may reply twice.
 pub(super) async fn ask_all(survey: &Survey) -> Vec<Answer> {
-    let root = &survey.member.config.cluster.root;
-    join_all(sessions(survey).map(|session| ask(session, root))).await.concat()
+    let keys = format!("{}/@cluster/*/*", survey.member.config.cluster.root);
+    let replies = join_all(sessions(survey).map(|session| query::ask_all(session, &keys, ASK_TIMEOUT))).await;
+    replies.iter().flatten().filter_map(parse).collect()
 }
 
 /// The nodes that this node dials need not dial back, so the dialer is included.
 fn sessions(survey: &Survey) -> impl Iterator<Item = Arc<dyn Session>> + use<> {
     survey.clients.dialer().into_iter().chain([survey.clients.clone() as Arc<dyn Session>])
-}
-
-async fn ask(session: Arc<dyn Session>, root: &str) -> Vec<Answer> {
-    let mut answers = Vec::new();
-    let Ok(key) = KeyExpr::try_from(format!("{root}/@cluster/*/*")) else { return answers };
-    let mut call = Call::new(key, ASK_TIMEOUT);
-    call.all = true;
-    // The call may block on a link.
-    if let Ok(Ok(mut replies)) = tokio::task::spawn_blocking(move || session.call(call)).await {
-        while let Some(reply) = replies.next().await {
-            answers.extend(reply.ok().and_then(|sample| parse(&sample)));
-        }
-    }
-    answers
 }
 
 fn parse(sample: &Sample) -> Option<Answer> {
