@@ -143,6 +143,17 @@ impl SessionOptions {
         ZenohSettings::new(&self.config)
     }
 
+    /// Makes a peer open at once. By default, zenoh waits up to `scouting/delay`, half a second, for the endpoints
+    /// in `connect`. An explicit setting is kept.
+    #[must_use]
+    pub fn without_waiting(mut self) -> Self {
+        const KEY: &str = "open/return_conditions/connect_scouted";
+        if self.settings().get(KEY).is_none() {
+            self.set(KEY, json!(false));
+        }
+        self
+    }
+
     /// Returns the endpoints of `connect` that do not refer to `listen`.
     pub(crate) fn others(&self) -> impl Iterator<Item = &String> {
         self.connect.iter().filter(|to| !endpoint::is_own(&self.listen, to))

@@ -98,6 +98,7 @@ impl Node {
             Some(access) => access.between_nodes(config.cluster_session())?,
             None => config.cluster_session(),
         };
+        let options = if is_new { options.without_waiting() } else { options };
         let nodes = ZenohSession::open(&options, "cluster").await.context("opening the cluster session")?;
         tracing::info!(endpoints = nodes.locators().join(" "), "listening for other nodes");
         let cluster: Arc<dyn Session> = nodes.clone();
@@ -348,6 +349,17 @@ async fn join_cluster(
         node.member.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await
     });
 
+    // The other nodes need the cluster for their own surveys, so they do not wait for this one.
+    let (member, founded) = (context.member.clone(), membership.clone());
+    let initial = founded.initial_members.clone();
+    tasks.spawn(bootstrap::write_first_records(system.clone(), initial, member.stop.clone()));
+    tasks.spawn(async move {
+        member
+            .stop
+            .run_until_cancelled(bootstrap::notify_initial_members(&member.links, member.node, &founded))
+            .await
+    });
+
     tracing::info!("checking for other clusters with the same root on the client network");
     let announced = survey::announce(&context.survey, membership.cluster, opened).await;
     tasks.spawn(survey::keep_announced(context.survey.clone(), announced));
@@ -364,7 +376,7 @@ async fn join_cluster(
     tasks.spawn(auto_join::follow(context.admin.clone()));
     tasks.spawn(meta::serve(context.member.clone(), context.host.client.clone()));
     is_announced.store(true, Ordering::Relaxed);
-    spawn_membership(&context, &tasks, membership, &system);
+    spawn_membership(&context, &tasks, &membership, &system);
 }
 
 async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
@@ -398,15 +410,10 @@ async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership
 fn spawn_membership(
     context: &Arc<NodeContext>,
     tasks: &Tasks,
-    membership: Membership,
+    membership: &Membership,
     system: &Arc<SystemShard>,
 ) {
     let (links, stop, node) = (&context.member.links, &context.member.stop, context.member.node);
-    tasks.spawn(bootstrap::write_first_records(
-        system.clone(),
-        membership.initial_members.clone(),
-        stop.clone(),
-    ));
     tasks.spawn(bootstrap::follow_new_members(
         system.clone(),
         links.clone(),
@@ -415,8 +422,4 @@ fn spawn_membership(
     ));
     let configured = context.member.config.node.clone();
     tasks.spawn(names::follow(system.clone(), links.clone(), node, configured, stop.clone()));
-    let (links, stop) = (links.clone(), stop.clone());
-    tasks.spawn(async move {
-        stop.run_until_cancelled(bootstrap::notify_initial_members(&links, node, &membership)).await;
-    });
 }

@@ -83,7 +83,7 @@ pub(crate) async fn wait_for_membership(
         membership.wait_for(Option::is_some).await?;
         return Ok(());
     }
-    let mut told = String::new();
+    let (mut told, mut peers) = (String::new(), links.watch());
     while membership.borrow().is_none() {
         let waiting = match try_bootstrap(config, links, stores, enrolment).await {
             Ok(()) => break,
@@ -94,7 +94,10 @@ pub(crate) async fn wait_for_membership(
             enrolment.set_waiting_reason(waiting.clone());
             told = waiting;
         }
-        let _ = tokio::time::timeout(RETRY_INTERVAL, membership.changed()).await;
+        tokio::select! {
+            _ = tokio::time::timeout(RETRY_INTERVAL, membership.changed()) => {}
+            Ok(()) = peers.changed() => {}
+        }
     }
     Ok(())
 }

@@ -21,6 +21,8 @@ use crate::peers::messages::{NodeReply, NodeRequest};
 /// Interval between requests to a node whose endpoint is not known, and between checks for restarted and removed
 /// nodes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval until this node joins a cluster, which the others do at about the same time. It then doubles.
+const FIRST_INTERVAL: Duration = Duration::from_millis(50);
 /// The protocols on which a node is dialed, in order of preference.
 const PROTOCOLS: [&str; 3] = ["tls", "tcp", "quic"];
 
@@ -36,6 +38,7 @@ struct Known {
 pub(crate) async fn dial_peers(member: Arc<Member>, port: Arc<ClientPort>) {
     let mut present = member.links.watch();
     let mut known = BTreeMap::<PeerId, Known>::new();
+    let mut pause = FIRST_INTERVAL;
     loop {
         let peers = present.borrow_and_update().clone();
         let records = member.records();
@@ -50,9 +53,10 @@ pub(crate) async fn dial_peers(member: Arc<Member>, port: Arc<ClientPort>) {
         let is_settled = known.is_empty() && peers.is_empty();
         known.extend(learn(&member, &port.endpoint(), unknown).await);
         port.set_dialed(known.values().flat_map(|known| known.endpoints.clone()).collect()).await;
+        pause = if member.links.cluster().is_nil() { FIRST_INTERVAL } else { RETRY_INTERVAL.min(2 * pause) };
         tokio::select! {
             changed = present.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_INTERVAL), if !is_settled => {}
+            () = tokio::time::sleep(pause), if !is_settled => {}
         }
     }
 }
