@@ -288,7 +288,11 @@ fn collections_nodes_and_shards_are_administered() {
         assert_eq!(node.json(&["shard", "compact", &format!("{kind}/0")])["partition"], 0);
         assert_eq!(node.done(&["get", &format!("{kind}/alice")]), "kept");
     }
-    assert!(node.refused(&["node", "replace", "odgm-0"]).contains("no new node named"));
+    // The command waits for a new node until its timeout.
+    let replace =
+        odgm_harness::odgm(&["--connect", node.endpoint(), "--timeout", "6s", "node", "replace", "odgm-0"]);
+    assert!(odgm_harness::stderr(&replace).contains("no new node named"), "{replace:?}");
+    assert_eq!((replace.status.code(), replace.stdout.len()), (Some(1), 0));
     for unknown in [&["shard", "status", "users/2"][..], &["shard", "status", "nothing/0"]] {
         assert!(node.refused(unknown).contains("NO_COLLECTION"), "{unknown:?}");
     }

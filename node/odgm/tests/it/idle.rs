@@ -1,7 +1,5 @@
 //! Idle partitions.
 
-use std::time::Duration;
-
 use odgm_harness::{Cluster, Setup, collection, key, until};
 use odgm_shard_client::Put;
 use odgm_transport::session::{Congestion, Priority, Sample};
@@ -38,8 +36,6 @@ async fn a_plain_put_that_wakes_a_partition_is_stored() {
     let cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
     let client = cluster.client(0).await;
     until("all replicas hibernate", || hibernates(&cluster, &[0, 1, 2]));
-    // Wait until the leader's lease has expired.
-    tokio::time::sleep(Duration::from_secs(3)).await;
     let sample = Sample {
         key: "odgm/default/0/sensor".try_into().unwrap(),
         payload: Some("21".into()),

@@ -3,12 +3,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures_util::StreamExt;
-use odgm_harness::{Cluster, Setup};
+use odgm_harness::{Cluster, Setup, until};
 use odgm_shard_client::{GridClient, Put};
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 
@@ -21,8 +21,7 @@ const PAUSE: Duration = Duration::from_millis(2);
 #[derive(Default)]
 struct Writer {
     stops: AtomicBool,
-    /// The longest time between two acknowledged writes.
-    longest_ms: AtomicU64,
+    acknowledged: AtomicU64,
 }
 
 fn users() -> CollectionName {
@@ -36,7 +35,7 @@ fn key(number: u64) -> ObjectKey {
 impl Writer {
     /// Writes until told to stop. Returns the number of objects written.
     async fn run(&self, client: &GridClient) -> u64 {
-        let (users, mut written, mut last) = (users(), 0, Instant::now());
+        let (users, mut written) = (users(), 0);
         while !self.stops.load(Ordering::Relaxed) {
             let put = Put::value(written.to_string());
             let done = client.put(&users, &key(written), put, None).await.unwrap();
@@ -44,28 +43,25 @@ impl Writer {
             // The partition numbers its changes, so a lost or duplicated change is detected at the next
             // write.
             assert_eq!(done.revision, written);
-            let waited = u64::try_from(last.elapsed().as_millis()).unwrap();
-            self.longest_ms.fetch_max(waited, Ordering::Relaxed);
-            last = Instant::now();
+            self.acknowledged.store(written, Ordering::Relaxed);
             tokio::time::sleep(PAUSE).await;
         }
         written
     }
 
-    /// Performs a rolling restart and checks that writes continue: the longest gap between writes must be
-    /// shorter than the longest downtime of a node. Returns that gap.
-    fn during_restarts(&self, cluster: &mut Cluster) -> Duration {
-        self.longest_ms.store(0, Ordering::Relaxed);
-        let mut away = Duration::ZERO;
+    /// Performs a rolling restart, and checks that writes continue while each node is down and after it is back.
+    fn during_restarts(&self, cluster: &mut Cluster) {
+        let await_writes = || {
+            let before = self.acknowledged.load(Ordering::Relaxed);
+            // One write may have been committed earlier.
+            until("writes are acknowledged", || self.acknowledged.load(Ordering::Relaxed) > before + 1);
+        };
         for node in cluster.iter_mut() {
-            let begun = Instant::now();
             assert_eq!(node.terminate(), Some(0), "{}", node.last_log());
+            await_writes();
             node.restart();
-            away = away.max(begun.elapsed());
+            await_writes();
         }
-        let longest = Duration::from_millis(self.longest_ms.load(Ordering::Relaxed));
-        assert!(longest < away, "{longest:?} without a write, and a node was away for {away:?}");
-        longest
     }
 }
 
@@ -86,8 +82,7 @@ async fn secret_is_rotated_by_rolling_restarts_while_a_client_writes() {
     let line = |secret: &str| format!("base64:{}\n", BASE64.encode(secret));
     for secrets in [line(OLD) + &line(NEW), line(NEW) + &line(OLD), NEW.to_owned()] {
         std::fs::write(&file, &secrets).unwrap();
-        let longest = writer.during_restarts(&mut cluster);
-        eprintln!("{secrets:?}: {longest:?} without a write at most");
+        writer.during_restarts(&mut cluster);
     }
     writer.stops.store(true, Ordering::Relaxed);
     let written = writing.await.unwrap();

@@ -109,8 +109,11 @@ async fn live_and_end(kind: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_expire_once_on_every_replica_and_never_reappear() {
-    for kind in ["mst", "eventual"] {
-        live_and_end(kind).await;
-    }
+async fn keys_expire_once_on_every_mst_replica_and_never_reappear() {
+    live_and_end("mst").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_expire_once_on_every_eventual_replica_and_never_reappear() {
+    live_and_end("eventual").await;
 }
