@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# install.sh TARGET: installs odgm as a Rust user does, from the URL of the repository and from the packages for crates.io.
+# install.sh TARGET: installs odgm as a Rust user does, from the URL of the repository, and checks the packages for crates.io.
 # Then starts the program, and runs the client of docs/first-steps.md as a separate project. Tests only what is committed.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
-export CARGO_TARGET_DIR=$1 CARGO_PROFILE_DEV_DEBUG=false
+export CARGO_TARGET_DIR=$1
 if ! git -C "$root" rev-parse --verify --quiet HEAD >/dev/null; then
     echo "no git repository here: not tried"
     exit 0
@@ -13,9 +13,9 @@ node=
 trap '[[ -z $node ]] || { kill "$node" && wait "$node"; } || true; rm -rf "$work"' EXIT
 
 cd "$work"
-# The workspace optimizes libraries and some crates for its tests, which would only slow this build down.
+# The workspace optimizes some crates for its tests, which would only slow this build down.
 unoptimized=()
-for package in '"*"' odgm-{storage,transport,shard-protocol,shard-server}; do
+for package in tokio zenoh{,-transport,-protocol,-codec} odgm-{storage,transport,shard-protocol,shard-server}; do
     unoptimized+=(--config "profile.dev.package.$package.opt-level=0")
 done
 cargo install --quiet --locked --debug --git "file://$root" --root from-git odgm "${unoptimized[@]}"
@@ -32,7 +32,15 @@ for package in "$CARGO_TARGET_DIR"/package/*.crate; do
     directory=$(basename "$package" .crate)
     [[ ${directory%-*} == odgm ]] || settings+=(--config "patch.crates-io.${directory%-*}.path='$work/packages/$directory'")
 done
-cargo install --quiet --locked --debug --path packages/odgm-[0-9]* --root . "${settings[@]}"
+# With the features, versions and profiles of the repository, only the packages themselves are compiled.
+cargo new --quiet --lib packages/odgm-libraries
+cargo add --quiet --manifest-path packages/odgm-libraries/Cargo.toml --path clone/node/features
+{
+    echo 'workspace = { resolver = "3", members = ["odgm-*"] }'
+    sed -n '/^\[profile/,$p' clone/Cargo.toml
+} >packages/Cargo.toml
+cp clone/Cargo.lock packages
+cargo check --quiet --workspace --manifest-path packages/Cargo.toml "${settings[@]}"
 
 cargo new --quiet first
 cd first
@@ -43,7 +51,7 @@ awk '/^### With the client of odgm/ {here = 1} here && /^```$/ && code {exit} co
 cargo build --quiet
 exec 9>"$CARGO_TARGET_DIR/ci-ports"
 flock 9
-(cd .. && exec bin/odgm start 2>node.log) &
+(cd .. && exec from-git/bin/odgm start 2>node.log) &
 node=$!
 until curl --silent --fail --noproxy '*' http://127.0.0.1:8090/readyz; do kill -0 "$node" && sleep 0.2 || exit 1; done
 told=$(cargo run --quiet)

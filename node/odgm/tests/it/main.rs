@@ -8,8 +8,6 @@ mod architecture;
 mod backends;
 mod backup;
 mod batches;
-mod bench;
-mod bench_coordination;
 mod cache;
 mod capture;
 mod cli;

@@ -1,5 +1,9 @@
 //! `odgm bench` from the outside: what it prints, not how fast it is.
 
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod coordination;
+
 use odgm_harness::{odgm, stderr, stdout};
 use serde_json::Value;
 
