@@ -1,5 +1,5 @@
 //! A planned leadership transfer that clients do not notice: the successor declares the partition's keys first, and
-//! serves the requests that arrive in between. See `shard/src/shard/handover.rs`.
+//! serves the requests that arrive in between. See `shard/server/src/shard/handover.rs`.
 
 use std::time::Duration;
 
