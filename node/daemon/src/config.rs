@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+pub(crate) use convert::ORDINAL;
 use odgm_shard_server::cluster::CollectionSpec;
 use odgm_shard_server::cluster::capture::CaptureSpec;
 use odgm_shard_server::cluster::collection::{DEFAULT_PARTITIONS, EventsSpec, Replication};

@@ -109,11 +109,14 @@ impl Node {
         // An id that was created just now has no duplicate.
         let listen =
             if is_new || config.cluster.peers.is_empty() { Duration::ZERO } else { survey::OBSERVATION };
+        // The client port stays closed meanwhile, so that the clients of a duplicate try their next endpoint.
+        presence.admit(listen).await?;
 
         tracing::info!("opening the client session");
-        let opened = Instant::now();
-        let (admitted, port) = tokio::join!(presence.admit(listen), ClientPort::open(&config, access, nodes));
-        let port = Arc::new(admitted.and(port)?);
+        let opening = Instant::now();
+        let port = Arc::new(ClientPort::open(&config, access, nodes).await?);
+        // Opening waits for slow links, behind which an existing directory may have its original.
+        let opened = if is_new { opening } else { Instant::now() };
 
         let mut options =
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
@@ -325,7 +328,7 @@ async fn join_cluster(
     is_announced: Arc<AtomicBool>,
     opened: Instant,
 ) {
-    let joining = context.member.stop.run_until_cancelled(start_system_shard(&context));
+    let joining = context.member.stop.run_until_cancelled(start_system_shard(&context, &tasks, opened));
     let (membership, system) = match joining.await {
         None => return,
         Some(Ok(joined)) => joined,
@@ -349,16 +352,8 @@ async fn join_cluster(
         node.member.stop.run_until_cancelled(port.follow_captures(records, &node.access)).await
     });
 
-    // The other nodes need the cluster for their own surveys, so they do not wait for this one.
-    let (member, founded) = (context.member.clone(), membership.clone());
-    let initial = founded.initial_members.clone();
-    tasks.spawn(bootstrap::write_first_records(system.clone(), initial, member.stop.clone()));
-    tasks.spawn(async move {
-        member
-            .stop
-            .run_until_cancelled(bootstrap::notify_initial_members(&member.links, member.node, &founded))
-            .await
-    });
+    let initial = membership.initial_members.clone();
+    tasks.spawn(bootstrap::write_first_records(system.clone(), initial, context.member.stop.clone()));
 
     tracing::info!("checking for other clusters with the same root on the client network");
     let announced = survey::announce(&context.survey, membership.cluster, opened).await;
@@ -379,13 +374,18 @@ async fn join_cluster(
     spawn_membership(&context, &tasks, &membership, &system);
 }
 
-async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
+async fn start_system_shard(
+    context: &NodeContext,
+    tasks: &Tasks,
+    opened: Instant,
+) -> anyhow::Result<(Membership, Arc<SystemShard>)> {
     tracing::info!("waiting until this node is a member of a cluster");
     bootstrap::wait_for_membership(
         &context.member.config,
         &context.member.links,
         &context.host.stores,
         &context.host.enrolment,
+        opened,
     )
     .await?;
     let membership = context
@@ -396,6 +396,11 @@ async fn start_system_shard(context: &NodeContext) -> anyhow::Result<(Membership
         .clone()
         .context("membership is missing after it was granted")?;
     context.member.links.set_cluster(membership.cluster);
+    let (member, founded) = (context.member.clone(), membership.clone());
+    tasks.spawn(async move {
+        let notifying = bootstrap::notify_initial_members(&member.links, member.node, &founded);
+        member.stop.run_until_cancelled(notifying).await
+    });
 
     tracing::info!(cluster = %membership.cluster, "starting the system shard");
     let is_restored = restore::before_system_shard(&context.host).await?;

@@ -80,8 +80,7 @@ impl ClientPort {
         let options = opener.options(&credentials);
         let is_relayed = options.unrelayed_endpoints().0.len() < options.listen.len();
         opener.files = open_files::raise_limit(is_relayed, &config.http);
-        // The survey waits for the other nodes.
-        let options = opener.options(&credentials).without_waiting();
+        let options = opener.options(&credentials);
         opener.gateway = Gateway::bind(&options).await.context("failed to open the client session")?;
         let opened = opener.open(options, &credentials).await.context("failed to open the client session")?;
         let dialer = opener.open_dialer(&credentials).await?;
@@ -288,7 +287,7 @@ impl Opener {
         let options = credentials.access.as_ref().and_then(|access| access.dialer(&self.config));
         let Some(mut options) = options else { return Ok(None) };
         options.set("id", self.nodes.dialer_id().into());
-        let dialer = ZenohSession::open(&options.without_waiting(), "others")
+        let dialer = ZenohSession::open(&options, "others")
             .await
             .context("failed to open the session to other nodes")?;
         anyhow::ensure!(

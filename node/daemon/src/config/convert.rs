@@ -21,7 +21,7 @@ use super::{DataSync, LogBackend, NodeConfig, RetainOptions, RetainStrategy, Zen
 const LAST_DEADLINE: Duration = MAX_TIMEOUT.saturating_add(Duration::from_secs(10));
 
 /// Placeholder in an endpoint for the ordinal of another node.
-pub(super) const ORDINAL: &str = "{ordinal}";
+pub(crate) const ORDINAL: &str = "{ordinal}";
 /// Upper bound on the number of nodes in a cluster.
 const MAX_ORDINAL: u32 = 1000;
 

@@ -16,11 +16,13 @@ use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord, transaction};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::Command;
+use odgm_transport::endpoint;
 use odgm_transport::link::{Links, PeerId, RpcError};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, ORDINAL};
 use crate::disk::stores::Stores;
 use crate::membership::enrolment::Enrolment;
 use crate::membership::identity::Membership;
@@ -28,7 +30,15 @@ use crate::membership::system::SystemShard;
 use crate::peers::messages::{Hello, NodeReply, NodeRequest, hello_all};
 
 /// Delay before the next attempt.
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before the initial members that have not replied are notified again.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
+/// The time in which a running node redials this one.
+const REDIAL: Duration = Duration::from_millis(500);
+/// The time in which a listed node connects over a slow link.
+const SLOW_CONNECT: Duration = Duration::from_millis(1500);
+/// How long a node that would form a cluster alone waits for any of its listed peers.
+const SILENT_PEERS: Duration = Duration::from_secs(5);
 
 /// Whether this node is the bootstrap node.
 async fn is_bootstrap_node(config: &NodeConfig) -> anyhow::Result<bool> {
@@ -57,12 +67,13 @@ pub(crate) fn check_no_old_data(stores: &Stores, enrolment: &Enrolment) -> Resul
 }
 
 /// Waits until this node is a cluster member, either by bootstrapping the cluster or by being notified by
-/// another node.
+/// another node. `opened` is a time at which the cluster session was open.
 pub(crate) async fn wait_for_membership(
     config: &NodeConfig,
     links: &Arc<Links>,
     stores: &Stores,
     enrolment: &Arc<Enrolment>,
+    opened: Instant,
 ) -> anyhow::Result<()> {
     let mut membership = enrolment.membership();
     if membership.borrow().is_some() {
@@ -85,7 +96,7 @@ pub(crate) async fn wait_for_membership(
     }
     let (mut told, mut peers) = (String::new(), links.watch());
     while membership.borrow().is_none() {
-        let waiting = match try_bootstrap(config, links, stores, enrolment).await {
+        let waiting = match try_bootstrap(config, links, stores, enrolment, opened).await {
             Ok(()) => break,
             Err(reason) => reason,
         };
@@ -107,15 +118,34 @@ async fn try_bootstrap(
     links: &Links,
     stores: &Stores,
     enrolment: &Arc<Enrolment>,
+    opened: Instant,
 ) -> Result<(), String> {
     check_no_old_data(stores, enrolment)?;
-    let others = hello_all(links).await;
+    let (observed, others) = (opened.elapsed(), hello_all(links).await);
     let members = initial_members(config, enrolment.node(), &others)?;
+    if observed < observation(config, others.len()) {
+        return Err("waiting for the members of an existing cluster to connect".to_owned());
+    }
     let cluster = Uuid::new_v4();
     let enrolment = enrolment.clone();
     tokio::task::spawn_blocking(move || enrolment.bootstrap(cluster, &members))
         .await
         .map_err(|error| error.to_string())?
+}
+
+/// Returns how long the cluster port must have been open before a cluster is formed. The expected nodes alone prove
+/// nothing: a cluster may have grown beyond them, and this node may be its founder on an empty disk.
+fn observation(config: &NodeConfig, responding: usize) -> Duration {
+    let cluster = &config.cluster;
+    let listed = cluster.peers.iter().filter(|peer| !endpoint::is_own(&cluster.listen, peer)).count();
+    // A pattern stands for any number of nodes.
+    let is_open = cluster.peers.iter().any(|peer| peer.contains(ORDINAL));
+    match responding {
+        _ if cluster.peers.is_empty() => Duration::ZERO,
+        0 if listed > 0 => SILENT_PEERS,
+        1.. if responding >= listed && !is_open => REDIAL,
+        _ => SLOW_CONNECT,
+    }
 }
 
 fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<Vec<NodeRecord>, String> {
@@ -173,7 +203,7 @@ pub(crate) async fn notify_initial_members(links: &Links, me: NodeId, membership
             }
         }
         missing = still;
-        tokio::time::sleep(RETRY_INTERVAL * 5).await;
+        tokio::time::sleep(NOTIFY_INTERVAL).await;
     }
 }
 
@@ -263,6 +293,22 @@ mod tests {
         assert_eq!(initial.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(), ["a", "b", "odgm-0"]);
         let four = [other(2, "a", None), other(3, "b", None), other(4, "c", None)];
         assert!(members(&four).unwrap_err().contains("4 of 3"));
+    }
+
+    #[test]
+    fn a_founder_waits_longer_while_a_listed_node_may_be_missing() {
+        let two = ["tcp/a:1", "tcp/b:1"];
+        for (peers, responding, wait) in [
+            (&[][..], 0, Duration::ZERO),
+            (&two, 0, SILENT_PEERS),
+            (&two, 1, SLOW_CONNECT),
+            (&two, 2, REDIAL),
+            (&[format!("tcp/odgm-{ORDINAL}:1").as_str()], 2, SLOW_CONNECT),
+        ] {
+            let mut config = config(1);
+            config.cluster.peers = peers.iter().map(ToString::to_string).collect();
+            assert_eq!(observation(&config, responding), wait, "{peers:?} {responding}");
+        }
     }
 
     #[test]

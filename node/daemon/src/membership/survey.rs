@@ -39,7 +39,7 @@ use self::verdict::{Findings, Own, Verdict};
 use crate::member::Member;
 use crate::peers::messages::{NodeReply, NodeRequest};
 
-/// How long a starting node observes both ports before it concludes that it is alone.
+/// How long a starting node observes each port before it concludes that it is alone.
 pub(crate) const OBSERVATION: Duration = Duration::from_secs(1);
 /// How long a starting node that has found a copy of its cluster waits for one side to leave.
 const COPY_WAIT: Duration = Duration::from_secs(20);

@@ -52,7 +52,24 @@ fn a_process_on_a_copy_of_a_running_nodes_data_is_refused_with_the_reason() {
     let log = cluster[second].log();
     assert!(log.contains("another process runs as this node"), "{log}");
     assert!(log.contains("is a copy"), "{log}");
+    assert!(!log.contains("listening for clients"), "{log}");
     cluster[1].await_ready();
+}
+
+/// A cluster that has grown from one node still expects only that node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_that_lost_its_data_forms_no_second_cluster_before_its_peers_connect() {
+    let (mut cluster, wires) = crate::cut::start("mst", 3);
+    cluster[0].kill();
+    std::fs::remove_dir_all(cluster[0].data_dir()).unwrap();
+    cluster[0].set("cluster.expected_nodes=1");
+    cluster[0].set("collections=[{name: default}]");
+    wires.cut_off(&[0]);
+    cluster[0].launch();
+    let says = |reason| cluster[0].fetch("/readyz?verbose").contains(reason);
+    until("it waits for its peers", || says("waiting for the members of an existing cluster"));
+    wires.restore();
+    until("it waits to be added", || says("already belongs to a cluster"));
 }
 
 fn with_secret(dir: &Path) -> Setup {
