@@ -114,14 +114,20 @@ fn a_stream_delivers_every_change_although_it_holds_little_in_memory() {
             .status
             .success()
     );
-    for (stream, prefix) in streams.iter_mut().zip(["o", "o1"]) {
+    let read = |stream: &mut Stream, prefix: &str| {
         let mut expected: Vec<_> =
             (0..2000).map(|n| format!("o{n}")).filter(|id| id.starts_with(prefix)).collect();
         let object = |_| stream.event().unwrap().1["object"].as_str().unwrap().to_owned();
         let mut seen: Vec<_> = (0..expected.len()).map(object).collect();
         [&mut seen, &mut expected].iter_mut().for_each(|ids| ids.sort());
         assert_eq!(seen, expected);
-    }
+    };
+    // Only one large value fits, so a stream that is not read can hold up the other until it is disconnected.
+    let [all, some] = &mut streams;
+    std::thread::scope(|scope| {
+        scope.spawn(|| read(all, "o"));
+        read(some, "o1");
+    });
 }
 
 #[test]
