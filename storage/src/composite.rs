@@ -67,9 +67,9 @@ pub const REPLICA_WRITE_BUFFER_BYTES: u64 = 64 << 10;
 /// ```
 /// # use std::sync::Arc;
 /// # use std::time::Instant;
-/// use crate::composite::{CompositeOptions, CompositeStorage, Status};
-/// use crate::disk::RealDisk;
-/// use crate::log::GroupId;
+/// use odgm_storage::composite::{CompositeOptions, CompositeStorage, Status};
+/// use odgm_storage::disk::RealDisk;
+/// use odgm_storage::log::GroupId;
 ///
 /// let dir = tempfile::tempdir().unwrap();
 /// let start = Instant::now();

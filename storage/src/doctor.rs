@@ -7,10 +7,10 @@
 //!
 //! ```
 //! use std::sync::Arc;
-//! use crate::composite::{CompositeOptions, CompositeStorage};
-//! use crate::disk::RealDisk;
-//! use crate::doctor::Doctor;
-//! use crate::log::GroupId;
+//! use odgm_storage::composite::{CompositeOptions, CompositeStorage};
+//! use odgm_storage::disk::RealDisk;
+//! use odgm_storage::doctor::Doctor;
+//! use odgm_storage::log::GroupId;
 //!
 //! let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
 //! let clock = Arc::new(|| std::time::Duration::ZERO);

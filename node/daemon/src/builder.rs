@@ -9,8 +9,8 @@ use crate::process::crash;
 /// Sets up the process for a node, and runs the node. Created by [`Node::builder`].
 ///
 /// ```no_run
-/// use crate::config::NodeConfig;
-/// use crate::node::Node;
+/// use odgm_node_daemon::config::NodeConfig;
+/// use odgm_node_daemon::node::Node;
 ///
 /// fn main() -> anyhow::Result<()> {
 ///     Node::builder(NodeConfig::default()).run(async |node| {

@@ -27,7 +27,7 @@ impl Collection<'_> {
     ///
     /// ```no_run
     /// # use std::time::Duration;
-    /// # async fn example(orders: crate::Collection<'_>) -> crate::Result<()> {
+    /// # async fn example(orders: odgm_shard_client::Collection<'_>) -> odgm_shard_client::Result<()> {
     /// while let Some(order) = orders.claim(Duration::from_secs(30)).wait(Duration::MAX).await? {
     ///     println!("{}: {:?}", order.id(), order.found().value);
     ///     order.finish().await?;

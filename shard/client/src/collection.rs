@@ -73,8 +73,8 @@ impl GridClient {
 ///
 /// ```no_run
 /// # use std::time::Duration;
-/// # async fn example() -> crate::Result<()> {
-/// let grid = crate::GridClient::connect("localhost:7447").await?;
+/// # async fn example() -> odgm_shard_client::Result<()> {
+/// let grid = odgm_shard_client::GridClient::connect("localhost:7447").await?;
 /// let users = grid.collection("users")?;
 /// users.put("alice/email", "alice@example.org").await?;
 /// users.put("alice/session", "4711").ttl(Duration::from_secs(60)).if_absent().await?;

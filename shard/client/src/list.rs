@@ -14,7 +14,7 @@ use super::{ClientError, GridClient, Result};
 /// A list in progress. Call its builder methods before the first page is fetched.
 ///
 /// ```no_run
-/// # use crate::{Collection, Operator, Result};
+/// # use odgm_shard_client::{Collection, Operator, Result};
 /// # async fn example(robots: Collection<'_>) -> Result<()> {
 /// let mut low = robots.list("*").filter("/battery", Operator::Lt, 20).filter("/status", Operator::Eq, "idle");
 /// while let Some(page) = low.next_page().await? {

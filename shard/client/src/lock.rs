@@ -34,7 +34,7 @@ impl Collection<'_> {
     ///
     /// ```no_run
     /// # async fn dock(_: u64) {}
-    /// # async fn example(locks: crate::Collection<'_>) -> crate::Result<()> {
+    /// # async fn example(locks: odgm_shard_client::Collection<'_>) -> odgm_shard_client::Result<()> {
     /// let lock = locks.lock("dock1", std::time::Duration::from_secs(10)).holder("robot7").await?;
     /// tokio::select! {
     ///     () = dock(lock.token()) => {}

@@ -20,8 +20,8 @@ pub struct Cursor(pub Bytes);
 /// A paginated selection of a key range, in one direction.
 ///
 /// ```
-/// use crate::data::{DataView, Keyspace, MemoryData, Select, Transaction};
-/// use crate::data::{ApplicationDataStorage, Durability};
+/// use odgm_storage::data::{DataView, Keyspace, MemoryData, Select, Transaction};
+/// use odgm_storage::data::{ApplicationDataStorage, Durability};
 ///
 /// let store = MemoryData::new(1 << 20);
 /// let mut writes = Transaction::begin(&store);

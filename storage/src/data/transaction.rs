@@ -31,7 +31,7 @@ pub enum Swap {
 /// previous deadline.
 ///
 /// ```
-/// use crate::data::{ApplicationDataStorage, Durability, Keyspace, MemoryData, Swap, Transaction};
+/// use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, MemoryData, Swap, Transaction};
 ///
 /// let store = MemoryData::new(1 << 20);
 /// let mut writes = Transaction::begin(&store);

@@ -49,8 +49,8 @@ const LOCK: &str = "lock";
 ///
 /// ```
 /// use std::sync::Arc;
-/// use crate::disk::RealDisk;
-/// use crate::log::{AppendLog, AppendOnlyLogStorage, GroupId, AppendLogOptions, wait_durable};
+/// use odgm_storage::disk::RealDisk;
+/// use odgm_storage::log::{AppendLog, AppendOnlyLogStorage, GroupId, AppendLogOptions, wait_durable};
 ///
 /// let dir = tempfile::tempdir().unwrap();
 /// let options = AppendLogOptions { segment_bytes: 64 << 10, ..AppendLogOptions::default() };

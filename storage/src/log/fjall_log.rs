@@ -53,8 +53,8 @@ pub(crate) const FILES: [&str; 2] = [DATABASE, mark::NAME];
 ///
 /// ```
 /// use std::sync::Arc;
-/// use crate::disk::RealDisk;
-/// use crate::log::{AppendOnlyLogStorage, FjallLog, FjallLogOptions, GroupId, wait_durable};
+/// use odgm_storage::disk::RealDisk;
+/// use odgm_storage::log::{AppendOnlyLogStorage, FjallLog, FjallLogOptions, GroupId, wait_durable};
 ///
 /// let dir = tempfile::tempdir().unwrap();
 /// let log = FjallLog::open(Arc::new(RealDisk), dir.path(), FjallLogOptions::default()).unwrap();

@@ -44,8 +44,8 @@ const PARTIAL: &str = "partial";
 /// ```
 /// use std::io::{Read, Write};
 /// use std::sync::Arc;
-/// use crate::disk::RealDisk;
-/// use crate::snapshot::{
+/// use odgm_storage::disk::RealDisk;
+/// use odgm_storage::snapshot::{
 ///     FileSnapshots, RaftSnapshotStorage, RetainPolicy, SnapshotMeta, SnapshotStoreOptions,
 /// };
 ///

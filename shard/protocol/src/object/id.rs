@@ -168,7 +168,7 @@ impl GroupId {
 /// Returns the partition that owns an object: CRC-32 (IEEE) of the id's bytes, modulo the partition count.
 ///
 /// ```
-/// # use crate::object::{ObjectId, Partition, partition_of};
+/// # use odgm_shard_protocol::object::{ObjectId, Partition, partition_of};
 /// let alice = ObjectId::parse("alice").unwrap();
 /// assert_eq!(partition_of(&alice, 4), Partition(3));
 /// ```

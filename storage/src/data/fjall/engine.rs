@@ -22,8 +22,8 @@ use crate::{Error, Result};
 /// The Fjall engine of a node.
 ///
 /// ```
-/// use crate::data::fjall::FjallEngine;
-/// use crate::data::{ApplicationDataStorage, DataStoreOptions, Durability, Keyspace, WriteBatch};
+/// use odgm_storage::data::fjall::FjallEngine;
+/// use odgm_storage::data::{ApplicationDataStorage, DataStoreOptions, Durability, Keyspace, WriteBatch};
 ///
 /// let dir = tempfile::tempdir().unwrap();
 /// let engine = FjallEngine::new(&DataStoreOptions::default()).unwrap();
