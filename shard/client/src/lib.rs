@@ -21,6 +21,7 @@ mod claim;
 mod collection;
 pub mod copy;
 mod error;
+pub mod failover;
 mod grid;
 mod list;
 mod listed;
