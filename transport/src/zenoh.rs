@@ -413,7 +413,8 @@ impl Session for ZenohSession {
     }
 
     fn connections(&self) -> usize {
-        self.links.transports().len()
+        let transports = self.links.transports();
+        transports.iter().filter(|(_, it)| it.get_links().is_ok_and(|links| !links.is_empty())).count()
     }
 
     fn close(&self) -> Result<()> {
