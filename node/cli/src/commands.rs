@@ -71,7 +71,11 @@ fn run(cli: Cli) -> u8 {
         Command::Start(_)
             | Command::Bench(Bench::Kv(_) | Bench::Compare(_) | Bench::Events(_) | Bench::EchoServer { .. })
     );
-    if serves && let Err(error) = odgm_transport::zenoh::prepare_runtime() {
+    // A large write to a frozen node blocks one of zenoh's sending threads.
+    let loads = matches!(&cli.command, Command::Import(_) | Command::Restore(_) | Command::Mirror(_));
+    if (serves || loads)
+        && let Err(error) = odgm_transport::zenoh::prepare_runtime()
+    {
         tracing::warn!(%error, "failed to configure zenoh threads; using the defaults");
     }
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

@@ -1,24 +1,21 @@
 //! Retries a request until its outcome is known.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
 use odgm_shard_protocol::protocol::refusal::{former_partition, repartitioning};
-use odgm_shard_protocol::protocol::{Code, Effect, Plane, Refusal};
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::{Call, Sample};
 
-use super::attempt::{Attempt, Target, attempt};
+use super::attempt::{Attempt, Target};
 use super::permissions::Action;
+use super::retry::Retry;
 use super::{ClientError, GridClient, Result, wire};
 
-/// Initial delay between retries.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Maximum delay between retries.
-const LONGEST_PAUSE: Duration = Duration::from_millis(400);
-/// Number of retries for a refusal that is "final only after a repeat".
-const REPEATS: u32 = 3;
+/// Timeout for fetching the metadata between two attempts.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The effect of a retry after the nodes have forgotten the request id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,90 +52,47 @@ impl GridClient {
         question: &Question,
     ) -> Result<Sample> {
         let mut key = question.call.key.clone();
+        let mut pending = self.pending(&key);
         if let Some(forbidden) = self.permissions.refusal(Action::Query, &key).await {
+            pending.served();
             return Err(ClientError::Refused(forbidden));
         }
-        let start = Instant::now();
-        let mut timeout = self.options.deadline;
-        if question.changes && question.repeats == Repeats::Once {
-            timeout = timeout.min(self.remembered());
-        }
-        let deadline = start + timeout;
-        let (mut last, mut unknown, mut pause, mut repeats) = (None, false, PAUSE, 0);
+        let (deadline, rid) = (self.options.deadline, question.rid.clone());
+        let mut retry = match (question.changes, question.repeats) {
+            (false, _) => Retry::read(deadline),
+            (true, Repeats::Harmless) => Retry::change(deadline, rid),
+            (true, Repeats::Once) => Retry::change(deadline.min(self.remembered()), rid),
+        };
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                break;
-            }
-            let call =
-                Call { key: key.clone(), timeout: left.min(question.call.timeout), ..question.call.clone() };
-            let (mut attempt, mut is_gone) = (self.attempt(call, target.take()).await?, None);
-            if let Attempt::Nothing | Attempt::Refused(Refusal { code: Code::WrongPartition, .. }) = attempt
-                && let Some(collection) = &question.collection
-            {
-                unknown |= question.changes && matches!(attempt, Attempt::Nothing);
-                // Requests often time out together, and the metadata of many partitions is large.
-                let turn = self.refreshing.try_lock();
-                if turn.is_ok() || !matches!(attempt, Attempt::Nothing) {
-                    is_gone = self.refresh(collection, deadline).await.err();
+            let timeout = retry.left().min(question.call.timeout);
+            let call = Call { key: key.clone(), timeout, ..question.call.clone() };
+            let mut refusal = match self.attempt(call, target.take()).await? {
+                Attempt::Answered(sample) => {
+                    pending.served();
+                    return Ok(*sample);
                 }
-                attempt = self.relocate(collection, &mut key, attempt);
-            }
-            match attempt {
-                Attempt::Misdirected => last = Some(repartitioning()),
-                Attempt::Answered(sample) => return Ok(*sample),
-                Attempt::Refused(refused) => {
-                    unknown |= refused.code.applied() == Effect::Unknown && question.changes;
-                    match refused.code {
-                        Code::NotLeader | Code::Busy | Code::Unavailable | Code::Timeout => {}
-                        Code::NoCollection | Code::ReadOnly | Code::Quota if repeats < REPEATS => {
-                            repeats += 1
-                        }
-                        // An earlier attempt may have been applied before a repartition.
-                        Code::Internal | Code::WrongPartition if unknown => {
-                            last = Some(refused);
-                            break;
-                        }
-                        _ => {
-                            if let (Some(collection), Code::NoCollection) =
-                                (&question.collection, refused.code)
-                            {
-                                self.forget(collection);
-                            }
-                            return Err(ClientError::Refused(refused));
-                        }
-                    }
-                    last = Some(refused);
+                Attempt::Refused(refusal) => {
+                    pending.refused(refusal.code);
+                    Some(refusal)
                 }
                 Attempt::Nothing => {
-                    unknown |= question.changes;
-                    if let Some(forbidden) = self.permissions.current_refusal(Action::Query, &key).await {
-                        // A change may have been applied just before the permission was revoked.
-                        return Err(match unknown {
-                            true => ClientError::Unknown {
-                                waited: start.elapsed(),
-                                last: Some(forbidden),
-                                rid: None,
-                            },
-                            false => ClientError::Refused(forbidden),
-                        });
-                    }
-                    if let Some(refused) = is_gone {
-                        repeats += 1;
-                        if repeats >= REPEATS {
-                            return Err(ClientError::Refused(refused));
-                        }
-                    }
+                    retry.unanswered();
+                    self.permissions.current_refusal(Action::Query, &key).await
                 }
+            };
+            match (&question.collection, refusal.as_ref().map(|refusal| refusal.code)) {
+                (Some(collection), code @ (None | Some(Code::WrongPartition))) => {
+                    // Requests often time out together, and the metadata of many partitions is large.
+                    let (turn, mut gone) = (self.refreshing.try_lock(), None);
+                    if turn.is_ok() || code.is_some() {
+                        gone = self.refresh(collection, retry.left()).await.err();
+                    }
+                    refusal = self.relocate(collection, &mut key, refusal).or(gone);
+                }
+                (Some(collection), Some(Code::NoCollection)) => self.forget(collection),
+                _ => {}
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            tokio::time::sleep(pause.min(left)).await;
-            pause = (pause * 2).min(LONGEST_PAUSE);
-        }
-        match last {
-            // Every attempt got a reply, and every reply said that nothing was applied.
-            Some(refused) if !unknown && question.changes => Err(ClientError::Refused(refused)),
-            last => Err(ClientError::Unknown { waited: start.elapsed(), last, rid: question.rid.clone() }),
+            retry.after(refusal).await?;
         }
     }
 
@@ -151,51 +105,51 @@ impl GridClient {
     async fn attempt(&self, call: Call, target: Option<Target<'_>>) -> Result<Attempt> {
         match target {
             Some(target) => self.fast_attempt(call, target).await,
-            None => attempt(&*self.session, call).await,
+            None => self.attempt_on(&self.session, call).await,
         }
     }
 
-    /// Makes one attempt to update the cached metadata. Fails only with `NO_COLLECTION`.
-    async fn refresh(&self, collection: &CollectionName, deadline: Instant) -> Result<(), Refusal> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        match attempt(&*self.session, self.meta_call(collection, left.min(Duration::from_secs(1)))).await {
+    /// Makes one attempt to update the cached metadata, and returns the number of partitions. Fails only with
+    /// `NO_COLLECTION`.
+    pub(super) async fn refresh(
+        &self,
+        collection: &CollectionName,
+        left: Duration,
+    ) -> Result<Option<u32>, Refusal> {
+        match self.attempt_on(&self.session, self.meta_call(collection, left.min(REFRESH_TIMEOUT))).await {
             Ok(Attempt::Answered(sample)) => {
-                drop(wire::json(&sample).map(|meta| self.remember(collection, meta)))
+                Ok(wire::json(&sample).ok().map(|meta| self.remember(collection, meta).partitions))
             }
             Ok(Attempt::Refused(refused)) if refused.code == Code::NoCollection => {
                 self.forget(collection);
-                return Err(refused);
+                Err(refused)
             }
-            _ => {}
+            _ => Ok(None),
         }
-        Ok(())
     }
 
     /// Follows a change of the number of partitions, after an attempt got `WRONG_PARTITION` or no reply.
-    fn relocate(&self, collection: &CollectionName, key: &mut KeyExpr<'static>, attempt: Attempt) -> Attempt {
+    fn relocate(
+        &self,
+        collection: &CollectionName,
+        key: &mut KeyExpr<'static>,
+        refusal: Option<Refusal>,
+    ) -> Option<Refusal> {
         let (keys, partitions) = (&self.options.keys, self.known_partitions(collection));
         let parse = |plane| keys.parse(plane, key.as_str()).map(|(_, asked, object)| (plane, asked, object));
         let Some((plane, asked, object)) = parse(Plane::Data).or_else(|| parse(Plane::Command)) else {
             // A request to a whole partition has no other destination.
             let partition = key.rsplit('/').next().and_then(|partition| partition.parse::<u32>().ok());
-            return match (attempt, partition.zip(partitions)) {
-                (Attempt::Nothing, Some((partition, partitions))) if partition >= partitions => {
-                    Attempt::Refused(former_partition(partitions))
-                }
-                (attempt, _) => attempt,
-            };
+            let former = partition.zip(partitions).filter(|(partition, partitions)| partition >= partitions);
+            return refusal.or_else(|| former.map(|(_, partitions)| former_partition(partitions)));
         };
         let computed = partitions.map(|partitions| partition_of(&object.object, partitions));
         // The metadata may be unavailable, or older or newer than the partition that replied.
-        let (named, attempt) = match attempt {
-            Attempt::Refused(refused) => {
-                let named = refused.facts.get("partition").and_then(|named| named.as_u64()?.try_into().ok());
-                (named.map(Partition), Attempt::Misdirected)
-            }
-            other => (None, other),
-        };
+        let named = refusal
+            .as_ref()
+            .and_then(|it| it.facts.get("partition")?.as_u64()?.try_into().ok().map(Partition));
         let owner = computed.filter(|computed| *computed != asked).or(named).unwrap_or(asked);
         *key = keys.object(plane, collection, owner, &object);
-        attempt
+        refusal.map(|_| repartitioning())
     }
 }

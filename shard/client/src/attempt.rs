@@ -1,5 +1,6 @@
 //! One attempt of a request: as a query of its own, or as part of a batch.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +11,9 @@ use odgm_transport::Session;
 use odgm_transport::session::{Call, Reply, Sample};
 
 use super::batcher::{Destination, Outcome, Turn};
+use super::endpoints::Exchange;
+use super::failover::{OVERDUE, PROBE_INTERVAL};
+use super::routes::Route;
 use super::{GridClient, Result};
 
 /// A larger request gains nothing from a batch, and would delay the others.
@@ -19,8 +23,6 @@ const MAX_BATCHED_BYTES: usize = 16 << 10;
 pub(super) enum Attempt {
     Answered(Box<Sample>),
     Refused(Refusal),
-    /// The object belongs to another partition, to which the request is sent next.
-    Misdirected,
     Nothing,
 }
 
@@ -51,19 +53,20 @@ impl Attempt {
     }
 }
 
-/// Sends a query, and waits for its first successful reply or for all refusals.
-pub(super) async fn attempt(session: &dyn Session, call: Call) -> Result<Attempt> {
-    let parameters = call.parameters.clone();
-    let (mut replies, mut attempt) = (session.call(call)?, Attempt::Nothing);
-    while !matches!(attempt, Attempt::Answered(_))
-        && let Some(reply) = replies.next().await
-    {
-        attempt = attempt.with(reply, &parameters);
-    }
-    Ok(attempt)
-}
-
 impl GridClient {
+    /// Sends a query, and waits for its first successful reply or for all refusals.
+    pub(super) async fn attempt_on(&self, session: &Arc<dyn Session>, call: Call) -> Result<Attempt> {
+        let parameters = call.parameters.clone();
+        let (mut replies, mut attempt) =
+            (Exchange::start(session, self.moving.as_deref(), call).await?, Attempt::Nothing);
+        while !matches!(attempt, Attempt::Answered(_))
+            && let Some(reply) = replies.next().await
+        {
+            attempt = attempt.with(reply, &parameters);
+        }
+        Ok(attempt)
+    }
+
     /// Makes an attempt by the fastest way: together with concurrent requests, and straight to the serving node.
     pub(super) async fn fast_attempt(&self, call: Call, target: Target<'_>) -> Result<Attempt> {
         let Target { plane, collection, partition, key } = target;
@@ -94,7 +97,7 @@ impl GridClient {
                 None => Attempt::Nothing,
             }),
             Outcome::Refused(refused) => Ok(Attempt::Refused(refused.clone())),
-            Outcome::Unsupported => attempt(&*self.session, call).await,
+            Outcome::Unsupported => self.attempt_on(&self.session, call).await,
             Outcome::Unknown => Ok(Attempt::Nothing),
         }
     }
@@ -129,18 +132,38 @@ impl GridClient {
         call: Call,
     ) -> Result<Attempt> {
         let Some(route) = self.route(collection, partition) else {
-            return attempt(&*self.session, call).await;
+            return self.attempt_on(&self.session, call).await;
         };
-        let outcome = attempt(route.session(), call).await.unwrap_or(Attempt::Nothing);
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.attempt_on(&route.session, call) => outcome.unwrap_or(Attempt::Nothing),
+            () = self.outdated(&route, collection, partition) => Attempt::Nothing,
+        };
         if matches!(outcome, Attempt::Nothing) {
             route.suspend();
         }
         Ok(outcome)
     }
+
+    /// Completes when a request is overdue, and the client's own node reports that its route no longer serves.
+    async fn outdated(&self, route: &Arc<Route>, collection: &CollectionName, partition: Partition) {
+        tokio::time::sleep(OVERDUE).await;
+        loop {
+            // One request polls for all.
+            let is_old = self.lock().get(collection).is_none_or(|(at, _)| at.elapsed() >= PROBE_INTERVAL);
+            if is_old && let Ok(_turn) = self.refreshing.try_lock() {
+                drop(Box::pin(self.refresh(collection, Duration::MAX)).await);
+            }
+            if self.route(collection, partition).is_none_or(|now| !Arc::ptr_eq(&now, route)) {
+                return;
+            }
+            tokio::time::sleep(PROBE_INTERVAL).await;
+        }
+    }
 }
 
 /// Ranks refusals: one from the state machine ranks highest, then one with an unknown outcome.
-fn weight(refused: &Refusal) -> u8 {
+pub(super) fn weight(refused: &Refusal) -> u8 {
     match refused.code {
         Code::NotLeader => 0,
         Code::Busy | Code::NoCollection | Code::ReadOnly | Code::Quota => 1,

@@ -16,9 +16,7 @@ use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::duration_text;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
-use odgm_transport::zenoh::ZenohSession;
 
-use super::routes::Routes;
 use super::{
     Acknowledged, ClientError, ClientOptions, Consistency, Edit, Found, GridClient, Lister, Put, Result,
     Selected, Watch,
@@ -29,7 +27,7 @@ const PAGE: usize = 1000;
 
 impl GridClient {
     /// Connects to a node, for example `localhost:7447`. With several endpoints, separated by commas, the client
-    /// uses the first that responds and moves to another when it loses the connection. A busy client also
+    /// uses the first that responds and moves to another when that node cannot serve it. A busy client also
     /// connects to all of them, and sends reads and commands straight to the serving node. Close the
     /// [session](GridClient::session) before the program exits.
     ///
@@ -50,13 +48,8 @@ impl GridClient {
                 .map_err(|allowed| ClientError::Invalid(format!("invalid endpoint {endpoint:?}: {allowed}")))
         };
         let endpoints: Vec<String> = endpoints.split(',').map(complete).collect::<Result<_>>()?;
-        let options = |endpoints: &[String]| SessionOptions::client(endpoints.to_vec()).login(login);
-        let session = ZenohSession::open(&options(&endpoints), "client").await?;
-        let routes =
-            (endpoints.len() > 1).then(|| Routes::new(&session, endpoints.chunks(1).map(options).collect()));
-        let mut client = GridClient::new(session, ClientOptions::default());
-        client.routes = routes;
-        Ok(client)
+        Ok(GridClient::open(&SessionOptions::client(endpoints).login(login), ClientOptions::default())
+            .await?)
     }
 
     /// Returns a handle to the named collection. Sends no request. The handle can be moved into a task.

@@ -16,6 +16,7 @@ use std::time::Duration;
 pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;
 pub use self::reader::Reader;
+pub use crate::retry::Retry;
 use odgm_shard_protocol::object::Value;
 
 use super::{Found, Listed};

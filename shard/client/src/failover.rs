@@ -12,7 +12,7 @@ use odgm_shard_protocol::protocol::Code;
 pub const OVERDUE: Duration = Duration::from_millis(300);
 /// Interval between the probes of a check. Earlier probes stay in flight.
 pub const PROBE_INTERVAL: Duration = Duration::from_millis(200);
-/// Delay between two checks for a request that keeps waiting, or for a watch.
+/// Interval between the checks for a request that keeps waiting, or for a watch.
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(750);
 /// Duration of a check in which no node reaches the partition.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,6 +104,45 @@ impl Failover {
             None if now < check.began + HEAD_START => Step::ProbeCurrent,
             None if now >= check.began + CHECK_TIMEOUT => Step::Stay,
             _ => Step::ProbeAll,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, serde::Deserialize)]
+    struct Case {
+        name: String,
+        checks: Vec<Script>,
+    }
+
+    /// Times are in milliseconds.
+    #[derive(Debug, serde::Deserialize)]
+    struct Script {
+        begins: u64,
+        /// The endpoint of each served probe, when it was sent, and when it was answered.
+        served: Vec<(usize, u64, u64)>,
+        ends: u64,
+        endpoint: usize,
+    }
+
+    #[test]
+    fn moves_follow_the_shared_cases() {
+        let at = Duration::from_millis;
+        for case in serde_json::from_str::<Vec<Case>>(include_str!("../tests/moves.json")).unwrap() {
+            let mut failover = Failover::new(0);
+            for Script { begins, served, ends, endpoint } in case.checks {
+                let mut check = Check::new(at(begins));
+                let ended = (begins..=ends).find(|now| {
+                    for (endpoint, sent, _) in served.iter().filter(|(.., answered)| answered == now) {
+                        check.served(*endpoint, at(*sent), at(*now));
+                    }
+                    matches!(failover.step(&check, at(*now)), Step::Stay | Step::Move(_))
+                });
+                assert_eq!((ended, failover.current()), (Some(ends), endpoint), "{}", case.name);
+            }
         }
     }
 }

@@ -8,11 +8,14 @@ use std::time::{Duration, Instant};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
 use odgm_storage_base::unpoisoned::Unpoisoned;
+use odgm_transport::options::SessionOptions;
 use odgm_transport::session::Call;
+use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 
 use super::batcher::Batcher;
 use super::buffer::SharedBuffer;
+use super::endpoints::{self, MovingSession, Pending};
 use super::permissions::{Permissions, Roles};
 use super::routes::{Route, Routes};
 use super::turns::Turns;
@@ -43,10 +46,29 @@ pub struct GridClient {
     pub(super) batcher: Arc<Batcher>,
     /// `None` unless the client was given several endpoints.
     pub(super) routes: Option<Arc<Routes>>,
+    /// The session, if it has several endpoints.
+    pub(super) moving: Option<Arc<MovingSession>>,
 }
 
 impl GridClient {
-    /// Creates a client that uses `session`.
+    /// Like [`GridClient::connect`], with all options. `session` must be in client mode.
+    ///
+    /// # Errors
+    /// As [`ZenohSession::open`].
+    pub async fn open(session: &SessionOptions, options: ClientOptions) -> odgm_transport::Result<Self> {
+        if session.connect.len() <= 1 {
+            return Ok(GridClient::new(ZenohSession::open(session, "client").await?, options));
+        }
+        let moving = endpoints::open(session, options.keys.root()).await?;
+        let single = |connect: &[String]| SessionOptions {
+            config: session.config.clone(),
+            ..SessionOptions::client(connect.to_vec())
+        };
+        let routes = Some(Routes::new(&moving, session.connect.chunks(1).map(single).collect()));
+        Ok(GridClient { routes, moving: Some(moving.clone()), ..GridClient::new(moving, options) })
+    }
+
+    /// Creates a client that uses `session`, and never moves it to another node.
     pub fn new(session: Arc<dyn Session>, options: ClientOptions) -> Self {
         let permissions = Permissions::new(session.clone(), options.keys.clone());
         let rid_window_ms = Arc::new(AtomicU64::new(RID_WINDOW_MS));
@@ -62,6 +84,7 @@ impl GridClient {
             shared: None,
             batcher: Arc::default(),
             routes: None,
+            moving: None,
         }
     }
 
@@ -105,6 +128,11 @@ impl GridClient {
     /// Returns the options.
     pub fn options(&self) -> &ClientOptions {
         &self.options
+    }
+
+    /// Registers a request or a watch, for which the client moves if its node cannot serve `key`.
+    pub(super) fn pending(&self, key: &KeyExpr<'static>) -> Pending {
+        self.moving.as_ref().map(|moving| moving.pending(key)).unwrap_or_default()
     }
 
     pub(crate) fn forget(&self, collection: &CollectionName) {

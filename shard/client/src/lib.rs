@@ -9,6 +9,7 @@
 //!
 //! Concurrent calls for one partition are gathered into batches; a lone call is never delayed. A busy client that
 //! was given several endpoints also connects to each of them, and sends a request to the node that serves it.
+//! Any client with several endpoints [leaves a node](failover) that cannot serve it.
 
 mod admin;
 mod ask;
@@ -18,8 +19,10 @@ mod buffer;
 mod cache;
 mod catch_up;
 mod claim;
+mod collect;
 mod collection;
 pub mod copy;
+mod endpoints;
 mod error;
 pub mod failover;
 mod grid;
@@ -37,6 +40,7 @@ mod raw_wait;
 mod read;
 mod replay;
 mod resume;
+mod retry;
 mod routes;
 #[cfg(test)]
 mod tests;

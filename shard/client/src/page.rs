@@ -1,20 +1,15 @@
 //! The pages of a list. Each page is a consistent view of one partition, and its END record confirms that it
 //! is complete.
 
-use std::time::Instant;
-
 use odgm_shard_protocol::model::{Aggregates, Filter};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
-use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration_text, hex_16};
+use odgm_shard_protocol::protocol::parameters::{MAX_TIMEOUT, duration_text};
 use odgm_shard_protocol::protocol::refusal::former_partition;
-use odgm_shard_protocol::protocol::reply::{Answer, End, decode};
-use odgm_shard_protocol::protocol::{Effect, Plane, Refusal};
+use odgm_shard_protocol::protocol::{End, Plane};
 use odgm_transport::session::Call;
 
 use super::error::invalid;
-use super::permissions::Action;
-use super::watch::unpack;
-use super::{ClientError, Consistency, Found, GridClient, Result, wire};
+use super::{ClientError, Consistency, Found, GridClient, Result};
 
 /// The selection of keys to list.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,18 +63,6 @@ pub struct Page {
     pub incarnation: String,
     /// The keys.
     pub objects: Vec<Listed>,
-}
-
-/// The outcome of one request for a page.
-#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
-enum Attempt {
-    Complete(Vec<Listed>, End),
-    /// The values exceeded the client's buffer after this number of keys.
-    Overflowed {
-        fitting: usize,
-    },
-    Refused(Refusal),
-    Nothing,
 }
 
 /// Requests the pages of one list.
@@ -150,94 +133,8 @@ impl Pages {
         }
         let key =
             client.options.keys.matching(Plane::Data, collection, partition, pattern).map_err(invalid)?;
-        let mut call = Call { many: true, ..client.call(key, &given) };
-        let start = Instant::now();
-        let deadline = start + client.options.deadline;
-        let mut last: Option<Refusal> = None;
-        let mut no_collection = 0;
-        loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
-                return Err(ClientError::Unknown { waited: start.elapsed(), last, rid: None });
-            }
-            // A page may take until the deadline; only a query that ends without a result is worth retrying.
-            call.timeout = left;
-            let key = call.key.clone();
-            match self.attempt(call.clone()).await? {
-                Attempt::Overflowed { fitting } => {
-                    client.shorten(&mut call, fitting)?;
-                    continue;
-                }
-                Attempt::Complete(objects, end) => {
-                    // While a collection switches to new partitions, the old ones may still reply.
-                    let is_known =
-                        client.known_partitions(collection).is_none_or(|known| known == end.partitions);
-                    if is_known || client.meta(collection).await?.partitions == end.partitions {
-                        return Ok((objects, end));
-                    }
-                }
-                Attempt::Refused(refused)
-                    if refused.code.retry() || refused.code.applied() == Effect::Unknown =>
-                {
-                    last = Some(refused)
-                }
-                Attempt::Refused(refused) => return Err(ClientError::Refused(refused)),
-                Attempt::Nothing => {
-                    if let Some(forbidden) = client.permissions.current_refusal(Action::Query, &key).await {
-                        return Err(ClientError::Refused(forbidden));
-                    }
-                    match client.meta(collection).await {
-                        Ok(meta) if partition.0 >= meta.partitions => {
-                            return Err(ClientError::Refused(former_partition(meta.partitions)));
-                        }
-                        Err(refused @ ClientError::Refused(_)) if no_collection > 0 => return Err(refused),
-                        Err(ClientError::Refused(_)) => no_collection += 1,
-                        _ => {}
-                    }
-                }
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(50).min(left)).await;
-        }
-    }
-
-    async fn attempt(&self, call: Call) -> Result<Attempt> {
-        let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
-        let (count_only, is_packed) = (has("count=1"), has("pack=1"));
-        let mut replies = self.client.session.call(call)?;
-        let (mut objects, mut refusal, mut bytes) = (Vec::new(), None, 0);
-        while let Some(reply) = replies.next().await {
-            let answer = decode(reply);
-            if let Answer::Sample(sample) = &answer {
-                bytes += sample.size();
-                if bytes > self.client.buffer_bytes && !objects.is_empty() {
-                    return Ok(Attempt::Overflowed { fitting: objects.len() });
-                }
-            }
-            if let Answer::End(end) = &answer {
-                // An old and a new partition with the same number may both be replying.
-                let incarnation = hex_16(&end.incarnation);
-                objects.retain(|listed: &Listed| Some(listed.found.incarnation) == incarnation);
-            }
-            match answer {
-                Answer::Sample(sample) if is_packed => {
-                    let keys = unpack(&self.client.options.keys, Plane::Data, &sample)?;
-                    objects.extend(keys.map(|event| Listed { key: event.key, found: event.found }));
-                }
-                Answer::Sample(sample) => {
-                    let (_, key) = wire::key(&self.client.options.keys, Plane::Data, &sample)?;
-                    objects.push(Listed { key, found: Found::read(sample)? });
-                }
-                Answer::End(end) if count_only || end.count == objects.len() as u64 => {
-                    return Ok(Attempt::Complete(objects, end));
-                }
-                Answer::End(end) => {
-                    let message = format!("received {} keys, but END counts {}", objects.len(), end.count);
-                    return Err(ClientError::Malformed(message));
-                }
-                Answer::Refused(refused) => refusal = Some(refused),
-                Answer::Foreign(_) => {}
-            }
-        }
-        Ok(refusal.map_or(Attempt::Nothing, Attempt::Refused))
+        let call = Call { many: true, ..client.call(key, &given) };
+        let (puts, end) = client.page(Plane::Data, (collection, partition), call).await?;
+        Ok((puts.into_iter().map(|put| Listed { key: put.key, found: put.found }).collect(), end))
     }
 }

@@ -35,6 +35,8 @@ pub struct Resumed<'a> {
     start: Start,
     meta: Arc<CollectionMeta>,
     live: Watch,
+    /// Changes when the client has moved to another node.
+    moves: Option<tokio::sync::watch::Receiver<()>>,
     tracks: BTreeMap<Partition, Track>,
     requests: JoinSet<Result<(Reply, End), Failed>>,
     /// The request whose reply each partition awaits.
@@ -176,6 +178,7 @@ impl Resumed<'_> {
             start,
             meta,
             live,
+            moves: client.moving.as_ref().map(|moving| moving.moves()),
             tracks: BTreeMap::new(),
             requests: JoinSet::new(),
             awaited: HashMap::new(),
@@ -193,13 +196,14 @@ impl Resumed<'_> {
 
     /// Starts in every partition that can have matching keys.
     fn track_partitions(&mut self, start: Start) {
-        let Selected { pattern, partition, .. } = &self.pages.selected;
+        let Selected { collection, pattern, partition, .. } = &self.pages.selected;
         let object = pattern.split('/').next().and_then(|object| ObjectId::parse(object).ok());
         let partitions = match (partition, &object) {
             (Some(partition), _) => vec![*partition],
             (None, Some(object)) => vec![partition_of(object, self.meta.partitions)],
             (None, None) => (0..self.meta.partitions).map(Partition).collect(),
         };
+        self.live.monitored = self.pages.client.monitor(collection, pattern, &partitions);
         let capacity =
             Capacity { events: QUEUE / partitions.len().max(1), bytes: self.pages.client.buffer_bytes };
         let now = Instant::now();
@@ -278,6 +282,7 @@ impl Resumed<'_> {
                     Err(ClientError::Lagged) => self.check_now(),
                     Err(error) => self.went_back(error)?,
                 },
+                Some(()) = async { self.moves.as_mut()?.changed().await.ok() } => self.check_now(),
                 () = tokio::time::sleep_until(self.wake) => {}
             }
         }

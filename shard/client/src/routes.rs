@@ -18,6 +18,7 @@ use odgm_transport::session::Call;
 use odgm_transport::zenoh::ZenohSession;
 use serde::Deserialize;
 
+use super::endpoints::MovingSession;
 use super::wire;
 
 /// Number of queries after which a client connects, so that a short program does not.
@@ -30,7 +31,7 @@ const SUSPENSION: Duration = Duration::from_secs(15);
 /// The direct connections of a client and its clones.
 pub(super) struct Routes {
     /// The client's own session, which closes the others.
-    main: Weak<ZenohSession>,
+    main: Weak<MovingSession>,
     /// The options for each endpoint.
     endpoints: Vec<SessionOptions>,
     /// The session for each endpoint. Locked during an update.
@@ -48,7 +49,7 @@ struct State {
 
 /// The connection to one node.
 pub(super) struct Route {
-    session: Arc<ZenohSession>,
+    pub(super) session: Arc<dyn Session>,
     suspended_until: Mutex<Instant>,
 }
 
@@ -59,7 +60,7 @@ struct Replier {
 }
 
 impl Routes {
-    pub(super) fn new(main: &Arc<ZenohSession>, endpoints: Vec<SessionOptions>) -> Arc<Self> {
+    pub(super) fn new(main: &Arc<MovingSession>, endpoints: Vec<SessionOptions>) -> Arc<Self> {
         let sessions = tokio::sync::Mutex::new(vec![None; endpoints.len()]);
         Arc::new(Routes { main: Arc::downgrade(main), endpoints, sessions, state: Mutex::default() })
     }
@@ -88,10 +89,10 @@ impl Routes {
         let updates = sessions.iter_mut().zip(&self.endpoints).map(|(slot, options)| async move {
             if slot.is_none() {
                 let session = ZenohSession::open(options, "client").await.ok()?;
-                self.main.upgrade()?.close_together(session.clone());
+                self.main.upgrade()?.close_together(session.clone())?;
                 *slot = Some(session);
             }
-            let session = slot.clone()?;
+            let session: Arc<dyn Session> = slot.clone()?;
             let reply = session.call(meta.clone()).ok()?.next().await?.ok()?;
             let Replier { node } = wire::json(&reply).ok()?;
             let nodes = &mut self.lock().nodes;
@@ -111,10 +112,6 @@ impl Routes {
 }
 
 impl Route {
-    pub(super) fn session(&self) -> &dyn Session {
-        &*self.session
-    }
-
     pub(super) fn suspend(&self) {
         *self.suspended_until.lock().unpoisoned() = Instant::now() + SUSPENSION;
     }

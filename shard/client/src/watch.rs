@@ -11,12 +11,17 @@ use odgm_transport::KeyExpr;
 use odgm_transport::session::{Declaration, Sample, Timestamp};
 use tokio::sync::mpsc;
 
+use super::endpoints::Pending;
 use super::error::invalid;
 use super::permissions::{Action, Permissions};
 use super::{ClientError, Found, GridClient, Result, wire};
 
 /// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
 pub(super) const QUEUE: usize = 65_536;
+
+/// Number of partitions for which a watch makes the client check its node. Consecutive partitions usually have
+/// different serving nodes.
+const MONITORED: usize = 3;
 
 /// A committed change of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,6 +50,8 @@ pub struct Watch {
     held: Option<Event>,
     /// The subscribed key, until it is known that the login may subscribe to it.
     unchecked: Option<(Arc<Permissions>, KeyExpr<'static>)>,
+    /// See [`GridClient::monitor`].
+    pub(super) monitored: Vec<Pending>,
     _subscription: Box<dyn Declaration>,
 }
 
@@ -82,8 +89,24 @@ impl GridClient {
             seen: HashMap::new(),
             held: None,
             unchecked: Some((self.permissions.clone(), key)),
+            monitored: self.monitor(collection, pattern, &[Partition(0)]),
             _subscription: subscription,
         })
+    }
+
+    /// Keeps checking that the client's node reaches the partitions of a watch, which cannot notice missing events.
+    pub(super) fn monitor(
+        &self,
+        collection: &CollectionName,
+        pattern: &str,
+        partitions: &[Partition],
+    ) -> Vec<Pending> {
+        // Even a replica that does not serve refuses a concrete key of another partition.
+        let pattern = if pattern.contains('*') { pattern.to_owned() } else { format!("{pattern}/**") };
+        let key = |partition: &Partition| {
+            self.options.keys.matching(Plane::Event, collection, *partition, &pattern).ok()
+        };
+        partitions.iter().take(MONITORED).filter_map(key).map(|key| self.pending(&key)).collect()
     }
 }
 

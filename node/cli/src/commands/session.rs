@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_client::{ClientOptions, GridClient};
+use odgm_transport::KeyExpr;
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
 use odgm_transport::session::LivenessHandler;
-use odgm_transport::zenoh::ZenohSession;
-use odgm_transport::{KeyExpr, Session};
 
 use super::arguments::Common;
 use super::health;
@@ -24,9 +23,13 @@ const SILENCE: Duration = Duration::from_secs(1);
 
 /// Waits for a session, and reports early if nothing is listening. A script may have only just started the
 /// node.
-async fn opened(common: &Common, options: &SessionOptions) -> odgm_transport::Result<Arc<ZenohSession>> {
+async fn opened(
+    common: &Common,
+    options: &SessionOptions,
+    client: ClientOptions,
+) -> odgm_transport::Result<GridClient> {
     // zenoh has its own timeout for hung connections.
-    let opening = tokio::time::timeout(common.timeout + SILENCE, ZenohSession::open(options, "odgm"));
+    let opening = tokio::time::timeout(common.timeout + SILENCE, GridClient::open(options, client));
     let mut opening = std::pin::pin!(opening);
     let opened = match tokio::time::timeout(SILENCE, &mut opening).await {
         Ok(opened) => opened,
@@ -84,7 +87,6 @@ pub(super) fn login(common: &Common) -> Result<Login, Failure> {
 /// A client with its session.
 pub(super) struct Connected {
     pub(super) client: GridClient,
-    session: Arc<ZenohSession>,
 }
 
 impl Connected {
@@ -96,8 +98,8 @@ impl Connected {
         };
         let client = ClientOptions { deadline: common.timeout, ..ClientOptions::under(&common.root)? };
         options.validate().map_err(|error| Failure::Usage(error.to_string()))?;
-        match opened(common, &options).await {
-            Ok(session) => Ok(Connected { client: GridClient::new(session.clone(), client), session }),
+        match opened(common, &options, client).await {
+            Ok(client) => Ok(Connected { client }),
             Err(odgm_transport::Error::Credentials(problem)) => Err(Failure::Usage(problem)),
             Err(odgm_transport::Error::Rejected(cause)) => {
                 let flags = [
@@ -178,7 +180,7 @@ impl Connected {
                 let _ = sender.send(root.to_owned());
             }
         });
-        let _watch = self.session.watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
+        let _watch = self.client.session().watch(&KeyExpr::try_from("**/@live/node/*").ok()?, seen).ok()?;
         let first = receiver.recv().await?;
         tokio::time::sleep(PROBE_TIMEOUT).await;
         Some(std::iter::from_fn(|| receiver.try_recv().ok()).chain([first]).collect())
@@ -186,7 +188,7 @@ impl Connected {
 
     /// Closes the session, without waiting long.
     pub(super) async fn close(self) {
-        let session = self.session;
+        let session = self.client.session().clone();
         let closing = tokio::task::spawn_blocking(move || session.close());
         // The process is about to exit, which closes anything that remains.
         let _ = tokio::time::timeout(std::time::Duration::from_secs(1), closing).await;

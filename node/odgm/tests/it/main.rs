@@ -12,6 +12,7 @@ mod cache;
 mod capture;
 mod cli;
 mod cli_node;
+mod client_failover;
 mod clocks;
 mod config;
 mod config_page;

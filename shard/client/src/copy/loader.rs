@@ -6,13 +6,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
 use odgm_shard_protocol::protocol::parameters::millis;
-use odgm_shard_protocol::protocol::{Body, Cause, Code, Plane, bulk, pack};
+use odgm_shard_protocol::protocol::refusal::repartitioning;
+use odgm_shard_protocol::protocol::{Body, Cause, Plane, bulk, pack};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::batch::Batch;
 use super::pace::Pace;
 use super::{CopyOptions, Write};
+use crate::retry::Retry;
 use crate::write::Request;
 use crate::{ClientError, GridClient, Result, wire};
 
@@ -25,8 +27,6 @@ const BUFFERED_BYTES: usize = 32 << 20;
 const OBJECT_BYTES: usize = 24 << 20;
 /// Maximum number of transactions in flight. More would only wait on the nodes, and time out there.
 const IN_FLIGHT: usize = 32;
-/// Delay before a refused transaction is sent again.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Writes to a collection in bulk. The writes of each partition are applied in the order of the calls. Nothing
 /// is certain to be stored before [`Loader::flush`] returns. After an error, create a new loader.
@@ -161,15 +161,15 @@ impl Lane {
 impl Target {
     /// Stores the batch of a lane. After a repartition, its writes belong to other partitions.
     async fn store_anywhere(&self, lane: Partition, batch: &Batch) -> Result<()> {
-        let started = Instant::now();
+        let mut retry = Retry::copy(self.options.max_outage);
         'layouts: loop {
             let partitions = self.client.known_partitions(&self.collection).unwrap_or(self.partitions);
             let split = (partitions != self.partitions).then(|| batch.split(partitions));
             let whole = split.is_none().then_some((&lane, batch));
             for (partition, part) in split.iter().flatten().chain(whole) {
                 match self.store(*partition, part).await {
-                    Err(error) if error.is_misdirected() && started.elapsed() < self.options.max_outage => {
-                        tokio::time::sleep(RETRY_DELAY).await;
+                    Err(error) if error.is_misdirected() => {
+                        retry.after(Some(repartitioning())).await.map_err(|_| error)?;
                         continue 'layouts;
                     }
                     stored => stored?,
@@ -186,7 +186,7 @@ impl Target {
         let attempt = options.attempt + odgm_transport::link::longest_way(batch.bytes());
         let client = self.client.with_timeouts(options.deadline.max(attempt), attempt);
         let key = options.keys.partition(Plane::Command, &self.collection, partition);
-        let (mut outage_since, mut unanswered) = (Instant::now(), None);
+        let (mut retry, mut unanswered) = (Retry::copy(self.options.max_outage), None);
         loop {
             // While the outcome is unknown, the same request is repeated so that it cannot run again later.
             let (rid, payload) = unanswered.take().unwrap_or_else(|| {
@@ -202,21 +202,6 @@ impl Target {
             match client.send(&self.collection, key.clone(), request, &rid).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.is_misdirected() => return Err(error),
-                // The fact `limit` marks a limit on the write rate, which only slows the copy down.
-                Err(ClientError::Refused(refused))
-                    if refused.code == Code::Busy && refused.facts.contains_key("limit") =>
-                {
-                    outage_since = Instant::now();
-                }
-                Err(ClientError::Unknown { last, .. })
-                    if outage_since.elapsed() >= self.options.max_outage =>
-                {
-                    return Err(ClientError::Unknown { waited: outage_since.elapsed(), last, rid: None });
-                }
-                Err(ClientError::Unknown { .. }) => unanswered = Some((rid, payload)),
-                Err(ClientError::Refused(refused))
-                    if matches!(refused.code, Code::Busy | Code::NotLeader)
-                        && outage_since.elapsed() < self.options.max_outage => {}
                 Err(ClientError::Refused(mut refused))
                     if matches!(refused.cause(), Some(Cause::UnknownParameter(_))) =>
                 {
@@ -224,9 +209,9 @@ impl Target {
                         "a node runs a version that cannot write in bulk; upgrade it".to_owned();
                     return Err(ClientError::Refused(refused));
                 }
-                Err(error) => return Err(error),
+                Err(error) => retry.after_error(error).await?,
             }
-            tokio::time::sleep(RETRY_DELAY).await;
+            unanswered = retry.is_unknown().then_some((rid, payload));
         }
     }
 }

@@ -9,6 +9,7 @@ use odgm_shard_protocol::protocol::{Cause, Code, End};
 use super::CopyOptions;
 use super::pace::Pace;
 use crate::page::Pages;
+use crate::retry::Retry;
 use crate::{ClientError, Consistency, GridClient, Listed, Page, Result, Selected};
 
 /// Maximum number of keys per page. The node also ends a page after 4 MiB.
@@ -77,7 +78,7 @@ impl Reader {
 
     /// `form` is the parameter that selects the form of the page.
     async fn fetch(&mut self, form: &str) -> Result<Option<(Vec<Listed>, End)>> {
-        let first_attempt = Instant::now();
+        let mut retry = Retry::copy(self.options.max_outage);
         if self.cursor.is_none() && !self.is_finished {
             // With the number of partitions known, a reply from a replaced partition is recognized. A failure
             // recurs below.
@@ -96,12 +97,6 @@ impl Reader {
                         (end.next.is_none(), end.next.clone(), end.view.clone());
                     return Ok(Some((objects, end)));
                 }
-                Err(ClientError::Unknown { last, .. })
-                    if first_attempt.elapsed() >= self.options.max_outage =>
-                {
-                    return Err(ClientError::Unknown { waited: first_attempt.elapsed(), last, rid: None });
-                }
-                Err(ClientError::Unknown { .. }) => self.pace.record(keys, started.elapsed()),
                 Err(ClientError::Refused(mut refused)) => {
                     if refused.code == Code::Compacted {
                         self.view = None;
@@ -111,7 +106,10 @@ impl Reader {
                     }
                     return Err(ClientError::Refused(refused));
                 }
-                Err(error) => return Err(error),
+                Err(error) => {
+                    self.pace.record(keys, started.elapsed());
+                    retry.after_error(error).await?;
+                }
             }
         }
         Ok(None)

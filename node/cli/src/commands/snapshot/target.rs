@@ -1,11 +1,9 @@
 //! Looks up and creates single objects. Packed writes take no conditions, so they cannot protect an object that
 //! a client creates during an import.
 
-use std::time::{Duration, Instant};
-
 use base64::Engine;
-use odgm_shard_client::copy::{CopyOptions, Write};
-use odgm_shard_client::{ClientError, Consistency, GridClient, Put, PutCondition, Result, Selected};
+use odgm_shard_client::copy::{CopyOptions, Retry, Write};
+use odgm_shard_client::{Consistency, GridClient, Put, PutCondition, Result, Selected};
 use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Value, partition_of};
 use odgm_shard_protocol::protocol::Code;
 use serde_json::json;
@@ -14,8 +12,6 @@ use crate::commands::import::objects::{Piece, now_ms};
 
 /// Maximum size of an object that is sent as a transaction in JSON.
 const JSON_BYTES: usize = 8 << 20;
-/// Delay before a request that timed out is sent again.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The collection of an import.
 pub(super) struct Target<'a> {
@@ -124,24 +120,5 @@ fn put_step((key, value, ttl): &Live<'_>) -> serde_json::Value {
 /// Repeats a request that is safe to repeat: during an outage as long as a copy would, and under a limit on the
 /// write rate indefinitely.
 async fn retried<T>(request: impl AsyncFn() -> Result<T>) -> Result<T> {
-    let mut outage_since = Instant::now();
-    loop {
-        let error = match request().await {
-            Ok(done) => return Ok(done),
-            Err(error) => error,
-        };
-        let refusal = match &error {
-            ClientError::Unknown { last, .. } => last.as_ref(),
-            ClientError::Refused(refused) if matches!(refused.code, Code::Busy | Code::NotLeader) => {
-                Some(refused)
-            }
-            _ => return Err(error),
-        };
-        if refusal.is_some_and(|refused| refused.code == Code::Busy && refused.facts.contains_key("limit")) {
-            outage_since = Instant::now();
-        } else if outage_since.elapsed() >= CopyOptions::default().max_outage {
-            return Err(error);
-        }
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
+    Retry::copy(CopyOptions::default().max_outage).run(request).await
 }

@@ -1,0 +1,114 @@
+//! Collects the replies to a list or a replay, and retries the request until its page is complete.
+
+use odgm_shard_protocol::object::{CollectionName, Partition};
+use odgm_shard_protocol::protocol::parameters::hex_16;
+use odgm_shard_protocol::protocol::refusal::former_partition;
+use odgm_shard_protocol::protocol::reply::{Answer, End, decode};
+use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
+use odgm_transport::session::Call;
+
+use super::attempt::weight;
+use super::endpoints::Exchange;
+use super::permissions::Action;
+use super::retry::Retry;
+use super::watch::unpack;
+use super::{ClientError, Event, Found, GridClient, Result, wire};
+
+/// The outcome of one request for a page.
+#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
+enum Collected {
+    Complete(Vec<Event>, End),
+    /// The values exceeded the client's buffer after this number of keys.
+    Overflowed {
+        fitting: usize,
+    },
+    Refused(Refusal),
+    Nothing,
+}
+
+impl GridClient {
+    /// Returns a complete page. The keys of a list are returned as puts.
+    pub(super) async fn page(
+        &self,
+        plane: Plane,
+        (collection, partition): (&CollectionName, Partition),
+        mut call: Call,
+    ) -> Result<(Vec<Event>, End)> {
+        let (mut retry, mut pending) = (Retry::read(self.options.deadline), self.pending(&call.key));
+        loop {
+            // A page may take until the deadline; only a query that ends without a result is worth retrying.
+            call.timeout = retry.left();
+            let refusal = match self.collect(plane, call.clone()).await? {
+                Collected::Overflowed { fitting } => {
+                    self.shorten(&mut call, fitting)?;
+                    continue;
+                }
+                Collected::Complete(events, end) => {
+                    // While a collection switches to new partitions, the old ones may still reply to a list.
+                    if plane == Plane::Event
+                        || self.known_partitions(collection).is_none_or(|known| known == end.partitions)
+                        || self.meta(collection).await?.partitions == end.partitions
+                    {
+                        pending.served();
+                        return Ok((events, end));
+                    }
+                    None
+                }
+                Collected::Refused(refusal) => {
+                    pending.refused(refusal.code);
+                    Some(refusal)
+                }
+                Collected::Nothing => {
+                    match self.permissions.current_refusal(Action::Query, &call.key).await {
+                        Some(forbidden) => Some(forbidden),
+                        None => match self.refresh(collection, retry.left()).await {
+                            Ok(Some(count)) if partition.0 >= count && plane == Plane::Event => {
+                                let message = format!("collection {collection} has no partition {partition}");
+                                Some(Refusal::new(Code::NoCollection, message))
+                            }
+                            Ok(Some(count)) if partition.0 >= count => Some(former_partition(count)),
+                            refreshed => refreshed.err(),
+                        },
+                    }
+                }
+            };
+            retry.after(refusal).await?;
+        }
+    }
+
+    async fn collect(&self, plane: Plane, call: Call) -> Result<Collected> {
+        let has = |flag| call.parameters.split(';').any(|parameter| parameter == flag);
+        let (count_only, is_packed, keys) = (has("count=1"), has("pack=1"), &self.options.keys);
+        let mut replies = Exchange::start(&self.session, self.moving.as_deref(), call).await?;
+        let (mut events, mut refusals, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while let Some(reply) = replies.next().await {
+            match decode(reply) {
+                Answer::Sample(sample) => {
+                    bytes += sample.size();
+                    if bytes > self.buffer_bytes && !events.is_empty() {
+                        return Ok(Collected::Overflowed { fitting: events.len() });
+                    } else if is_packed {
+                        events.extend(unpack(keys, plane, &sample)?);
+                    } else {
+                        let (partition, key) = wire::key(keys, plane, &sample)?;
+                        events.push(Event { partition, key, deleted: false, found: Found::read(sample)? });
+                    }
+                }
+                Answer::End(end) => {
+                    // An old and a new partition with the same number may both be replying.
+                    let incarnation = hex_16(&end.incarnation);
+                    events.retain(|event| Some(event.found.incarnation) == incarnation);
+                    if count_only || end.count == events.len() as u64 {
+                        return Ok(Collected::Complete(events, end));
+                    } else if plane != Plane::Event {
+                        let message = format!("received {} keys, but END counts {}", events.len(), end.count);
+                        return Err(ClientError::Malformed(message));
+                    }
+                }
+                Answer::Refused(refusal) => refusals.push(refusal),
+                Answer::Foreign(_) => {}
+            }
+        }
+        Ok(refusals.into_iter().max_by_key(weight).map_or(Collected::Nothing, Collected::Refused))
+    }
+}
