@@ -2,7 +2,9 @@
 
 import contextlib
 import json
+import math
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -99,6 +101,14 @@ class Node:
         self._process.kill()
         self._process.wait()
 
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        self._process.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._process.send_signal(signal.SIGCONT)
+
     def is_ready(self) -> bool:
         assert self._process.poll() is None, (self.directory / "log").read_text()
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
@@ -142,6 +152,8 @@ class Proxy:
         self._sockets: list[socket.socket] = []
         self._lock = threading.Lock()
         self._is_cut = False
+        self.reply_bytes = 0
+        self.reply_bytes_per_second = math.inf
         self.lose_reply_with: bytes | None = None
         """Closes the connection once, instead of forwarding data from the node that contains these bytes."""
         threading.Thread(target=self._accept, daemon=True).start()
@@ -172,10 +184,11 @@ class Proxy:
             while True:
                 client, _ = self._listener.accept()
                 with self._lock:
-                    if self._is_cut:
+                    node = socket.socket()
+                    if self._is_cut or node.connect_ex(("127.0.0.1", self._port)):
                         client.close()
+                        node.close()
                         continue
-                    node = socket.create_connection(("127.0.0.1", self._port))
                     self._sockets += client, node
                 for direction in (client, node, False), (node, client, True):
                     threading.Thread(
@@ -193,4 +206,8 @@ class Proxy:
                     self.lose_reply_with = None
                     self._disconnect()
                     return
+                if is_reply:
+                    self.reply_bytes += len(data)
+                    time.sleep(len(data) / self.reply_bytes_per_second)
                 sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)

@@ -1,5 +1,6 @@
 """One attempt of a request: a zenoh query and the interpretation of its replies."""
 
+import contextlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -9,6 +10,7 @@ import zenoh
 from . import _decode, _encode
 from ._channel import Channel
 from ._errors import Error, NotLeader, OutcomeUnknown, from_refusal
+from ._failover import is_served
 from ._values import Event
 
 
@@ -48,6 +50,7 @@ class Attempt:
         self._channel, self._root_chunks = channel, root_chunks
         parameters = _encode.parameters(request.parameters)
         selector = f"{key}?{parameters}" if parameters else key
+        self._pending = channel.monitor(key, timeout)
         self._replies = channel.get(
             selector, timeout, request.payload, request.encoding, request.attachment
         )
@@ -57,20 +60,28 @@ class Attempt:
         with self._channel.call():
             for reply in self._replies:
                 if self._take(reply):
-                    return self
-        self._channel.check_open()
+                    break
+            else:
+                self._channel.check_open()
+        self._end()
         return self
 
     def poll(self) -> bool:
         """Returns whether the attempt has ended, without blocking."""
-        with self._channel.call():
-            try:
-                while (reply := self._replies.try_recv()) is not None:
-                    if self._take(reply):
-                        return True
-            except zenoh.ZError:  # The query has ended.
-                return True
-        return False
+        # zenoh raises an error when the query has ended.
+        with self._channel.call(), contextlib.suppress(zenoh.ZError):
+            while not self.succeeded:
+                if (reply := self._replies.try_recv()) is None:
+                    return False
+                self._take(reply)
+        self._end()
+        return True
+
+    def _end(self) -> None:
+        """An attempt that was not served is checked once more, so that a client whose timeouts are short moves too."""
+        self._pending.until = 0
+        if self.succeeded or (self.refusal is not None and is_served(self.refusal.code)):
+            self._channel.pending.discard(self._pending)
 
     def _take(self, reply: zenoh.Reply) -> bool:
         """Returns whether the reply decides the outcome. A refusal does not, because a sample may follow."""

@@ -12,21 +12,10 @@ import zenoh
 from . import _encode
 from ._attempt import Attempt, Request
 from ._channel import Channel
-from ._errors import (
-    Error,
-    Forbidden,
-    Locked,
-    NoCollection,
-    OutcomeUnknown,
-    Quota,
-    ReadOnly,
-    WrongPartition,
-)
+from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
+from ._retry import Retry
 
-_FIRST_PAUSE, _LONGEST_PAUSE = 0.01, 0.4
-_REPEATS = 3
-"""Number of retries after which a refusal counts as final, although it might end later."""
 _LOOKUP_TIMEOUT = 1.0
 MAX_TIMEOUT = 3600.0
 """The longest timeout that nodes accept."""
@@ -145,55 +134,31 @@ class Client:
         names_object: bool = False,
     ) -> Attempt:
         """Returns the attempt that succeeded. `locate` returns the key, which changes with the number of partitions."""
-        key, started = locate(), time.monotonic()
+        key = locate()
         self.permissions.check("query", key)
         timeout = self.timeout if timeout is None else timeout
         if request.rid is not None:
             timeout = min(timeout, self.retry_window)
-        deadline, pause, repeats, is_unknown = started + timeout, _FIRST_PAUSE, 0, False
-        last: Error | None = None
+        retry = Retry(key, request.rid, timeout)
         while True:
-            left = deadline - time.monotonic()
+            left = retry.deadline - time.monotonic()
             attempt = self.start(
                 key, request, min(attempt_timeout or self.attempt_timeout, left)
             ).wait()
             if attempt.succeeded:
                 return attempt
             refusal = attempt.refusal
-            is_unknown |= refusal is None or isinstance(refusal, OutcomeUnknown)
             if refusal is None:
-                refusal = self._explain_silence(key, collection, deadline)
-            last = refusal or last
-            if (
-                attempt.refusal is None
-                and isinstance(refusal, Forbidden)
-                and request.rid is not None
-            ):
-                break  # The write may have been applied just before the permission was revoked.
-            if isinstance(refusal, WrongPartition) and collection is not None:
+                retry.unanswered()
+                refusal = self._explain_silence(key, collection, retry.deadline)
+            elif isinstance(refusal, WrongPartition) and collection is not None:
                 self.refresh(collection)
                 # For a key with an object, the metadata may only be older or newer than the reply.
-                if locate() == key and not names_object:
-                    if is_unknown and request.rid is not None:
-                        break  # An earlier attempt may have been applied before a repartition.
-                    raise refusal
-            elif isinstance(refusal, NoCollection | ReadOnly | Quota):
-                repeats += 1
-                if repeats > _REPEATS:
-                    raise refusal
-            elif isinstance(refusal, OutcomeUnknown) and not refusal.retry:
-                break
-            elif refusal is not None and (
-                not refusal.retry or isinstance(refusal, Locked)
-            ):
-                raise refusal
-            if time.monotonic() + pause >= deadline:
-                break
-            self.channel.sleep(pause)
-            key, pause = locate(), min(pause * 2, _LONGEST_PAUSE)
-        if last is not None and not is_unknown:
-            raise last
-        raise _unknown(key, request.rid, time.monotonic() - started, last)
+                if names_object or locate() != key:
+                    refusal = Busy("the collection is switching to new partitions", {"repartitioning": True})
+                    refusal.retry = True
+            self.channel.sleep(retry.after(refusal))
+            key = locate()
 
     def _explain_silence(
         self, key: str, collection: str | None, deadline: float
@@ -207,19 +172,3 @@ class Client:
         except (Forbidden, NoCollection) as refusal:
             return refusal
         return None
-
-
-def _unknown(
-    key: str, rid: str | None, waited: float, last: Error | None
-) -> OutcomeUnknown:
-    cause = (
-        last
-        or "no node replied; the nodes are unreachable, have another root, or do not serve the partition now"
-    )
-    message = f"no decisive reply to {key} after {waited:.1f} s: {cause}"
-    error = OutcomeUnknown(message)
-    if isinstance(last, OutcomeUnknown):
-        error = type(last)(message, last.details)
-        error.code, error.retry = last.code, last.retry
-    error.rid = rid
-    return error

@@ -22,6 +22,8 @@ from ._track import Mark, Phase, Place, Ready, Track
 from ._values import Event
 
 _MAX_REQUESTS = 8
+_MONITORED = 3
+"""Number of partitions for which the node is checked. Consecutive partitions usually have different serving nodes."""
 _RETRY_PAUSE = 0.2
 _POLL = 0.001, 0.02
 """Bounds of the interval at which requests in flight are polled."""
@@ -80,6 +82,9 @@ class Follower:
             partition: places[partition] if places else None for partition in partitions
         }
         self._synced, self._requests = dict.fromkeys(partitions), {}
+        self._subscription.monitor(
+            self._client.key("@ev", self._collection, partition, self._pattern) for partition in partitions[:_MONITORED]
+        )
         capacity = max(MAX_EVENTS // len(partitions), 16)
         self._tracks = {
             number: Track(number, self._ready, capacity, place)
@@ -187,8 +192,8 @@ class Follower:
     def _send_due_requests(self) -> float:
         """Sends the most overdue requests, and returns when to poll again."""
         now, tracks = time.monotonic(), self._tracks.values()
-        if self._is_check_wanted:
-            self._is_check_wanted = False
+        if self._is_check_wanted or self._subscription.has_moved:
+            self._is_check_wanted = self._subscription.has_moved = False
             for track in tracks:
                 track.due = min(track.due, now)
         self._is_starting = self._is_starting and any(

@@ -17,6 +17,7 @@ from ._client import MAX_TIMEOUT, Client
 from ._collection import Collection
 from ._errors import Exists, InvalidKey, InvalidParameter, NoCollection
 from ._lock import Lock
+from ._monitor import open_channel
 from ._session import File
 from ._values import Duration, Json, Value
 
@@ -37,7 +38,7 @@ def connect(
     attempt_timeout: Duration = 3,
     zenoh_config: Mapping[str, Json] | None = None,
 ) -> "Grid":
-    """Connects to a cluster. The session fails over to another endpoint when its node is lost.
+    """Connects to a cluster. The grid moves to another endpoint when its node cannot serve it.
 
     An omitted endpoint or credential is taken from the same `ODGM_` variable as in the command line.
 
@@ -77,8 +78,13 @@ def connect(
         **_session.login(user, password, cacert, cert, key),
         **(zenoh_config or {}),
     }
-    session = _session.open_session(_session.endpoints(endpoints), settings, attempt)
-    return Grid(Client(Channel(session, owned=True), root, timeout, attempt))
+    listed = _session.endpoints(endpoints)
+    # A peer connects to all its endpoints, and a session with a fixed id cannot be opened twice.
+    if len(listed) == 1 or settings.get("mode", "client") != "client" or "id" in settings:
+        channel = Channel(_session.open_session(listed, settings, attempt), owned=True)
+    else:
+        channel = open_channel(lambda to: _session.open_session(to, settings, attempt), listed, root)
+    return Grid(Client(channel, root, timeout, attempt))
 
 
 class Grid:
@@ -89,8 +95,11 @@ class Grid:
 
     @property
     def session(self) -> zenoh.Session:
-        """The zenoh session, for example to publish or get captured keys."""
-        return self._client.channel.session
+        """The zenoh session, for example to publish or get captured keys.
+
+        With several endpoints, the first use opens a separate session, which only zenoh moves to another node.
+        """
+        return self._client.channel.lasting_session()
 
     def collection(self, name: str) -> Collection:
         """Returns a collection without sending a request. Its calls raise `NoCollection` if it does not exist."""
