@@ -8,6 +8,7 @@ mod audit;
 mod connection;
 mod coordinator;
 mod fill;
+mod keeper;
 mod record;
 mod versions;
 mod watcher;
@@ -154,6 +155,7 @@ impl Load {
     /// Adds clients that use locks, work queues and merges in the [`COORDINATION_COLLECTIONS`].
     pub fn coordinate(&mut self, seed: u64) {
         self.coordinates = true;
+        keeper::spawn(&mut self.workers, &self.endpoints, &self.login, &self.shared);
         for (number, role) in ROLES.into_iter().enumerate() {
             let connection = Connection::new(&self.endpoints, &self.login, number);
             self.workers.spawn(Coordinator::new(number, connection, self.shared.clone(), seed).run(role));

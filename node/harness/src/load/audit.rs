@@ -51,7 +51,7 @@ async fn close(shared: &Shared, connection: &mut Connection, object: String) {
         if let Some(client) = connection.client().await {
             match read(client, shared, &object).await {
                 Ok(found) => break (called, found),
-                Err(_) => connection.reopen().await,
+                Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
     };
@@ -139,7 +139,7 @@ pub(crate) async fn read_all(
             match everything(client, shared).await {
                 Ok(everything) => break (called, everything),
                 Err(error) if start.elapsed() > timeout => return Err(error).context("listing all objects"),
-                Err(_) => connection.reopen().await,
+                Err(_) => tokio::time::sleep(PAUSE).await,
             }
         } else if start.elapsed() > timeout {
             bail!("no node accepted a session");

@@ -1,14 +1,12 @@
-//! The connection of a client: a session with the first node that responds, which fails over to another node
-//! if that one stops responding.
+//! A client that connects on first use. Only its own failover moves it to another node.
 
 use std::time::Duration;
 
 use odgm_shard_client::{ClientOptions, GridClient};
 use odgm_transport::login::Login;
 use odgm_transport::options::SessionOptions;
-use odgm_transport::zenoh::ZenohSession;
 
-/// Deadline for one request on one session.
+/// Deadline for one request.
 const ROUND: Duration = Duration::from_secs(6);
 /// Timeout of one attempt. Shorter than the deadline, so that the client stops waiting for a frozen node.
 const ATTEMPT: Duration = Duration::from_secs(2);
@@ -19,7 +17,7 @@ const CLOSING: Duration = Duration::from_secs(1);
 /// Delay after a failure to open a session.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// A session that can be reopened with another node.
+/// A client that connects again after it was closed.
 #[derive(Debug)]
 pub struct Connection {
     endpoints: Vec<String>,
@@ -43,22 +41,13 @@ impl Connection {
                 connect_timeout: Some(OPENING),
                 ..SessionOptions::client(self.endpoints.clone()).login(&self.login)
             };
-            let opened = tokio::time::timeout(OPENING * 2, ZenohSession::open(&options, "torture")).await;
-            let Ok(Ok(session)) = opened else {
-                self.endpoints.rotate_left(1);
-                tokio::time::sleep(PAUSE).await;
-                return None;
-            };
-            let options = ClientOptions { deadline: ROUND, attempt: ATTEMPT, ..ClientOptions::default() };
-            self.client = Some(GridClient::new(session, options));
+            let client = ClientOptions { deadline: ROUND, attempt: ATTEMPT, ..ClientOptions::default() };
+            match tokio::time::timeout(OPENING * 2, GridClient::open(&options, client)).await {
+                Ok(Ok(client)) => self.client = Some(client),
+                _ => tokio::time::sleep(PAUSE).await,
+            }
         }
         self.client.as_ref()
-    }
-
-    /// Closes an unresponsive session. The next session goes to the next node.
-    pub async fn reopen(&mut self) {
-        self.endpoints.rotate_left(1);
-        self.close().await;
     }
 
     /// Closes the session, with a short timeout.

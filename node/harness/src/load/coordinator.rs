@@ -22,7 +22,7 @@ use super::worker::Shared;
 /// empty. The client waits for a claim differently in one partition and in several.
 pub const COORDINATION_COLLECTIONS: [(&str, u32); 3] = [(LOCKS, 1), (QUEUES[0], 1), (QUEUES[1], 2)];
 /// The collection of the locks and the documents.
-const LOCKS: &str = "locks";
+pub(super) const LOCKS: &str = "locks";
 const QUEUES: [&str; 2] = ["queue", "queues"];
 
 /// The role of each client.
@@ -68,7 +68,7 @@ impl Coordinator {
                 Role::Worker => (self.work().await, 0..50),
             };
             if let Err(error) = done {
-                self.recover(&error).await;
+                self.check(&error);
             }
             tokio::time::sleep(self.millis(pause)).await;
         }
@@ -78,22 +78,22 @@ impl Coordinator {
     /// Checks a healed cluster whose clients have stopped. Retries until the caller gives up.
     pub(super) async fn audit(mut self) {
         while let Err(error) = self.acquire_every_lock().await {
-            self.recover(&error).await;
+            self.check(&error);
         }
         while let Err(error) = self.drain().await {
-            self.recover(&error).await;
+            self.check(&error);
         }
         while let Err(error) = self.read_documents().await {
-            self.recover(&error).await;
+            self.check(&error);
         }
         self.connection.close().await;
     }
 
-    /// Moves to another node after a request without a reply, and reports errors that no fault explains.
-    async fn recover(&mut self, error: &ClientError) {
+    /// Reports errors that no fault explains.
+    fn check(&self, error: &ClientError) {
         match (error, error.code()) {
             (ClientError::Malformed(_), _) => self.shared.record.violated(error.to_string()),
-            (_, None) => self.connection.reopen().await,
+            (_, None) => {}
             // A node that was replaced may not know the collection yet.
             (_, Some(code)) if code.retry() || matches!(code, Code::Conflict | Code::NoCollection) => {}
             (_, Some(_)) => self.shared.record.violated(format!("unexpected rejection: {error}")),

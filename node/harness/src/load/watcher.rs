@@ -98,7 +98,7 @@ pub(crate) async fn run(
                 _ = end.changed() => break,
             }
         }
-        connection.reopen().await;
+        connection.close().await;
         let away = tokio::time::sleep(Duration::from_secs(random.random_range(AWAY)));
         tokio::select! {
             () = away => {}

@@ -116,10 +116,7 @@ impl Worker {
                 match told {
                     Told::Answer(answer, version) => break (answer, version),
                     Told::NotNow => {}
-                    Told::Unsure => {
-                        unsure = true;
-                        self.connection.reopen().await;
-                    }
+                    Told::Unsure => unsure = true,
                 }
             }
             if began.elapsed() > OPERATION_TIMEOUT {

@@ -86,7 +86,9 @@ impl Nemesis {
                 None => Err("no node accepts connections".to_owned()),
             };
             match outcome {
-                Err(_) if start.elapsed() < retry_timeout => self.grid.reopen().await,
+                Err(_) if start.elapsed() < retry_timeout => {
+                    tokio::time::sleep(Duration::from_millis(100)).await
+                }
                 outcome => return outcome,
             }
         }

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use odgm_harness::clock::WallClocks;
 use odgm_harness::load::{COORDINATION_COLLECTIONS, Connection};
 use odgm_harness::{Cluster, Plane, Setup, Wires, key};
-use odgm_shard_client::{ClientError, GridClient, Put, PutCondition};
+use odgm_shard_client::{GridClient, Put, PutCondition};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_transport::login::Login;
@@ -75,7 +75,9 @@ impl Grid {
             ..Setup::default()
         };
         let mut nodes = Cluster::prepare(&setup);
-        let wires = Wires::between(&mut nodes, &[Plane::Cluster]);
+        // With encryption, the nodes dial each other's client ports directly.
+        let planes: &[_] = if is_encrypted { &[Plane::Cluster] } else { &[Plane::Clients, Plane::Cluster] };
+        let wires = Wires::between(&mut nodes, planes);
         for (node, disk) in nodes.iter_mut().zip(&disks) {
             node.set(&format!("node.data_dir={}", disk.data().display()));
         }
@@ -234,10 +236,7 @@ impl Grid {
             Some(client) => client.meta(&self.collection).await.ok(),
             None => None,
         };
-        let Some(meta) = outcome else {
-            self.connection.reopen().await;
-            return Vec::new();
-        };
+        let Some(meta) = outcome else { return Vec::new() };
         let number = |name: &String| name.strip_prefix("odgm-")?.parse().ok();
         meta.shards.iter().map(|shard| shard.serving.as_ref().and_then(number)).collect()
     }
@@ -247,24 +246,11 @@ impl Grid {
         self.connection.client().await
     }
 
-    /// Replaces the client after it has received no reply.
-    pub(crate) async fn reopen(&mut self) {
-        self.connection.reopen().await;
-    }
-
     /// Makes the nodes replicate a large put that is ultimately rejected, so that it appears in no history.
     pub(crate) async fn burden(&mut self, bytes: usize) {
-        let outcome = match self.connection.client().await {
-            Some(client) => {
-                let condition = PutCondition::Revision(u64::MAX);
-                let put = Put { condition, ..Put::value(vec![b'x'; bytes]) };
-                client.put(&self.collection, &key(&format!("large-{bytes}")), put, None).await
-            }
-            None => return,
-        };
-        if !matches!(outcome, Err(ClientError::Refused(_))) {
-            self.connection.reopen().await;
-        }
+        let Some(client) = self.connection.client().await else { return };
+        let put = Put { condition: PutCondition::Revision(u64::MAX), ..Put::value(vec![b'x'; bytes]) };
+        drop(client.put(&self.collection, &key(&format!("large-{bytes}")), put, None).await);
     }
 
     /// Has a partition's leader transfer its leadership.
@@ -319,12 +305,7 @@ impl Grid {
         let Some(client) = self.connection.client().await else { return Err(None) };
         match client.delete(&name, &key, None, None).await.map_err(|error| error.code()) {
             Ok(_) | Err(Some(Code::NotFound)) => Ok(()),
-            Err(code) => {
-                if code.is_none() {
-                    self.connection.reopen().await;
-                }
-                Err(code)
-            }
+            Err(code) => Err(code),
         }
     }
 
@@ -333,9 +314,6 @@ impl Grid {
             Some(client) => client.admin(path, Some(op), &[], body.map(Into::into)).await,
             None => return Err("no node accepts connections".to_owned()),
         };
-        if outcome.is_err() {
-            self.connection.reopen().await;
-        }
         outcome.map(drop).map_err(|error| error.to_string())
     }
 

@@ -63,10 +63,7 @@ impl Nemesis {
         let (path, to) = (format!("collections/{collection}"), partitions.to_string());
         match client.admin(&path, Some("repartition"), &[("to", &to)], None).await {
             Ok(described) => (true, described["repartition"].is_null()),
-            Err(_) => {
-                self.grid.reopen().await;
-                (false, false)
-            }
+            Err(_) => (false, false),
         }
     }
 }

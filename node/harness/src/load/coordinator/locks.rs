@@ -29,7 +29,7 @@ impl Coordinator {
         self.hold(name, &lock, called, time).await;
         if self.random.random_ratio(1, 25) {
             // Without its session, the holder cannot release the lock, which must expire.
-            self.connection.reopen().await;
+            self.connection.close().await;
             return Ok(());
         }
         lock.release().await
