@@ -9,6 +9,7 @@ pub(crate) mod aside;
 mod ballast;
 mod boot;
 mod check;
+mod damage;
 mod directory;
 mod disk_space;
 mod disk_watch;
@@ -32,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) use directory::{LOCK, LOG, SHARDS};
 pub use disk_space::{DiskMeasurement, DiskSpace, DiskSpaceState, Shortage};
-pub use health::{Health, Status};
+pub use health::{Damage, Health, Status};
 pub use layers::Layers;
 pub use metered::Clock;
 pub use metrics::{LayerMetrics, StorageMetrics};
@@ -179,11 +180,16 @@ impl CompositeStorage {
     pub fn shard(&self, group: GroupId, replica: u64) -> Result<ShardStorage> {
         let (lock, others) = self.locks.of(group, replica);
         let _guard = lock.lock().unpoisoned();
+        self.complete_refill(group, replica)?;
         if let Some(open) = self.shards().get(&(group, replica)).and_then(shard::Open::get) {
             return Ok(open);
         }
         let dir = self.shard_dir(group, replica);
-        lost::refuse(&*self.disk, &dir)?;
+        lost::refuse(&*self.disk, &dir).inspect_err(|error| {
+            if matches!(error, Error::Refused { .. }) {
+                self.meter.faults.note_damage(group, Damage::Log);
+            }
+        })?;
         let held = self.shards().values().filter(|open| open.is_held()).count();
         self.check_write_buffers((held + others) as u64 + 1)?;
         self.check_inodes(&dir)?;
@@ -197,7 +203,7 @@ impl CompositeStorage {
             group,
             replica,
             dir: dir.join(CHECKPOINTS),
-            log: self.log.group(group)?,
+            log: self.noted(Layer::Log, group, self.log.group(group))?,
             snapshots: Arc::new(MeteredSnapshots::new(snapshots, self.meter(Layer::Snapshot, group))),
             data: Arc::new(MeteredData::new(data, self.meter(Layer::Data, group))),
             backend: self.options.data.backend,
@@ -205,6 +211,7 @@ impl CompositeStorage {
         };
         self.shards().insert((group, replica), shard::Open::of(&shard));
         self.check_snapshots(&shard);
+        self.verify_if_marked(&shard)?;
         Ok(shard)
     }
 
@@ -253,6 +260,10 @@ impl CompositeStorage {
     fn noted<T>(&self, layer: Layer, group: GroupId, opened: Result<T>) -> Result<T> {
         if let Err(error) = &opened {
             self.meter.faults.note(layer, Some(group), Call::Read, error);
+            // Fjall reports a missing or malformed file in many ways.
+            if layer == Layer::Data && matches!(error, Error::Engine(_) | Error::NotFound { .. }) {
+                self.meter.faults.note_damage(group, Damage::Data);
+            }
         }
         opened
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io::ErrorKind;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -70,6 +71,30 @@ impl Health {
     }
 }
 
+/// The part of a replica that cannot be read, ordered by severity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Damage {
+    /// Its data. The log and the vote are intact.
+    Data,
+    /// Its log, which holds its vote and the entries that it has acknowledged.
+    Log,
+}
+
+/// Returns the damage that an error proves. A log is given up only for a checksum error.
+fn damage_of(layer: Layer, call: Call, error: &Error) -> Option<Damage> {
+    /// The error of a read from a bad sector.
+    const EIO: i32 = 5;
+    match (layer, error) {
+        (Layer::Log, Error::Corrupt { .. }) => Some(Damage::Log),
+        (Layer::Data, Error::Corrupt { .. }) => Some(Damage::Data),
+        (Layer::Data, Error::Io { source, .. }) if call == Call::Read => {
+            let is_malformed = matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
+            (is_malformed || source.raw_os_error() == Some(EIO)).then_some(Damage::Data)
+        }
+        _ => None,
+    }
+}
+
 /// A layer, as an index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Layer {
@@ -110,6 +135,7 @@ pub(super) struct Faults {
 #[derive(Debug, Default)]
 struct Known {
     faults: BTreeMap<(Layer, FaultKind, Option<GroupId>), Status>,
+    damage: BTreeMap<GroupId, Damage>,
     health: Health,
 }
 
@@ -128,13 +154,37 @@ impl Faults {
         known.health.clone()
     }
 
+    pub(super) fn damage(&self) -> BTreeMap<GroupId, Damage> {
+        self.known().damage.clone()
+    }
+
+    pub(super) fn note_damage(&self, group: GroupId, damage: Damage) {
+        self.known().damage.entry(group).and_modify(|known| *known = damage.max(*known)).or_insert(damage);
+    }
+
+    /// Returns the groups whose data layer has failed.
+    pub(super) fn with_failed_data(&self) -> Vec<GroupId> {
+        let known = self.known();
+        let failed = known
+            .faults
+            .keys()
+            .filter(|(layer, kind, _)| (*layer, *kind) == (Layer::Data, FaultKind::Failure));
+        failed.filter_map(|(.., group)| *group).collect()
+    }
+
     /// Records the fault that an error indicates. Errors caused by the caller are ignored.
     pub(super) fn note(&self, layer: Layer, group: Option<GroupId>, call: Call, error: &Error) {
         let reason = match group {
             Some(group) => format!("group {}: {error}", group.0),
             None => error.to_string(),
         };
+        if let Some((group, damage)) = group.zip(damage_of(layer, call, error)) {
+            self.note_damage(group, damage);
+        }
+        let is_damaged = group.is_some_and(|group| self.known().damage.contains_key(&group));
         let (kind, status) = match error {
+            // The replica is rebuilt, so the node need not restart.
+            Error::Poisoned { .. } if layer == Layer::Data && is_damaged => return,
             // After a failed write, a store rejects all further writes, even once space is available again.
             Error::Full { .. } if (layer, call) == (Layer::Data, Call::Write) => {
                 (FaultKind::Failure, Status::Unhealthy { error: reason })
@@ -177,6 +227,7 @@ impl Faults {
 
     /// Clears the faults of a removed group.
     pub(super) fn forget(&self, group: GroupId) {
+        self.known().damage.remove(&group);
         self.change(|faults| faults.retain(|(_, _, of), _| *of != Some(group)));
     }
 
@@ -186,7 +237,7 @@ impl Faults {
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<(Layer, FaultKind, Option<GroupId>), Status>)) {
         let mut known = self.known();
-        let Known { faults, health } = &mut *known;
+        let Known { faults, health, .. } = &mut *known;
         change(faults);
         let before = health.clone();
         for layer in Layer::ALL {

@@ -1,5 +1,5 @@
-//! The marker of an abandoned replica. The replica must not restart under its old id, because its vote and
-//! the entries that it acknowledged are lost.
+//! The marker of an abandoned replica. Its vote and the entries that it acknowledged are lost, so it must not
+//! open as if it were new.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ pub(crate) fn refuse(disk: &dyn Disk, replica: &Path) -> Result<()> {
         Ok(_) => Err(Error::Refused {
             what: "replica",
             reason: format!(
-                "{} was abandoned by `odgm doctor --repair`: rebuild it from the other replicas with `odgm node replace`",
+                "{} was abandoned by `odgm doctor --repair`: the node rebuilds it once a majority of its shard is healthy",
                 replica.display()
             ),
         }),

@@ -52,8 +52,8 @@ pub enum Remedy {
     WriteLayers,
     /// A repair quarantines the file, and the next snapshot replaces it.
     SetAside,
-    /// The other replicas of the shard hold the data. A repair abandons this replica, so that the rest of the
-    /// node can continue.
+    /// The other replicas of the shard hold the data. The running node rebuilds this replica from them. A repair
+    /// abandons it.
     Refill,
     /// The entire node must be rebuilt from the other nodes.
     ReplaceNode,
@@ -68,14 +68,14 @@ impl fmt::Display for Remedy {
             Remedy::WriteLayers => "--repair rebuilds it from the contents of the directory",
             Remedy::SetAside => "--repair moves it to damaged/, and the next snapshot replaces it",
             Remedy::Refill => {
-                "--repair abandons this replica and moves it to damaged/; the node's other replicas \
-                 continue. Rebuild it from the other replicas of its shard with `odgm node replace`. A \
-                 shard with one replica can only be restored from a snapshot or a backup"
-            }
+                "start the node: it rebuilds this replica from a healthy one by itself. --repair is not needed, and \
+                 abandons the replica. A shard with one replica can only be restored from a snapshot or a backup"
+}
             Remedy::ReplaceNode => {
-                "the other nodes hold the data: start this node empty and run `odgm node replace`; keep \
-                 the directory. Shards with one replica can only be restored from a snapshot or a backup"
-            }
+                "keep this directory. If `odgm cluster status` shows that the other nodes serve every shard, start \
+                 this node with an empty directory and run `odgm node replace`. Shards with one replica can only be \
+                 restored from a snapshot or a backup"
+}
         })
     }
 }

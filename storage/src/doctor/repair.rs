@@ -105,7 +105,12 @@ impl Doctor {
     /// Returns the replicas to abandon, each with the reason: damaged replicas, and all replicas of a group
     /// that is damaged in the log. The log continues to reject a group that has no replica directory.
     fn given_up(&self, report: &Report) -> Result<Vec<(Replica, String)>> {
-        let (replicas, _) = replica::list(&self.shards_dir())?;
+        let (mut replicas, _) = replica::list(&self.shards_dir())?;
+        replicas.retain(|replica| {
+            let has_files = replica::LAYERS.iter().any(|layer| replica.dir.join(layer).exists());
+            // `odgm recover` needs what is left of the cluster's records.
+            replica.group != GroupId(0) && (has_files || !lost::path(&replica.dir).exists())
+        });
         let concerns = |replica: &Replica, finding: &Finding| {
             finding.remedy == Remedy::Refill
                 && finding.group == Some(replica.group)

@@ -73,14 +73,11 @@ pub(super) fn check_all(
         let marker = lost::path(&replica.dir);
         if marker.exists() {
             // An interrupted repair left part of the replica here.
-            let (what, remedy) = match LAYERS.iter().any(|layer| replica.dir.join(layer).exists()) {
-                true => ("this replica was abandoned by a repair that did not complete", Remedy::Refill),
-                false => (
-                    "this replica was abandoned by a repair and is waiting to be replaced",
-                    Remedy::ReplaceNode,
-                ),
+            let what = match LAYERS.iter().any(|layer| replica.dir.join(layer).exists()) {
+                true => "this replica was abandoned by a repair that did not complete",
+                false => "this replica was abandoned by a repair and is waiting to be rebuilt",
             };
-            let lost = Finding::new(Severity::Lost, Part::Data, marker, what, remedy);
+            let lost = Finding::new(Severity::Lost, Part::Data, marker, what, Remedy::Refill);
             report.findings.push(lost.of(replica.group, Some(replica.replica)));
             continue;
         }
@@ -123,17 +120,12 @@ impl ReplicaCheck<'_> {
         }
     }
 
-    /// An unreadable replica is refilled, unless it belongs to the system group.
-    fn refill(&self) -> Remedy {
-        if self.replica.group == GroupId(0) { Remedy::ReplaceNode } else { Remedy::Refill }
-    }
-
     fn data(&mut self, engine: &Arc<FjallEngine>, scratch: &Path) -> Result<()> {
         let dir = self.replica.dir.join("data");
         let Examined { damaged, spoiled, leftovers, rows } = examine(engine, &dir, scratch)?;
         self.report.checked.rows += rows;
         for error in damaged {
-            self.push(Finding::damage(Part::Data, &dir, &error, self.refill()));
+            self.push(Finding::damage(Part::Data, &dir, &error, Remedy::Refill));
         }
         for error in spoiled {
             self.push(Finding::blemish(Part::Data, &dir, &error));
@@ -171,7 +163,7 @@ impl ReplicaCheck<'_> {
                         // With in-memory data, the snapshot is the only copy.
                         let remedy = match self.layers.data {
                             DataBackend::Fjall => Remedy::SetAside,
-                            DataBackend::Memory => self.refill(),
+                            DataBackend::Memory => Remedy::Refill,
                         };
                         self.push(Finding::damage(Part::Snapshot, &path, &error, remedy));
                     }

@@ -164,6 +164,9 @@ impl DataView for MeteredView {
         let mut counted = Counted { inner: into, bytes: 0 };
         let outcome = self.meter.run_foreign(|| self.inner.export(&mut counted));
         self.meter.counters().read(counted.bytes);
+        if let Err(error @ crate::Error::Corrupt { .. }) = &outcome {
+            self.meter.note(Call::Read, error);
+        }
         outcome
     }
 }

@@ -81,7 +81,11 @@ impl Member {
     /// Fails once a flush or merge has failed. The database then rejects writes, as it would with fjall's own
     /// workers.
     pub(crate) fn check(&self) -> Result<()> {
-        self.job.failure.get().map_or(Ok(()), |error| Err(Error::Poisoned { cause: error.to_string() }))
+        match self.job.failure.get() {
+            None => Ok(()),
+            Some(damage @ Error::Corrupt { .. }) => Err(damage.clone()),
+            Some(error) => Err(Error::Poisoned { cause: error.to_string() }),
+        }
     }
 }
 
