@@ -47,6 +47,14 @@ impl SimNetwork {
         self.lock().faults = faults;
     }
 
+    /// Adds `latency` to each direction of the link between two sessions, in place of an earlier addition.
+    pub fn slow_down(&self, one: &str, other: &str, latency: Duration) {
+        let mut state = self.lock();
+        if let Some((one, other)) = state.node(one).zip(state.node(other)) {
+            state.distances.insert(state::ends(one, other), latency);
+        }
+    }
+
     /// Partitions the two groups from each other in both directions.
     pub fn partition(self: &Arc<Self>, one: &[&str], other: &[&str]) {
         for from in one {

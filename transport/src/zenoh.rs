@@ -245,6 +245,23 @@ impl ZenohSession {
         }
     }
 
+    /// Returns whether this session has a connection to the session with this [id](ZenohSession::id).
+    pub fn is_connected_to(&self, id: &str) -> bool {
+        u128::from_str_radix(id, 16).is_ok_and(|id| self.links.is_connected(id))
+    }
+
+    /// Closes the connection to the session with this [id](ZenohSession::id). The side that dialed then dials again.
+    pub async fn reconnect(&self, id: &str) {
+        if let Ok(id) = u128::from_str_radix(id, 16) {
+            self.links.end_with(id).await;
+        }
+    }
+
+    /// Returns the endpoints that this session dials when a connection is lost. The other peers dial this session.
+    pub fn redialed(&self) -> Vec<String> {
+        dialing::listed(&self.runtime)
+    }
+
     /// Returns the reply statistics.
     pub fn stats(&self) -> ReplyStats {
         self.replies.stats()

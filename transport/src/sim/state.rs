@@ -45,6 +45,8 @@ pub(super) struct State {
     pub(super) blocked_since: BTreeMap<(usize, usize), Duration>,
     /// Closed links, keyed by their sorted ends.
     pub(super) closed: BTreeSet<(usize, usize)>,
+    /// Additional latency of links, keyed by their sorted ends.
+    pub(super) distances: BTreeMap<(usize, usize), Duration>,
     pub(super) queues: BTreeMap<Way, Queue>,
     /// Time until which each direction of a link is busy with earlier messages.
     pub(super) busy: BTreeMap<(usize, usize), Duration>,
@@ -143,6 +145,7 @@ impl State {
             blocked: BTreeSet::new(),
             blocked_since: BTreeMap::new(),
             closed: BTreeSet::new(),
+            distances: BTreeMap::new(),
             queues: BTreeMap::new(),
             busy: BTreeMap::new(),
             pending: BTreeMap::new(),
@@ -186,7 +189,11 @@ impl State {
     }
 
     pub(super) fn latency(&mut self, from: usize, to: usize) -> Duration {
-        if from == to { Duration::ZERO } else { self.delay() }
+        if from == to {
+            Duration::ZERO
+        } else {
+            self.delay() + self.distances.get(&ends(from, to)).copied().unwrap_or_default()
+        }
     }
 
     /// Draws a random latency.

@@ -272,7 +272,7 @@ async fn dial_again(runtime: &Runtime, Unlisted { endpoints, was_listed, .. }: U
 }
 
 /// Returns the connect list, which the runtime reads when a link is lost.
-fn listed(runtime: &Runtime) -> Vec<String> {
+pub(crate) fn listed(runtime: &Runtime) -> Vec<String> {
     let endpoints = runtime.config().lock().get_json(ENDPOINTS).unwrap_or_default();
     serde_json::from_str(&endpoints).unwrap_or_default()
 }
