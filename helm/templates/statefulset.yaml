@@ -103,7 +103,7 @@ spec:
             terminationGracePeriodSeconds: {{ min 60 .Values.terminationGracePeriodSeconds }}
             {{- toYaml .Values.probes.liveness | nindent 12 }}
           readinessProbe:
-            httpGet: { path: /readyz, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
+            httpGet: { path: {{ if .Values.probes.requireMajority }}"/readyz?majority"{{ else }}/readyz{{ end }}, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
             {{- toYaml .Values.probes.readiness | nindent 12 }}
           # Kubernetes removes the pod from the client service now, but the change takes time to reach every machine.
           {{- if include "odgm.usesApi" . }}

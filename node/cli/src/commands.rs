@@ -86,7 +86,9 @@ fn run(cli: Cli) -> u8 {
         }
     };
     let format = cli.common.output;
-    let code = match runtime.block_on(dispatch(cli)) {
+    let outcome = runtime.block_on(dispatch(cli));
+    telemetry::flush_log();
+    let code = match outcome {
         Ok(code) => code,
         Err(failure) => {
             failure.report(format);

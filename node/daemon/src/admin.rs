@@ -17,6 +17,7 @@ pub(crate) mod replica_survey;
 pub(crate) mod request;
 pub(crate) mod shards;
 pub(crate) mod yaml_limits;
+pub(crate) mod zones;
 
 use std::sync::Arc;
 

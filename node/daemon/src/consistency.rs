@@ -9,7 +9,6 @@ pub(crate) mod background;
 pub(crate) mod compare;
 mod digest;
 pub(crate) mod messages;
-pub(crate) mod rebuild;
 mod replica;
 pub mod report;
 pub(crate) mod state;

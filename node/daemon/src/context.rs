@@ -7,6 +7,7 @@ use odgm_shard_server::replication::ShardFactory;
 use odgm_shard_server::replication::mst::MstRouter;
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShardOptions};
 use odgm_shard_server::shard::{Budget, CaptureRouter};
+use odgm_shard_server::supervision::Supervisor;
 use odgm_transport::Session;
 use tokio::sync::watch;
 
@@ -25,6 +26,7 @@ use crate::membership::identity::Identity;
 use crate::membership::survey::known::{OtherClusters, Survey};
 use crate::repartition::state::Repartitions;
 use crate::shards::host::ShardHost;
+use crate::shards::local::LocalReplicas;
 
 /// All components of a node. Only code that starts them, dispatches to them or reports on them gets all.
 #[derive(Debug)]
@@ -60,22 +62,29 @@ impl NodeContext {
             raft_router: RaftRouter::new(member.links.clone()),
             mst_router: MstRouter::new(member.links.clone()),
         });
+        let factory = ShardFactory {
+            node: member.node,
+            raft_router: disk.raft_router.clone(),
+            mst_router: disk.mst_router.clone(),
+            raft: RaftShardOptions { earlier_election_max, ..config.raft_options() },
+            writes: config.write_options(),
+        };
+        let volume = stores.volume_guard(&disk.raft_router)?;
+        let enrolment = Enrolment::new(stores.disk.clone(), stores.dir.clone(), identity);
+        let replicas =
+            LocalReplicas { member: member.clone(), stores: stores.clone(), enrolment: enrolment.clone() };
+        let supervisor = Supervisor::new(Arc::new(replicas), stores.clone(), volume.clone(), &factory);
         let host = Arc::new(ShardHost {
             member: member.clone(),
             stores: stores.clone(),
-            factory: ShardFactory {
-                node: member.node,
-                raft_router: disk.raft_router.clone(),
-                mst_router: disk.mst_router.clone(),
-                raft: RaftShardOptions { earlier_election_max, ..config.raft_options() },
-                writes: config.write_options(),
-            },
-            volume: stores.volume_guard(&disk.raft_router)?,
-            enrolment: Enrolment::new(stores.disk.clone(), stores.dir.clone(), identity),
+            factory,
+            volume,
+            supervisor: supervisor.clone(),
+            enrolment,
             client: client.clone(),
             captures: CaptureRouter::new(client.clone(), config.limits.inflight_bytes.bytes()),
             budget,
-            consistency: Arc::new(Consistency::new(member.clone())),
+            consistency: Arc::new(Consistency::new(member.clone(), supervisor)),
             readiness: watch::Sender::default(),
         });
         let known = OtherClusters::default();

@@ -1,7 +1,6 @@
 //! This node's storage, and the tasks that watch its health and free space.
 
 pub(crate) mod local;
-pub(crate) mod probe;
 pub(crate) mod reclaim;
 pub(crate) mod space;
 pub(crate) mod state;

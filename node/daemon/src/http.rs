@@ -34,6 +34,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
 use axum::{Router, middleware};
+use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -47,6 +48,7 @@ use self::site::Site;
 pub use self::tls::Tls;
 pub use self::token::TokenFile;
 use crate::config::{DataAccess, HttpLimits};
+use crate::health::availability::Availability;
 use crate::health::checks::Check;
 use crate::health::gauges::Gauges;
 use crate::node::Node;
@@ -225,8 +227,11 @@ async fn readyz(
     State(Monitoring { views, of_status, .. }): State<Monitoring>,
     RawQuery(query): RawQuery,
 ) -> Response {
-    let verbose = query.is_some_and(|query| query.split('&').any(|flag| flag.starts_with("verbose")));
-    let checks = (views.checks)();
+    let has_flag = |name| query.iter().flat_map(|query| query.split('&')).any(|flag| flag.starts_with(name));
+    let (verbose, mut checks) = (has_flag("verbose"), (views.checks)());
+    if has_flag("majority") {
+        checks.push(majority(read(of_status.clone(), views.status.clone()).await.as_ref()));
+    }
     let (status, word) = match checks.iter().all(|check| check.failures.is_empty()) {
         true => (StatusCode::OK, "ok"),
         false => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
@@ -245,6 +250,15 @@ async fn readyz(
         lines.extend(problems.filter_map(|problem| Some(format!("[!] cluster: {}\n", problem.as_str()?))));
     }
     (status, format!("{lines}{word}\n")).into_response()
+}
+
+/// The check for load balancers: whether the node reaches a majority of the cluster.
+fn majority(status: Option<&serde_json::Value>) -> Check {
+    let cluster = status.and_then(|status| Availability::deserialize(&status["health"]["cluster"]).ok());
+    let failure = cluster
+        .is_none_or(|cluster| cluster.lacks_majority())
+        .then(|| "the node reaches no majority of the cluster".to_owned());
+    Check { name: "majority", failures: failure.into_iter().collect() }
 }
 
 /// Returns the line for a node that is ready but rejects commands that add data.

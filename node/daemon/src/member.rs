@@ -10,6 +10,7 @@ use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::cluster::ClusterMap;
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::supervision::{Condition, Supervisor};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::Links;
 use tokio::sync::watch;
@@ -42,12 +43,16 @@ pub(crate) struct Member {
     pub(crate) node: NodeId,
     /// Links to the other nodes.
     pub(crate) links: Arc<Links>,
+    /// The zenoh id of the session that carries them.
+    pub(crate) session_id: String,
     pub(crate) system: OnceLock<Arc<SystemShard>>,
     pub(crate) shards: Shards,
     /// Copied on write, so that a snapshot shares the table.
     reports: Mutex<Arc<PeerReports>>,
     /// Whether this node was removed from its cluster. It keeps running until no group needs it.
     pub(crate) was_removed: AtomicBool,
+    /// Whether the node stops only to start again with a rebuilt replica of the system shard.
+    pub(crate) needs_restart: AtomicBool,
     /// Cancelled when the node stops.
     pub(crate) stop: CancellationToken,
     pub(crate) failure: watch::Sender<Option<Failure>>,
@@ -55,15 +60,17 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn new(config: NodeConfig, links: Arc<Links>) -> Self {
+    pub(crate) fn new(config: NodeConfig, links: Arc<Links>, session_id: String) -> Self {
         Member {
             config,
             node: NodeId(links.me().0),
             links,
+            session_id,
             system: OnceLock::new(),
             shards: Shards::default(),
             reports: Mutex::default(),
             was_removed: AtomicBool::new(false),
+            needs_restart: AtomicBool::new(false),
             stop: CancellationToken::new(),
             failure: watch::Sender::new(None),
             started: Instant::now(),
@@ -98,8 +105,8 @@ impl Member {
         }
     }
 
-    /// Returns the replicas of this node, with the voters of the groups that it leads.
-    pub(crate) fn replica_reports(&self) -> Vec<ReplicaReport> {
+    /// Returns the sound replicas of this node, with the voters of the groups that it leads.
+    pub(crate) fn replica_reports(&self, supervisor: &Supervisor<CoreRuntime>) -> Vec<ReplicaReport> {
         let system = self.system().map(|system| ReplicaReport {
             group: SYSTEM_GROUP,
             replica: system.raft.replica(),
@@ -110,7 +117,10 @@ impl Member {
             replica: running.record.replica,
             votes: running.replica.raft.as_ref().and_then(|raft| raft.votes()),
         });
-        system.into_iter().chain(shards).collect()
+        let is_sound = |report: &ReplicaReport| {
+            report.votes.is_some() || supervisor.condition(report.group) == Condition::Sound
+        };
+        system.into_iter().chain(shards).filter(is_sound).collect()
     }
 
     /// Returns the node that serves a group, according to the local replica if possible, otherwise according

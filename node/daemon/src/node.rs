@@ -25,10 +25,10 @@ use crate::admin::{self, auto_join, configured_collections, meta};
 use crate::clients::access::Access;
 use crate::clients::port::{ClientPort, LoadAccess, discovery};
 use crate::config::{NodeConfig, ReloadedAccess};
-use crate::consistency::{background, rebuild};
+use crate::consistency::background;
 use crate::context::NodeContext;
 use crate::disk::stores::Stores;
-use crate::disk::{probe, reclaim, space, storage_health};
+use crate::disk::{reclaim, space, storage_health};
 pub use crate::health::checks::Check;
 use crate::health::readiness::Readiness;
 use crate::health::snapshot::NodeSnapshot;
@@ -42,7 +42,7 @@ use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::membership::vote_promise::VotePromise;
 use crate::membership::{bootstrap, installation, names};
 use crate::membership::{removal, survey};
-use crate::peers::handler;
+use crate::peers::{handler, silence};
 use crate::process::tasks::Tasks;
 use crate::repartition;
 use crate::shards::full_followers;
@@ -114,7 +114,7 @@ impl Node {
 
         tracing::info!("opening the client session");
         let opening = Instant::now();
-        let port = Arc::new(ClientPort::open(&config, access, nodes).await?);
+        let port = Arc::new(ClientPort::open(&config, access, nodes.clone()).await?);
         // Opening waits for slow links, behind which an existing directory may have its original.
         let opened = if is_new { opening } else { Instant::now() };
 
@@ -122,7 +122,7 @@ impl Node {
             LinkOptions::new(config.cluster.name.clone(), PeerId(node.0), config.node.name.clone(), epoch);
         options.secrets = secrets;
         let links = Links::open(cluster.clone(), Arc::new(cores), options)?;
-        let member = Arc::new(Member::new(config, links));
+        let member = Arc::new(Member::new(config, links, nodes.id()));
         let context =
             Arc::new(NodeContext::new(member, stores, identity, port.endpoint(), promise.earlier())?);
         let tasks = Tasks::default();
@@ -131,6 +131,8 @@ impl Node {
         tasks.spawn(tick::run(context.clone(), is_announced.clone()));
         spawn_monitors(&context, &tasks, presence);
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(promise.lower_when_expired()));
+        let reopening = silence::watch(context.member.links.clone(), nodes, silence::INTERVAL);
+        tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(reopening));
         let dialing = discovery::dial_peers(context.member.clone(), port.clone());
         tasks.spawn(context.member.stop.clone().run_until_cancelled_owned(dialing));
         tasks.spawn(join_cluster(context.clone(), port.clone(), tasks.clone(), is_announced, opened));
@@ -214,7 +216,8 @@ impl Node {
     /// and start it again.
     pub fn needs_restart(&self) -> bool {
         let has_failed = matches!(*self.context.member.failure.borrow(), Some(Failure::Start(_)));
-        has_failed && self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP)
+        let is_forked = self.context.host.volume.recovery().discard.contains(&SYSTEM_GROUP);
+        has_failed && (is_forked || self.context.member.needs_restart.load(Ordering::Relaxed))
     }
 
     /// Transfers leadership, closes the shards, syncs and closes the log, and leaves the cluster.
@@ -256,6 +259,9 @@ impl Node {
             if !failed && let Err(error) = context.host.stores.log.close() {
                 tracing::error!(%error, "failed to close the log cleanly");
             }
+            if failed && let Err(error) = context.host.stores.storage.verify_failed_replicas_at_next_open() {
+                tracing::warn!(%error, "failed to mark the failed replicas for verification");
+            }
             context.member.links.close();
         });
         if let Err(error) = closed.await {
@@ -274,6 +280,7 @@ impl Node {
         if tokio::time::timeout(closing, sessions).await.is_err() {
             tracing::info!("timed out closing the sessions; they will close when the process exits");
         }
+        let _ = tokio::task::spawn_blocking(crate::process::telemetry::flush_log).await;
     }
 }
 
@@ -311,7 +318,8 @@ fn spawn_monitors(context: &Arc<NodeContext>, tasks: &Tasks, presence: Presence)
     tasks.spawn(space::watch(context.disk.clone()));
     tasks.spawn(reclaim::follow(context.disk.clone()));
     tasks.spawn(full_followers::follow(context.disk.clone()));
-    tasks.spawn(probe::watch(context.disk.clone()));
+    let (supervisor, stop) = (context.host.supervisor.clone(), context.member.stop.clone());
+    tasks.spawn(odgm_shard_server::start::supervision(supervisor, stop));
     tasks.spawn(sampling::watch(
         context.member.clone(),
         context.host.budget.clone(),
@@ -365,10 +373,13 @@ async fn join_cluster(
     tasks.spawn(repartition::driver::follow(context.admin.repartitions.clone()));
     tasks.spawn(leader_balance::follow(context.member.clone()));
     tasks.spawn(background::follow(context.host.consistency.clone()));
-    tasks.spawn(rebuild::follow(context.host.consistency.clone()));
+    tasks.spawn(background::expire_reports(context.host.consistency.clone()));
     tasks.spawn(configured_collections::create(context.member.clone()));
     tasks.spawn(admin::serve(context.admin.clone()));
     tasks.spawn(auto_join::follow(context.admin.clone()));
+    tasks.spawn(
+        context.member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())),
+    );
     tasks.spawn(meta::serve(context.member.clone(), context.host.client.clone()));
     is_announced.store(true, Ordering::Relaxed);
     spawn_membership(&context, &tasks, &membership, &system);
@@ -403,11 +414,8 @@ async fn start_system_shard(
     });
 
     tracing::info!(cluster = %membership.cluster, "starting the system shard");
-    let is_restored = restore::before_system_shard(&context.host).await?;
-    let system =
-        SystemShard::start(context.host.stores.clone(), &context.host.factory, &membership, is_restored)
-            .await?;
-    context.member.system.get_or_init(|| system.clone());
+    restore::before_system_shard(&context.host).await?;
+    let system = restore::start_system_shard(&context.host, &membership).await?;
     Ok((membership, system))
 }
 

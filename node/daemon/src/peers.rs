@@ -3,4 +3,5 @@
 pub(crate) mod handler;
 pub(crate) mod messages;
 pub(crate) mod reports;
+pub(crate) mod silence;
 pub(crate) mod system_requests;

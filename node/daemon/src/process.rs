@@ -2,5 +2,6 @@
 
 pub mod crash;
 pub(crate) mod open_files;
+pub(crate) mod pressure;
 pub(crate) mod tasks;
 pub mod telemetry;

@@ -2,11 +2,12 @@
 
 mod captures;
 pub(crate) mod full_followers;
-pub(crate) mod handover;
+
 pub(crate) mod host;
 mod incomplete;
 pub(crate) mod leader_balance;
 pub(crate) mod leadership;
+pub(crate) mod local;
 pub(crate) mod reconfigure;
 pub(crate) mod restore;
 mod start;
@@ -42,7 +43,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
     let mut disk_is_known = false;
     while restore::before_reconcile(&host, &system).await {
         let present = map.borrow_and_update().clone();
-        let complete = if system.raft.is_quarantined() {
+        let complete = if host.supervisor.condition(GroupId::SYSTEM).needs_source() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             let wanted = wanted(&host, &present);
             configure(&host, &wanted);
@@ -64,6 +65,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
             () = host.member.stop.cancelled() => return,
             changed = map.changed() => if changed.is_err() { return },
             () = host.volume.changed() => {}
+            () = host.member.shards.resumed.notified() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -172,7 +174,7 @@ fn configure(host: &ShardHost, wanted: &BTreeMap<GroupId, WantedReplica>) {
 /// Starts the assigned replicas that are not running. Returns `false` if another pass is needed.
 async fn start_missing(host: &Arc<ShardHost>, wanted: BTreeMap<GroupId, WantedReplica>) -> bool {
     let mut complete = true;
-    let mut starting = JoinSet::new();
+    let (mut starting, mut claims) = (JoinSet::new(), Vec::new());
     for (group, wanting) in wanted {
         if host.member.shards.get(group).is_some() {
             continue;
@@ -192,6 +194,11 @@ async fn start_missing(host: &Arc<ShardHost>, wanted: BTreeMap<GroupId, WantedRe
             complete = false;
             continue;
         }
+        let Some(claim) = host.supervisor.claim(group) else {
+            complete = false;
+            continue;
+        };
+        claims.push(claim);
         if starting.len() >= MAX_STARTING {
             complete &= started(host, starting.join_next().await);
         }
@@ -216,6 +223,7 @@ fn started(host: &ShardHost, ended: Option<Result<Started, JoinError>>) -> bool 
         }
         None => return true,
     };
+    host.supervisor.note_start(group, outcome.as_ref().err().and_then(anyhow::Error::downcast_ref));
     match outcome {
         Ok(running) => {
             host.member.shards.insert(running);

@@ -27,6 +27,7 @@ pub mod restore;
 pub mod tombstones;
 pub mod transaction;
 pub mod votes;
+pub mod zones;
 
 pub use collection::CollectionSpec;
 pub use map::ClusterMap;

@@ -21,5 +21,6 @@ pub mod runtime;
 pub mod shard;
 pub mod start;
 pub mod state;
+pub mod supervision;
 
 pub use error::{Error, Result};

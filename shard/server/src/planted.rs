@@ -55,11 +55,31 @@ pub enum Bug {
     ShallowMerge,
     /// A follower votes although a node heartbeat has renewed its promise.
     BreakPromise,
+    /// A leader serves again after it has sent its successor the list of served requests.
+    ReopenAfterHandover,
+    /// A leader closes before the requests that only it receives have arrived.
+    CloseBeforeRoundTrip,
+    /// A node with a hung disk keeps its partitions.
+    IgnoreHungDisk,
+    /// A damaged replica is not rebuilt.
+    LeaveDamagedReplica,
+    /// A client keeps using a node that cannot serve it.
+    StayOnBadNode,
+    /// Request ids are forgotten by log time, which steps with the wall clocks.
+    RidWindowInLogTime,
+    /// An exchange between divergent replicas is not repeated after it has failed.
+    ForgetFailedExchange,
+    /// `eventual` replicas do not compare after they have sent changes.
+    TrustSentChanges,
+    /// A snapshot installation that failed in one term is reported as complete in the next.
+    InstallAcrossTerms,
+    /// A leader sends the entries that follow a purged one as if there were no gap.
+    AppendAcrossPurge,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 25] = [
+    pub const ALL: [Bug; 35] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -85,6 +105,16 @@ impl Bug {
         Bug::ForgetExpiredClaim,
         Bug::ShallowMerge,
         Bug::BreakPromise,
+        Bug::ReopenAfterHandover,
+        Bug::CloseBeforeRoundTrip,
+        Bug::IgnoreHungDisk,
+        Bug::LeaveDamagedReplica,
+        Bug::StayOnBadNode,
+        Bug::RidWindowInLogTime,
+        Bug::ForgetFailedExchange,
+        Bug::TrustSentChanges,
+        Bug::InstallAcrossTerms,
+        Bug::AppendAcrossPurge,
     ];
 
     /// Returns the command-line name of the bug.
@@ -115,6 +145,16 @@ impl Bug {
             Bug::ForgetExpiredClaim => "forget-expired-claim",
             Bug::ShallowMerge => "shallow-merge",
             Bug::BreakPromise => "break-promise",
+            Bug::ReopenAfterHandover => "reopen-after-handover",
+            Bug::CloseBeforeRoundTrip => "close-before-round-trip",
+            Bug::IgnoreHungDisk => "ignore-hung-disk",
+            Bug::LeaveDamagedReplica => "leave-damaged-replica",
+            Bug::StayOnBadNode => "stay-on-bad-node",
+            Bug::RidWindowInLogTime => "rid-window-in-log-time",
+            Bug::ForgetFailedExchange => "forget-failed-exchange",
+            Bug::TrustSentChanges => "trust-sent-changes",
+            Bug::InstallAcrossTerms => "install-across-terms",
+            Bug::AppendAcrossPurge => "append-across-purge",
         }
     }
 

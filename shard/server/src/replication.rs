@@ -136,6 +136,12 @@ pub trait ShardState: Send + Sync + Debug {
     /// Returns a receiver for changes of the role and log bounds.
     fn status(&self) -> watch::Receiver<ShardStatus>;
 
+    /// Returns whether the replica must not answer clients, because its data is wrong or its disk is stalled. The
+    /// status changes whenever this does.
+    fn is_withdrawn(&self) -> bool {
+        false
+    }
+
     /// Returns the timing of the recent log entries, if this kind has a replicated log.
     fn timeline(&self) -> Option<&timeline::Timeline> {
         None

@@ -47,6 +47,13 @@ pub trait Runtime: AsyncRuntime + Send + Sync {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> impl Future<Output = T> + Send;
 
+    /// Like [`Runtime::blocking`], for a call that waits for the network and not for the disk.
+    fn blocking_on_network<T: Send + 'static>(
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> impl Future<Output = T> + Send {
+        Self::blocking(call)
+    }
+
     /// Like [`Runtime::blocking`], for a short call that is usually served from memory.
     fn seldom_blocking<T: Send + 'static>(
         call: impl FnOnce() -> T + Send + 'static,

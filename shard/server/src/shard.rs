@@ -56,6 +56,7 @@ use tokio_util::sync::CancellationToken;
 pub use budget::{Budget, Limits};
 pub use capture::{CaptureInbox, CaptureRouter, CapturingReplica};
 pub use events::EventManager;
+pub(crate) use handover::DRAIN;
 pub use quota::Quota;
 pub use succession::Departure;
 

@@ -6,7 +6,9 @@
 
 use std::sync::Arc;
 
+use odgm_transport::link::Incoming;
 use odgm_transport::timer::BoxFuture;
+use openraft_rt::AsyncRuntime;
 use tokio_util::sync::CancellationToken;
 
 use crate::Result;
@@ -15,6 +17,7 @@ use crate::replication::raft::{RaftRouter, RaftShard, RaftShardOptions};
 use crate::replication::{Opened, ReplicaParts, ShardFactory};
 use crate::runtime::CoreRuntime;
 use crate::shard::{CaptureInbox, ObjectShard, ShardParts};
+use crate::supervision::{Request, Supervisor};
 
 /// Calls [`ShardFactory::open`].
 #[inline(never)]
@@ -54,4 +57,27 @@ pub fn capture(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     shard.capture(inbox, stop)
+}
+
+/// Runs the tasks of a supervisor until `stop` is cancelled. They run on the core threads, which a hung disk cannot
+/// exhaust.
+#[inline(never)]
+pub fn supervision(
+    supervisor: Arc<Supervisor<CoreRuntime>>,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let watching =
+        CoreRuntime::spawn(stop.clone().run_until_cancelled_owned(supervisor.clone().watch_disks()));
+    let repairing = CoreRuntime::spawn(async move { stop.run_until_cancelled(supervisor.repair()).await });
+    Box::pin(async move {
+        for error in [watching.await, repairing.await].into_iter().filter_map(Result::err) {
+            tracing::error!(%error, "supervision task failed");
+        }
+    })
+}
+
+/// Calls [`Supervisor::answer`] on the core threads.
+#[inline(never)]
+pub fn answer(supervisor: Arc<Supervisor<CoreRuntime>>, request: Request, incoming: Incoming) {
+    drop(CoreRuntime::spawn(supervisor.answer(request, incoming)));
 }

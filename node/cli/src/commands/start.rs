@@ -79,6 +79,7 @@ pub(super) async fn run(start: Start) -> Result<u8, Failure> {
 /// Replaces this process by a new one with the same arguments. Returns only when that fails.
 fn restart() -> std::io::Error {
     tracing::info!("restarting");
+    odgm_node_daemon::process::telemetry::flush_log();
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     match std::env::current_exe() {

@@ -40,7 +40,7 @@ impl ReplicaSurvey {
         let me = (
             admin.member.node,
             admin.member.config.node.name.clone(),
-            admin.member.replica_reports(),
+            admin.member.replica_reports(&admin.consistency.supervisor),
             admin.survey.known.met(admin.member.now()),
         );
         let (mut nodes, mut met) = (BTreeMap::new(), Vec::new());

@@ -21,8 +21,8 @@ use crate::admin::request::{self, AdminRequest};
 use crate::health::status;
 use crate::peers::messages::NodeRequest;
 use crate::peers::system_requests::ask_system_shard;
-use crate::shards::handover;
 use crate::shards::host::ShardHost;
+use crate::shards::leadership;
 use crate::shards::table::RunningReplica;
 
 const QUEUE: usize = 16;
@@ -183,7 +183,7 @@ async fn transfer(
         };
         return Err(Refusal::new(Code::InvalidParameter, message));
     }
-    let leader = handover::transfer(&host.member, raft, &targets).await?;
+    let leader = leadership::transfer(&host.member, raft, &targets).await?;
     prefer(host, running.group, leader).await;
     Ok(json!({"serving": others.iter().find(|(replica, _)| *replica == leader).map(|(_, name)| name)}))
 }

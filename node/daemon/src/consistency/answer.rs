@@ -1,8 +1,8 @@
-//! Sends and handles the requests of a consistency check or a rebuild.
+//! Sends and handles the requests of a consistency check.
 
 use std::sync::Arc;
 
-use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_transport::link::{PeerId, RpcError};
 
 use super::digest;
@@ -69,22 +69,6 @@ async fn try_answer(
             }
             Ok(CheckReply::Done)
         }
-        CheckRequest::CanRebuild { replica } => {
-            check_majority_without(checks, &local()?, replica).map(|()| CheckReply::Done)
-        }
-        CheckRequest::WriteMarker { replica } => {
-            let local = local()?;
-            check_majority_without(checks, &local, replica)?;
-            local.raft.write_marker().await.map(CheckReply::Position).map_err(|error| error.to_string())
-        }
-        CheckRequest::SendSnapshot { replica, marker } => {
-            let local = local()?;
-            check_majority_without(checks, &local, replica)?;
-            if local.raft.present_status().purged_log_index < Some(marker) {
-                local.raft.snapshot_for(&[replica]).await.map_err(|error| error.to_string())?;
-            }
-            Ok(CheckReply::Done)
-        }
     }
 }
 
@@ -101,23 +85,5 @@ async fn quarantine_if_named(checks: &Consistency, local: LocalReplica, report: 
     if let Err(error) = digest::blocking(move || raft.quarantine()).await {
         tracing::warn!(shard, %error, "failed to persist the quarantine; it will be lost if the node restarts");
     }
-    checks.quarantined.notify_one();
-}
-
-/// Checks that this replica serves the group, and that the group can commit without `rebuilt`.
-fn check_majority_without(
-    checks: &Consistency,
-    local: &LocalReplica,
-    rebuilt: ReplicaId,
-) -> Result<(), String> {
-    let votes = local.raft.votes().filter(|_| !local.raft.is_quarantined());
-    let votes = votes.ok_or("the node does not serve the shard")?;
-    let peers = checks.member.links.peers();
-    let has_majority = votes.quorums.iter().all(|voters| {
-        let others = voters.iter().filter(|voter| voter.replica != rebuilt);
-        let present = others
-            .filter(|voter| voter.node == checks.member.node || peers.contains_key(&PeerId(voter.node.0)));
-        2 * present.filter(|voter| !votes.behind.contains(&voter.replica)).count() > voters.len()
-    });
-    if has_majority { Ok(()) } else { Err("the shard has no majority without this replica".to_owned()) }
+    checks.supervisor.inspect();
 }

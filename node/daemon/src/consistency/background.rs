@@ -17,6 +17,8 @@ use crate::consistency::state::Consistency;
 const EARLY_CHECK: Duration = Duration::from_secs(600);
 /// Interval at which the node polls for shards that are due.
 const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
+/// Interval at which old reports are discarded.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two shards.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -54,4 +56,18 @@ fn is_due(checks: &Consistency, group: GroupId, interval: Duration) -> bool {
         Some(last) => (last.at, interval),
     };
     coordinates && checks.member.now().saturating_sub(last) >= wait.min(interval)
+}
+
+/// Discards the reports of replicas that have left this node and updates the metric, until the node stops.
+pub(crate) async fn expire_reports(checks: Arc<Consistency>) {
+    while !checks.member.stop.is_cancelled() {
+        let failing = checks.member.shards.failing();
+        checks.retain(|group| {
+            group == GroupId::SYSTEM
+                || failing.contains_key(&group)
+                || checks.member.shards.get(group).is_some()
+        });
+        metrics::gauge!("odgm_shards_inconsistent").set(checks.inconsistent() as f64);
+        checks.member.stop.run_until_cancelled(tokio::time::sleep(EXPIRY_INTERVAL)).await;
+    }
 }

@@ -1,4 +1,4 @@
-//! The messages of a consistency check and of a rebuild. Earlier versions reject them as unknown.
+//! The messages of a consistency check. Earlier versions reject them as unknown.
 
 use odgm_shard_protocol::object::ReplicaId;
 use odgm_shard_server::state::Position;
@@ -29,19 +29,13 @@ pub(crate) enum CheckRequest {
     Root,
     /// The check is finished. `rid` is the id of the operator's request, if any.
     Finished { check: Uuid, rid: Option<String>, report: Report },
-    /// Asks the leader whether the group can commit without this replica.
-    CanRebuild { replica: ReplicaId },
-    /// Asks the leader to write a marker that this replica will lack, because it now rejects appends.
-    WriteMarker { replica: ReplicaId },
-    /// Asks the leader to purge the log up to this marker, so that the replica receives a snapshot.
-    SendSnapshot { replica: ReplicaId, marker: u64 },
 }
 
 /// The reply to a [`CheckRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum CheckReply {
-    /// The position of the pinned view, or of the marker.
+    /// The position of the pinned view.
     Position(Position),
     /// The replica is quarantined.
     Quarantined,

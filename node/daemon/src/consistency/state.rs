@@ -5,10 +5,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
+use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::state::Position;
+use odgm_shard_server::supervision::Supervisor;
 use odgm_storage::unpoisoned::Unpoisoned;
 use serde_json::{Value, json};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::messages::{CheckReply, Pace};
@@ -41,19 +43,18 @@ type Requested = BTreeMap<(GroupId, String), watch::Receiver<Option<Report>>>;
 #[derive(Debug)]
 pub(crate) struct Consistency {
     pub(crate) member: Arc<Member>,
+    pub(crate) supervisor: Arc<Supervisor<CoreRuntime>>,
     sessions: Mutex<BTreeMap<Uuid, Session>>,
     requested: Mutex<Requested>,
     last: Mutex<BTreeMap<GroupId, Received>>,
     /// Kept after a later check succeeds, so that an operator can still see what was rebuilt.
     last_inconsistent: Mutex<BTreeMap<GroupId, Received>>,
-    /// Notified when a replica of this node is quarantined.
-    pub(super) quarantined: Notify,
 }
 
 impl Consistency {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
-        let (sessions, requested, last, last_inconsistent, quarantined) = Default::default();
-        Consistency { member, sessions, requested, last, last_inconsistent, quarantined }
+    pub(crate) fn new(member: Arc<Member>, supervisor: Arc<Supervisor<CoreRuntime>>) -> Self {
+        let (sessions, requested, last, last_inconsistent) = Default::default();
+        Consistency { member, supervisor, sessions, requested, last, last_inconsistent }
     }
 
     pub(super) fn sessions(&self) -> MutexGuard<'_, BTreeMap<Uuid, Session>> {

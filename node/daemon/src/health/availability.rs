@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, zones};
 use odgm_shard_server::replication::Role;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,9 @@ pub struct Availability {
     pub problems: Vec<String>,
     /// Errors in applying this node's users, roles and certificates. Each starts with the node name.
     pub access_problems: Vec<String>,
+    /// The stalled disks of other nodes, and the zones whose loss would stop a shard.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub risks: Vec<Problem>,
 }
 
 /// Whether a shard is available.
@@ -114,6 +117,7 @@ impl Availability {
             view.unreachable_for_clients = unreachable.map(|(_, name)| name.clone()).collect();
         }
         view.problems = view.describe();
+        view.risks = risks(node);
         view
     }
 
@@ -135,7 +139,7 @@ impl Availability {
                 "Start them. If a node has lost its data, start an empty one and run `odgm node replace`.";
             problems.push(Problem::warning(format!("absent nodes: {}", listed(&self.absent)), remedy));
         }
-        problems.extend(of_nodes);
+        problems.extend(of_nodes.into_iter().chain(self.risks.clone()));
         problems.sort_by_key(|problem| !problem.is_outage);
         problems
     }
@@ -224,6 +228,23 @@ pub fn listed(names: &[String]) -> String {
         Some((shown, rest)) if !rest.is_empty() => format!("{} and {} more", shown.join(", "), rest.len()),
         _ => names.join(", "),
     }
+}
+
+/// Returns the stalled disks of other nodes, which may be unable to report, and the zones that shards depend on.
+fn risks(node: &NodeSnapshot) -> Vec<Problem> {
+    let NodeSnapshot { records, stalled, system, node, .. } = node;
+    let stalled = stalled.iter().filter(|other| *other != node).map(|other| {
+        let message = format!("the disk of {} is not responding", records.name_of(*other));
+        Problem::warning(message, "Check its disk. The other nodes take over its shards.")
+    });
+    let voters: Vec<NodeId> =
+        system.iter().flat_map(|system| &system.voters).map(|(_, node)| *node).collect();
+    let zones = zones::critical(records, &voters).into_iter().map(|(zone, shards)| {
+        let remedy =
+            "Spread the nodes evenly over three or more zones. The replicas then move by themselves.";
+        Problem::warning(format!("the loss of zone {zone} would stop {}", listed(&shards)), remedy)
+    });
+    stalled.chain(zones).collect()
 }
 
 #[cfg(test)]

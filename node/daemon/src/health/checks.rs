@@ -6,6 +6,7 @@ mod client_reach;
 mod tests;
 
 use odgm_shard_server::cluster::ShardRecord;
+use odgm_shard_server::cluster::zones::SYSTEM_VOTERS;
 use odgm_shard_server::replication::Role;
 
 use crate::health::readiness::Readiness;
@@ -118,9 +119,11 @@ fn shard_failures(node: &NodeSnapshot, system: &ReplicaSnapshot) -> Vec<String> 
             "the system shard differs from the majority: it is quarantined until it is rebuilt".to_owned(),
         );
     }
-    for replica in &node.replicas {
+    for replica in node.replicas.iter().chain((!node.is_system_quarantined).then_some(system)) {
         if let Some(failure) = &replica.failure {
             failures.push(format!("shard {} failed: {failure}", replica.shard()));
+        } else if let Some(condition) = node.rebuilding.get(&replica.group) {
+            failures.push(format!("shard {} is {condition}, and is being rebuilt", replica.shard()));
         }
     }
     failures
@@ -129,7 +132,10 @@ fn shard_failures(node: &NodeSnapshot, system: &ReplicaSnapshot) -> Vec<String> 
 /// Returns the assigned replicas that a starting node must still wait for.
 fn awaited_shards(node: &NodeSnapshot, system: &ReplicaSnapshot) -> Vec<String> {
     let mut failures = Vec::new();
-    if node.records.system_replicas().iter().any(|wanted| wanted.replica == system.replica) {
+    let voters = system.voters.iter().filter(|(_, voter)| node.records.nodes.contains_key(voter)).count();
+    let needs_no_vote = voters >= SYSTEM_VOTERS && system.catch_up == Some(CatchUp::Complete);
+    if !needs_no_vote && node.records.system_replicas().iter().any(|wanted| wanted.replica == system.replica)
+    {
         failures.extend(not_caught_up(system));
     }
     for (name, _, partition, shard) in node.records.shards().filter(|(.., shard)| is_assigned(node, shard)) {
@@ -162,7 +168,9 @@ fn not_caught_up(replica: &ReplicaSnapshot) -> Option<String> {
         CatchUp::Applying { applied, target } => {
             format!("is catching up: applied entry {applied} of {target}")
         }
-        CatchUp::NoLeaderYet => "has not heard from a leader since this node started".to_owned(),
+        CatchUp::NoLeaderYet(state) => {
+            format!("has not heard from a leader since this node started: {state}")
+        }
     };
     Some(format!("shard {} {reason}", replica.shard()))
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::health::checks::Check;
+use crate::process::pressure::pressure;
 
 /// Nothing is logged if the node becomes ready again within this time.
 const LOG_AFTER: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ impl ReadinessLog {
             Some(Entry::NotReady) => {
                 let reasons = failing.iter().flat_map(|check| &check.failures).take(MAX_REASONS);
                 let reasons: Vec<&str> = reasons.map(String::as_str).collect();
-                tracing::warn!(reasons = reasons.join("; "), "not ready");
+                tracing::warn!(reasons = reasons.join("; "), pressure = pressure(), "not ready");
             }
             Some(Entry::ReadyAgain) => tracing::info!("ready again"),
             None => {}

@@ -18,6 +18,7 @@ use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::volume::RecoveryState;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::supervision::Condition;
 use odgm_storage::composite::{DiskMeasurement, Health};
 use uuid::Uuid;
 
@@ -45,6 +46,10 @@ pub(crate) struct NodeSnapshot {
     pub(crate) log_failure: Option<String>,
     /// How long the disk has been unresponsive, if that exceeds the timeout.
     pub(crate) disk_hangs: Option<Duration>,
+    /// The nodes whose disks are stalled.
+    pub(crate) stalled: BTreeSet<NodeId>,
+    /// The local replicas that are being rebuilt.
+    pub(crate) rebuilding: BTreeMap<GroupId, Condition>,
     pub(crate) recovery: RecoveryState,
 
     /// The cluster that this node belongs to.
@@ -103,8 +108,12 @@ pub(crate) struct ReplicaSnapshot {
 /// The progress of a Raft replica since it started. Elections and the loss of other replicas do not reset it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CatchUp {
-    NoLeaderYet,
-    Applying { applied: u64, target: u64 },
+    /// With the part of the replica in elections.
+    NoLeaderYet(&'static str),
+    Applying {
+        applied: u64,
+        target: u64,
+    },
     Complete,
 }
 
@@ -127,7 +136,9 @@ impl NodeSnapshot {
             storage: context.host.stores.storage.health(),
             disk: context.host.stores.storage.disk_measurement(),
             log_failure: context.host.stores.log.poisoned().map(|error| error.to_string()),
-            disk_hangs: context.disk.state.hangs(now),
+            disk_hangs: context.host.supervisor.disk_hangs(),
+            stalled: context.host.supervisor.stalled(),
+            rebuilding: context.host.supervisor.rebuilding(),
             recovery: context.host.volume.recovery(),
             cluster: context.host.enrolment.cluster(),
             waiting_reason: context.host.enrolment.waiting_reason(),
@@ -206,8 +217,10 @@ impl CatchUp {
         if raft.has_caught_up() {
             return CatchUp::Complete;
         }
-        raft.catching_up()
-            .map_or(CatchUp::NoLeaderYet, |(applied, target)| CatchUp::Applying { applied, target })
+        raft.catching_up().map_or_else(
+            || CatchUp::NoLeaderYet(raft.election_state()),
+            |(applied, target)| CatchUp::Applying { applied, target },
+        )
     }
 }
 

@@ -49,7 +49,7 @@ impl ClusterView {
         } else if let Status::Degraded { reason } | Status::Unhealthy { error: reason } =
             self.node.storage.overall()
         {
-            let remedy = "Check its disk. For damaged files, stop the node and run `odgm doctor`.";
+            let remedy = "Check its disk. The node rebuilds a damaged replica if another one is healthy.";
             problems.push(Problem::warning(format!("storage on {name}: {reason}"), remedy));
         }
         // A node that has not joined is a problem of the cluster.

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 /// Returns the reason why the node is not ready during recovery.
 pub(crate) fn failure(recovery: &RecoveryState) -> Option<String> {
-    let incident = recovery.incident.as_ref().filter(|_| !recovery.is_complete())?;
-    Some(format!("recovery is in progress: {}", incident.reason))
+    let reason =
+        recovery.incident.as_ref().map_or("a damaged replica was discarded", |incident| &incident.reason);
+    (!recovery.is_complete()).then(|| format!("recovery is in progress: {reason}"))
 }
 
 /// Returns the `restore` field of the status: the last incident, or null.

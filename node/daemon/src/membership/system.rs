@@ -59,7 +59,12 @@ impl SystemShard {
                 membership.initial_members.iter().map(|node| (node.system_replica, node.id)).collect();
             raft.initialize(members).await.context("initializing the system shard")?;
         }
-        let map = ClusterMap::read(&raft.view()).context("reading the cluster's records")?;
+        let map = ClusterMap::read(&raft.view());
+        if map.is_err() {
+            raft.close().await;
+        }
+        // A record of a later version is no reason to rebuild the replica. The storage reports damage itself.
+        let map = map.map_err(|error| anyhow::anyhow!("reading the cluster's records: {error}"))?;
         Ok(Arc::new(SystemShard { raft, map: watch::Sender::new(Arc::new(map)), changed }))
     }
 

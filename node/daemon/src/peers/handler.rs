@@ -8,6 +8,7 @@ use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::replication::mst::MST_MESSAGE;
 use odgm_shard_server::replication::raft::RAFT_MESSAGE;
+use odgm_shard_server::supervision;
 use odgm_transport::link::{Incoming, PeerId};
 use tokio::sync::mpsc;
 use tokio_util::task::TaskTracker;
@@ -17,7 +18,7 @@ use crate::clients::port::discovery;
 use crate::context::NodeContext;
 use crate::health::assembly;
 use crate::membership::bootstrap;
-use crate::peers::messages::{self, Hello, LogEnd, NodeReply, NodeRequest};
+use crate::peers::messages::{self, Hello, NodeReply, NodeRequest};
 use crate::peers::system_requests;
 use crate::{consistency, repartition};
 
@@ -28,11 +29,16 @@ const QUEUE: usize = 1024;
 pub(crate) fn receive(context: &Arc<NodeContext>) -> mpsc::Receiver<Incoming> {
     let (sender, receiver) = mpsc::channel(QUEUE);
     let (raft, mst) = (context.host.factory.raft_router.clone(), context.host.factory.mst_router.clone());
-    let volume = context.host.volume.clone();
+    let (volume, supervisor) = (context.host.volume.clone(), Arc::downgrade(&context.host.supervisor));
     let deliver = move |incoming: Incoming| match incoming.payload.first() {
         Some(&RAFT_MESSAGE) => raft.receive(incoming),
         Some(&MST_MESSAGE) => mst.receive(incoming),
         Some(&(messages::FAMILY | repartition::messages::FAMILY)) => {
+            if let Some((request, supervisor)) =
+                supervision::Request::decode(&incoming.payload).zip(supervisor.upgrade())
+            {
+                return odgm_shard_server::start::answer(supervisor, request, incoming);
+            }
             // If the queue is full, the message is dropped and its sender retries.
             let _ = sender.try_send(incoming);
         }
@@ -98,6 +104,7 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
     match request {
         NodeRequest::Hello => NodeReply::Hello(hello(context, from, cluster).await),
         NodeRequest::Ping => NodeReply::Done,
+        NodeRequest::Session => NodeReply::Session(context.member.session_id.clone()),
         NodeRequest::Report { intervals } => {
             NodeReply::Report(Box::new(assembly::own::report(context, intervals).await))
         }
@@ -126,23 +133,11 @@ async fn handle(context: &Arc<NodeContext>, from: PeerId, cluster: Uuid, request
                 "this node does not serve the group, or the group still depends on the replica".into(),
             ),
         },
-        NodeRequest::StandBy { group, term } => match context.member.shards.get(group) {
-            Some(running) if running.object.stand_by(term).await => NodeReply::Done,
-            _ => NodeReply::Refused("this node cannot stand by for the group".into()),
-        },
-        NodeRequest::Succeed { group, term, served } => match context.member.shards.get(group) {
-            Some(running) if running.object.succeed(term, &served) => NodeReply::Done,
-            _ => NodeReply::Refused("this node does not stand by for the group".into()),
-        },
-        NodeRequest::Log { group } => match context.member.raft(group) {
-            Some(raft) => NodeReply::Log(LogEnd::of(&raft)),
-            None => NodeReply::Refused("no replica of the group runs on this node".into()),
-        },
         NodeRequest::Consistency { group, request } => NodeReply::Consistency(
             consistency::answer::answer(&context.host.consistency, group, request).await,
         ),
         NodeRequest::Replicas => NodeReply::Replicas {
-            replicas: context.member.replica_reports(),
+            replicas: context.member.replica_reports(&context.host.supervisor),
             met: context.survey.known.met(context.member.now()),
         },
         NodeRequest::Serving { .. } | NodeRequest::DiskSpace { .. } => NodeReply::Done,

@@ -13,8 +13,6 @@ use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::votes::Votes;
 use odgm_shard_server::cluster::{ClusterMap, NodeRecord};
-use odgm_shard_server::replication::raft::RaftShard;
-use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::{Class, Links, PeerId, Rpc, RpcError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -28,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long an overview waits for the report of another node.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
 /// The first byte of a node message.
-pub(crate) const FAMILY: u8 = 2;
+pub(crate) const FAMILY: u8 = odgm_shard_server::supervision::NODE_MESSAGE;
 
 /// A request or notification from one node to another.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,31 +101,17 @@ pub(crate) enum NodeRequest {
         /// The replica.
         replica: ReplicaId,
     },
-    /// A step of a consistency check, or of the rebuild of a replica.
+    /// A step of a consistency check.
     Consistency {
         /// The group.
         group: GroupId,
         /// The step.
         request: CheckRequest,
     },
-    /// Makes the receiver's replica declare its keys and hold requests, because the leadership will move to it.
-    StandBy {
-        /// The group.
-        group: GroupId,
-        /// The sender's term.
-        term: u64,
-    },
-    /// Tells a replica that stands by which requests the sender has served. It serves no more.
-    Succeed {
-        /// The group.
-        group: GroupId,
-        /// The sender's term.
-        term: u64,
-        /// The fingerprints of the requests.
-        served: Vec<u64>,
-    },
     /// Requests an immediate reply, to measure the round trip.
     Ping,
+    /// Requests the zenoh id of the receiver's cluster session.
+    Session,
     /// Requests the receiver's part of an overview.
     Report {
         /// The number of intervals of traffic to include.
@@ -150,12 +134,6 @@ pub(crate) enum NodeRequest {
         /// Whether the sender is ready. Earlier versions omit this field.
         #[serde(default)]
         ready: bool,
-    },
-    /// Requests the last log entry of the receiver's replica of this group, and whether acknowledged entries
-    /// may be missing.
-    Log {
-        /// The group.
-        group: GroupId,
     },
 }
 
@@ -180,8 +158,6 @@ pub(crate) enum NodeReply {
     Refused(String),
     /// The reply to a step of a consistency check.
     Consistency(CheckReply),
-    /// The log of a replica.
-    Log(LogEnd),
     /// The reply to `Report`.
     Report(Box<NodeReport>),
     /// The replicas that a node runs, and the other clusters that it has seen.
@@ -195,22 +171,8 @@ pub(crate) enum NodeReply {
     Records(Box<ClusterMap>),
     /// The endpoint at which a node serves clients.
     ClientEndpoint(String),
-}
-
-/// The end of a replica's log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogEnd {
-    /// Term and index of the last entry; `None` for an empty log.
-    pub(crate) last: Option<(u64, u64)>,
-    /// Whether entries that the replica acknowledged may be missing.
-    pub(crate) incomplete: bool,
-}
-
-impl LogEnd {
-    pub(crate) fn of(raft: &RaftShard<CoreRuntime>) -> Self {
-        let last = raft.last_entry().map(|last| (last.term, last.index));
-        LogEnd { last, incomplete: raft.is_incomplete() }
-    }
+    /// The reply to `Session`.
+    Session(String),
 }
 
 /// A replica on the replying node.

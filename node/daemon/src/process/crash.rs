@@ -25,6 +25,7 @@ pub fn end_on_panic() {
         }
         let thread = std::thread::current().name().unwrap_or("<unnamed>").to_owned();
         tracing::error!(thread, code = FAULT, "internal error: a thread panicked; the node is exiting");
+        super::telemetry::flush_log();
         std::process::exit(FAULT.into());
     }));
 }

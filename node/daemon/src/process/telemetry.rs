@@ -1,15 +1,19 @@
 //! Logging to stderr and Prometheus metrics, set up once per process. A failure here does not stop a node.
 
 mod catalog;
+mod queue;
 
 use std::io::IsTerminal;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 pub use self::catalog::CATALOG;
+use self::queue::LogQueue;
 
 /// The default filter when `RUST_LOG` is unset: odgm's own messages, and errors from libraries. Library
 /// warnings concern expected conditions that the libraries handle, such as a lost vote.
@@ -40,7 +44,16 @@ pub enum Program {
     Command,
 }
 
-/// Sends logs to stderr, filtered by `RUST_LOG`. Subsequent calls have no effect.
+/// The queue of a node's log lines.
+static QUEUE: OnceLock<Option<LogQueue>> = OnceLock::new();
+
+/// Waits up to a second for a node's log lines to reach stderr. Call it before the process exits.
+pub fn flush_log() {
+    QUEUE.get().into_iter().flatten().for_each(LogQueue::drain);
+}
+
+/// Sends logs to stderr, filtered by `RUST_LOG`. Subsequent calls have no effect. A node never waits for stderr:
+/// see [`flush_log`].
 pub fn log_to_stderr(program: Program, format: LogFormat) {
     let fallback = match program {
         Program::Node => NODE_FILTER,
@@ -48,7 +61,13 @@ pub fn log_to_stderr(program: Program, format: LogFormat) {
     };
     let given = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|given| !given.is_empty());
     let filter = EnvFilter::new(given.as_deref().unwrap_or(fallback));
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let queue =
+        QUEUE.get_or_init(|| (program == Program::Node).then(|| LogQueue::start(std::io::stderr()).ok())?);
+    let writer = match queue {
+        Some(queue) => BoxMakeWriter::new(|| queue.clone()),
+        None => BoxMakeWriter::new(std::io::stderr),
+    };
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer);
     // Otherwise the subscriber reports its own errors on stderr and panics if stderr is closed, which a node
     // must survive.
     let subscriber = subscriber.log_internal_errors(false);

@@ -8,6 +8,7 @@ use odgm_shard_server::replication::ShardFactory;
 use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::shard::{Budget, CaptureRouter, Limits, Quota};
+use odgm_shard_server::supervision::Supervisor;
 use odgm_transport::Session;
 use tokio::sync::watch;
 
@@ -24,6 +25,7 @@ pub(crate) struct ShardHost {
     pub(crate) stores: Arc<Stores>,
     pub(crate) factory: ShardFactory<CoreRuntime>,
     pub(crate) volume: Arc<VolumeGuard>,
+    pub(crate) supervisor: Arc<Supervisor<CoreRuntime>>,
     pub(crate) enrolment: Arc<Enrolment>,
     /// The session that clients connect to.
     pub(crate) client: Arc<dyn Session>,

@@ -13,7 +13,7 @@ use odgm_shard_server::replication::{DiskReport, Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_transport::link::PeerId;
 
-use super::handover;
+use super::leadership;
 use crate::member::Member;
 
 /// Interval between checks of the groups.
@@ -102,7 +102,7 @@ fn can_lead(raft: &RaftShard<CoreRuntime>, to: &ReplicaRecord) -> bool {
 }
 
 async fn give_back(member: &Member, raft: &RaftShard<CoreRuntime>, to: ReplicaId, node: &str) {
-    match handover::transfer(member, raft, &[to]).await {
+    match leadership::transfer(member, raft, &[to]).await {
         Ok(_) => tracing::info!(group = %raft.group(), node, "returned leadership to the preferred node"),
         Err(error) => {
             tracing::warn!(group = %raft.group(), node, %error, "failed to return leadership to the preferred node")

@@ -7,14 +7,25 @@ use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Role, ShardState};
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::supervision;
 use tokio::task::JoinSet;
 
-use super::handover;
 use crate::member::Member;
 
 /// How long a stopping node waits for leadership transfers. If the other nodes take longer or are also
 /// stopping, they elect a leader without it.
 const LONGEST_TRANSFER: Duration = Duration::from_secs(3);
+
+/// Transfers the leadership of a group, with its requests, to one of the candidates.
+pub(crate) async fn transfer(
+    member: &Member,
+    raft: &RaftShard<CoreRuntime>,
+    candidates: &[ReplicaId],
+) -> odgm_shard_server::Result<ReplicaId> {
+    let object = member.shards.get(raft.group()).map(|running| running.object.clone());
+    let raft = member.raft(raft.group()).ok_or(odgm_shard_server::Error::NotLeader { serving: None })?;
+    supervision::transfer(raft, object, candidates.to_vec()).await
+}
 
 /// Transfers the leadership of all groups that this node leads, where another replica can take over.
 pub(crate) async fn transfer_all_leadership(member: &Arc<Member>) {
@@ -43,17 +54,12 @@ pub(crate) async fn transfer_leadership(
     if status.role != Role::Serving {
         return false;
     }
-    let mut others = raft.progress();
-    others.retain(|other| {
-        other.has_caught_up()
-            && status.voters.iter().any(|(voter, node)| *voter == other.replica && may_lead(node))
-    });
-    others.sort_by_key(|other| other.lag);
-    let candidates: Vec<ReplicaId> = others.iter().map(|other| other.replica).collect();
+    let ready = supervision::successors(raft).into_iter().filter(|ready| may_lead(&ready.node));
+    let candidates: Vec<ReplicaId> = ready.map(|ready| ready.replica).collect();
     if candidates.is_empty() {
         return false;
     }
-    let transferred = handover::transfer(member, raft, &candidates).await;
+    let transferred = transfer(member, raft, &candidates).await;
     if let Err(error) = &transferred {
         tracing::warn!(group = %raft.group(), %error, "failed to transfer leadership");
     }

@@ -1,17 +1,16 @@
 //! Changes the membership of each Raft group that this node leads to match the cluster records, one step at a
 //! time. Transfers the leadership of groups that this node should not lead.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{GroupId, NodeId, ReplicaId};
-use odgm_shard_server::cluster::membership::{MembershipStep, next_step};
-use odgm_shard_server::cluster::votes::can_take_over;
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_server::cluster::zones::system_voters;
 use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Role, ShardState, ShardStatus};
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::supervision::reconfigure;
 use odgm_transport::link::PeerId;
 use tokio_util::sync::CancellationToken;
 
@@ -28,10 +27,6 @@ fn wanted(map: &ClusterMap, group: GroupId) -> Vec<ReplicaRecord> {
     }
     let shard = map.placed().map(|placed| placed.shard).find(|shard| shard.group == group);
     shard.map_or_else(Vec::new, |shard| shard.replicas.clone())
-}
-
-fn records(members: &[(ReplicaId, NodeId)]) -> Vec<ReplicaRecord> {
-    members.iter().map(|(replica, node)| ReplicaRecord { replica: *replica, node: *node }).collect()
 }
 
 /// Reconciles one group with the records until `stop` is cancelled.
@@ -60,7 +55,12 @@ pub(crate) async fn follow(
             let may_lead_here = wanted.is_empty() || may_serve(&member.node);
             settled = may_lead_here;
             if may_lead_here || !leadership::transfer_leadership(&member, &raft, may_serve).await {
-                match step(&raft, &wanted, group, &status, is_present).await {
+                let voters: Vec<NodeId> = status.voters.iter().map(|(_, node)| *node).collect();
+                let voting = match group {
+                    SYSTEM_GROUP => system_voters(&present, member.node, &voters, is_present),
+                    _ => wanted.clone(),
+                };
+                match reconfigure(&raft, &wanted, &voting).await {
                     Ok(complete) => settled &= complete,
                     Err(error) => {
                         settled = false;
@@ -85,43 +85,4 @@ pub(crate) async fn follow(
             }
         }
     }
-}
-
-/// Performs the next step. Returns `true` if the membership already matches the records.
-async fn step(
-    raft: &RaftShard<CoreRuntime>,
-    wanted: &[ReplicaRecord],
-    group: GroupId,
-    status: &ShardStatus,
-    is_present: impl Fn(&NodeId) -> bool,
-) -> odgm_shard_server::Result<bool> {
-    let (voters, learners) = (records(&status.voters), records(&status.learners));
-    match next_step(wanted, &voters, &learners) {
-        None => return Ok(true),
-        Some(MembershipStep::AddLearner(replica)) => {
-            tracing::info!(%group, replica = %replica.replica, node = %replica.node, "adding a replica");
-            raft.add_learner(replica.replica, replica.node).await?;
-        }
-        Some(MembershipStep::Voters(replicas)) => {
-            let present: BTreeSet<_> = voters.into_iter().collect();
-            let progress = raft.progress();
-            let has_caught_up = |replica: ReplicaId| {
-                replica == raft.replica()
-                    || progress.iter().any(|other| other.replica == replica && other.has_caught_up())
-            };
-            let is_ready = |voter: &ReplicaRecord| is_present(&voter.node) && has_caught_up(voter.replica);
-            if !can_take_over(&present, &replicas, is_ready) {
-                return Ok(false);
-            }
-            let add: BTreeSet<_> = replicas.difference(&present).map(|voter| voter.replica).collect();
-            let remove: BTreeSet<_> = present.difference(&replicas).map(|voter| voter.replica).collect();
-            tracing::info!(%group, ?add, ?remove, "changing the voters");
-            raft.change_membership(add, remove).await?;
-        }
-        Some(MembershipStep::RemoveLearner(replica)) => {
-            tracing::info!(%group, replica = %replica.replica, "removing a replica");
-            raft.remove_learner(replica.replica).await?;
-        }
-    }
-    Ok(false)
 }

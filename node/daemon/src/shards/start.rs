@@ -12,14 +12,19 @@ use odgm_shard_server::replication::ReplicaParts;
 use odgm_shard_server::replication::raft::ReplicaData;
 use odgm_shard_server::shard::{EventManager, Limits, ShardParts};
 use odgm_shard_server::state::Settings;
+use odgm_shard_server::supervision::Assigned;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::{incomplete, reconfigure, restore};
 use crate::admin;
+use crate::process::pressure::pressure;
 use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
+
+/// The start of a replica is logged if it takes this long.
+const SLOW_START: Duration = Duration::from_secs(5);
 
 /// A replica assigned to this node, with the settings of its collection.
 pub(super) struct WantedReplica {
@@ -57,8 +62,11 @@ pub(super) async fn start(
     group: GroupId,
     mut wanted: WantedReplica,
 ) -> anyhow::Result<Arc<RunningReplica>> {
-    let (id, placement) = ((group, wanted.record.replica), wanted.shard.replicas.clone());
-    let is_restored = restore::before_start(host, id, wanted.replication, &placement).await?;
+    let assigned = Assigned { group, replica: wanted.record.replica, kind: wanted.replication };
+    let placement = wanted.shard.replicas.clone();
+    let is_restored =
+        host.supervisor.before_start(assigned, &placement).await.context("the replica is not rebuilt yet")?;
+    let began = host.member.now();
     if is_restored {
         // The group may already exist, with different members.
         wanted.shard.founders.clear();
@@ -72,12 +80,17 @@ pub(super) async fn start(
         move || anyhow::Ok((stores.replica(group, replica, sink)?, stores.is_incomplete(group, replica)?));
     let (parts, incomplete) =
         tokio::task::spawn_blocking(opening).await.context("opening the storage layers")??;
+    let opened = host.member.now();
     let parts = ReplicaParts { tombstones: wanted.tombstones, ..parts };
     let (data, incarnation) = (parts.data.storage(), wanted.incarnation(&parts.data));
     let changed = incomplete.then(|| host.factory.incomplete());
     let factory = changed.as_ref().unwrap_or(&host.factory);
     let opening = odgm_shard_server::start::replica(factory, wanted.replication, parts, wanted.shard.clone());
     let replica = opening.await.context("starting the replica")?;
+    if host.member.now() - began >= SLOW_START {
+        let (opening_files, applying_log) = (opened - began, host.member.now() - opened);
+        tracing::warn!(%group, ?opening_files, ?applying_log, pressure = pressure(), "a replica was slow to start");
+    }
     let settings = watch::Sender::new(wanted.settings.clone());
     let limits = watch::Sender::new(wanted.limits.clone());
     let object = odgm_shard_server::start::object_shard(ShardParts {

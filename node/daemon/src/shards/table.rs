@@ -13,7 +13,7 @@ use odgm_shard_server::shard::{Limits, ObjectShard};
 use odgm_shard_server::state::{Retain, Settings};
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::unpoisoned::Unpoisoned;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -109,6 +109,8 @@ pub(crate) struct Shards {
     trims_history: AtomicBool,
     /// The last revision of the records that this node has fully reconciled.
     pub(crate) reconciled: AtomicU64,
+    /// Notified when a replica may start again after a repair.
+    pub(crate) resumed: Notify,
 }
 
 impl Shards {

@@ -37,6 +37,7 @@ fn assert_alone(node: &Node, run: impl Fn(&[&str]) -> Output) {
     assert_eq!(health(node)["state"], "degraded");
     assert!(node.fetch("/readyz?verbose").contains(&format!("[!] cluster: {problem}")));
     assert_eq!(health(node)["problems"][0]["message"], problem);
+    assert!(node.fetch("/readyz?majority&verbose").contains("[-] majority: the node reaches no majority"));
     assert!(node.fetch("/metrics").contains("odgm_problems{state=\"unavailable\"} 2\n"));
     until("the log warns", || logged_last(node, problem));
 

@@ -95,7 +95,7 @@ pub(super) fn even_out(
     let keeps_zones = |change: &Move| {
         let before = &holders[change.partition];
         let after = before.iter().copied().filter(|node| *node != change.from).chain([change.to]);
-        zones_of(&zones, after) >= zones_of(&zones, before.iter().copied())
+        crowding(&zones, after) <= crowding(&zones, before.iter().copied())
     };
     let can_go = |change: &Move| {
         let holders = &holders[change.partition];
@@ -153,16 +153,10 @@ fn chain(
     chains.remove(&to)
 }
 
-/// Returns the number of zones that these nodes span. A node without a zone counts as its own zone.
-fn zones_of(zones: &BTreeMap<NodeId, &str>, nodes: impl Iterator<Item = NodeId>) -> usize {
-    let (mut known, mut alone) = (BTreeSet::new(), 0);
-    for node in nodes {
-        match zones.get(&node) {
-            Some(zone) if !zone.is_empty() => drop(known.insert(*zone)),
-            _ => alone += 1,
-        }
-    }
-    known.len() + alone
+/// Returns the number of pairs of these nodes that share a zone. A node without a zone counts as its own zone.
+pub(super) fn crowding(zones: &BTreeMap<NodeId, &str>, nodes: impl Iterator<Item = NodeId>) -> usize {
+    let named: Vec<_> = nodes.filter_map(|node| zones.get(&node)).filter(|zone| !zone.is_empty()).collect();
+    (0..named.len()).map(|at| named[..at].iter().filter(|zone| **zone == named[at]).count()).sum()
 }
 
 /// Reorders replicas so that the nodes serve equally many partitions of a collection. The first replica of a

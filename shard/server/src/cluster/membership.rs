@@ -23,7 +23,17 @@ pub fn next_step(
     voters: &[ReplicaRecord],
     learners: &[ReplicaRecord],
 ) -> Option<MembershipStep> {
+    next_step_with_learners((wanted, wanted), voters, learners)
+}
+
+/// Like [`next_step`], for a group in which only `voting` of the `wanted` members vote.
+pub fn next_step_with_learners(
+    (wanted, voting): (&[ReplicaRecord], &[ReplicaRecord]),
+    voters: &[ReplicaRecord],
+    learners: &[ReplicaRecord],
+) -> Option<MembershipStep> {
     let wanted: BTreeSet<_> = wanted.iter().copied().collect();
+    let voting: BTreeSet<_> = voting.iter().copied().collect();
     let voters: BTreeSet<_> = voters.iter().copied().collect();
     if wanted.is_empty() {
         return None;
@@ -33,8 +43,8 @@ pub fn next_step(
     {
         return Some(MembershipStep::AddLearner(*missing));
     }
-    if wanted != voters {
-        return Some(MembershipStep::Voters(wanted));
+    if voting != voters {
+        return Some(MembershipStep::Voters(voting));
     }
     learners
         .iter()

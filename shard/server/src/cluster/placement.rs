@@ -1,11 +1,11 @@
 //! Placement: which nodes hold the replicas of a partition.
 //!
-//! Zones take priority: no zone holds a second replica while another zone has none. Next come the nodes with
+//! Zones take priority: they take turns, so that each holds as few replicas as possible. Next come the nodes with
 //! the fewest replicas. Ties are broken by rendezvous hashing (Thaler and Ravishankar, 1998): each node has a
 //! score for each partition, and the highest scores win. Drained nodes come last.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use odgm_shard_protocol::object::{CollectionName, NodeId, Partition};
 
@@ -41,15 +41,29 @@ pub fn place(
         let score = score(collection, partition, node.id);
         (node.drained, !held.contains(&node.id), load.of(node.id), Reverse((score, node.id)))
     });
-    let mut zones = BTreeSet::new();
-    let (spread, rest): (Vec<&NodeRecord>, Vec<&NodeRecord>) = ranked
-        .into_iter()
-        .partition(|node| !node.drained && (node.zone.is_empty() || zones.insert(node.zone.as_str())));
-    spread.into_iter().chain(rest).take(replicas).map(|node| node.id).collect()
+    let (drained, mut ranked): (Vec<&NodeRecord>, Vec<&NodeRecord>) =
+        ranked.into_iter().partition(|node| node.drained);
+    take_turns(&mut ranked);
+    ranked.into_iter().chain(drained).take(replicas).map(|node| node.id).collect()
+}
+
+/// Reorders nodes so that the zones take turns. A node without a zone is a zone of its own.
+pub(super) fn take_turns(ranked: &mut Vec<&NodeRecord>) {
+    let mut taken = BTreeMap::<&str, usize>::new();
+    let mut turns = Vec::new();
+    for node in ranked.drain(..) {
+        let taken = taken.entry(&node.zone).or_default();
+        turns.push((*taken, node));
+        *taken += usize::from(!node.zone.is_empty());
+    }
+    turns.sort_by_key(|(turn, _)| *turn);
+    ranked.extend(turns.into_iter().map(|(_, node)| node));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use odgm_shard_protocol::object::ReplicaId;
 
     use super::*;

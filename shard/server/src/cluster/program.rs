@@ -45,6 +45,11 @@ impl Program {
         Program { version: env!("CARGO_PKG_VERSION").to_owned(), formats: FORMATS }
     }
 
+    /// Returns whether the node becomes ready as a learner of the system shard, as it does from version 0.3.
+    pub(super) fn runs_without_a_vote(&self) -> bool {
+        self.version.split('.').map_while(|part| part.parse::<u32>().ok()).ge([0, 3])
+    }
+
     /// Returns whether the node did not report its program.
     pub fn is_unknown(&self) -> bool {
         *self == Program::default()

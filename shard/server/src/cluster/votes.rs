@@ -31,7 +31,7 @@ pub struct Votes {
 /// The state of a group on the reachable nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Standing {
-    /// The running replicas.
+    /// The running replicas that are not damaged.
     pub running: BTreeSet<ReplicaRecord>,
     /// `None` if no replica serves the group, and for kinds without voting.
     pub votes: Option<Votes>,
@@ -84,8 +84,11 @@ impl PlacementLimits<'_> {
         self.groups.get(&group)?.votes.as_ref()
     }
 
-    fn counts(&self, votes: &Votes, voter: &ReplicaRecord) -> bool {
-        self.present.contains(&voter.node) && !votes.behind.contains(&voter.replica)
+    /// A leader does not notice that an idle follower has failed, so the follower's node must report it as running.
+    fn counts(&self, group: GroupId, voter: &ReplicaRecord) -> bool {
+        let runs = self.groups.get(&group).is_some_and(|standing| standing.running.contains(voter));
+        runs && self.present.contains(&voter.node)
+            && self.votes(group).is_none_or(|votes| !votes.behind.contains(&voter.replica))
     }
 
     /// Checks that a Raft group can change its voters now, which requires a majority of the current voters.
@@ -96,7 +99,7 @@ impl PlacementLimits<'_> {
             )));
         };
         for voters in &votes.quorums {
-            let ready = voters.iter().filter(|voter| self.counts(votes, voter)).count();
+            let ready = voters.iter().filter(|voter| self.counts(group, voter)).count();
             if !is_majority(ready, voters.len()) {
                 let nodes: Vec<String> = voters.iter().map(|voter| map.name_of(voter.node)).collect();
                 return Err(Refused::NotNow(format!(
@@ -118,11 +121,16 @@ impl PlacementLimits<'_> {
         group: GroupId,
         node: NodeId,
     ) -> Result<(), Refused> {
-        let Some(votes) = self.votes(group) else { return Ok(()) };
-        for voters in votes.quorums.iter().filter(|voters| voters.iter().any(|voter| voter.node == node)) {
+        // Without a leader to ask, the records name the voters.
+        let placed = map
+            .placed()
+            .filter(|placed| placed.shard.group == group)
+            .map(|placed| placed.shard.replicas.clone());
+        let quorums = self.votes(group).map_or_else(|| placed.collect(), |votes| votes.quorums.clone());
+        for voters in quorums.iter().filter(|voters| voters.iter().any(|voter| voter.node == node)) {
             let others: Vec<&ReplicaRecord> = voters.iter().filter(|voter| voter.node != node).collect();
             let stays = |voter: &&&ReplicaRecord| map.nodes.contains_key(&voter.node);
-            let staying = others.iter().filter(stays).filter(|voter| self.counts(votes, voter)).count();
+            let staying = others.iter().filter(stays).filter(|voter| self.counts(group, voter)).count();
             let is_kept = if others.len() < 2 {
                 others.iter().all(|voter| stays(&voter))
             } else {
@@ -134,9 +142,16 @@ impl PlacementLimits<'_> {
             if !others.iter().all(|voter| stays(&voter)) {
                 return Err(leaving(what));
             }
-            let missing = others.iter().filter(|voter| !self.counts(votes, voter));
+            let missing = others.iter().filter(|voter| !self.counts(group, voter));
             let missing: Vec<String> = missing.map(|voter| map.name_of(voter.node)).collect();
             let (missing, node) = (missing.join(" and "), map.name_of(node));
+            if self.votes(group).is_none() {
+                return Err(Refused::NotNow(format!(
+                    "{what} has no majority without {node}, because its replica on {missing} is unreachable or \
+                     damaged: start one of these nodes with its data directory. If all are lost, back up the \
+                     collection with `odgm backup --data` and delete it"
+                )));
+            }
             return Err(Refused::NotNow(format!(
                 "{what} would lose its majority without {node} while {missing} is unreachable or has not \
                  caught up: wait for it, or remove or replace it first if it is permanently lost"
@@ -398,6 +413,24 @@ pub(super) mod tests {
                 prop_assert_eq!(&world.voters[&group], &wanted.iter().copied().collect::<BTreeSet<_>>());
                 prop_assert_eq!(membership::next_step(&wanted, &wanted, &[]), None);
             }
+        }
+    }
+
+    #[test]
+    fn a_node_stays_while_a_shard_needs_it_beside_a_damaged_replica_with_or_without_a_leader() {
+        let mut map = map(3);
+        with(&mut map, "a", 3, Replication::Raft);
+        let mut now = seen(&map, &nodes(3));
+        now.groups.get_mut(&GroupId(1)).unwrap().running.retain(|replica| replica.node != NodeId(2000));
+        for _ in 0..2 {
+            assert!(
+                may_replace(&map, "n3", &now.limits())
+                    .unwrap_err()
+                    .to_string()
+                    .contains("majority without n3")
+            );
+            assert!(may_replace(&map, "n2", &now.limits()).is_ok());
+            now.groups.get_mut(&GroupId(1)).unwrap().votes = None;
         }
     }
 }

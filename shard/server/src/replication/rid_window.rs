@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use openraft_rt::Instant;
 
+use crate::planted::{Bug, planted};
 use crate::runtime::unix_ms;
 
 /// The window exceeds the requested length by at most `1 / PARTS` of it.
@@ -40,6 +41,7 @@ impl<I: Instant> RidWindow<I> {
             self.stamped.pop_front();
         }
         match self.stamped.front() {
+            _ if planted(Bug::RidWindowInLogTime) => self.length.as_secs() * 1_000,
             Some((at, stamp)) if now - *at > self.length => unix_ms(time).saturating_sub(unix_ms(*stamp)),
             _ => u64::MAX,
         }

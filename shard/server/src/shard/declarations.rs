@@ -5,7 +5,7 @@
 //! | serving | data, `@cmd` and `@ev` (queries, advanced subscribers' too), data (puts), the liveliness token |
 //! | [standing by](super::handover) to serve | data, `@cmd` and `@ev`, data (puts) |
 //! | leaderless for two election timeouts | data, `@cmd` and `@ev`, to reply `UNAVAILABLE` |
-//! | any, until it stops, unless it is quarantined | [`@near`](super::near) |
+//! | any, until it stops, unless it is [withdrawn](ShardState::is_withdrawn) | [`@near`](super::near) |
 //!
 //! A replica whose [mode](crate::state::Mode) hides it from clients declares nothing.
 //!
@@ -25,14 +25,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::budget::{Budget, Limits, mode_changed};
 use super::events::EventManager;
-use super::handover::{Served, Step};
+
 use super::intake::Intake;
 use super::metrics::ShardMetrics;
 use crate::replication::{Role, ShardState};
 use crate::runtime::Runtime;
-
-/// How long after the start of a standby a replica holds requests, or skips those that its predecessor served.
-const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Declared = Vec<Box<dyn Declaration>>;
 
@@ -80,7 +77,7 @@ impl KeyDeclarations {
         let refusal_delay = self.election_timeout * 2;
         let (mut status, mut limits) = (self.state.status(), self.limits.clone());
         let mut declared = Declarations::default();
-        let mut standby_until = None;
+
         let mut leaderless_since: Option<R::Instant> = None;
         let mut may_refuse = false;
         loop {
@@ -89,7 +86,7 @@ impl KeyDeclarations {
                 (status.role, status.term)
             };
             let mode = limits.borrow().mode;
-            let is_hidden = status.borrow().is_quarantined() || !mode.is_visible();
+            let is_hidden = self.state.is_withdrawn() || !mode.is_visible();
             if role == Role::Leaderless {
                 leaderless_since.get_or_insert_with(R::Instant::now);
             } else {
@@ -100,7 +97,11 @@ impl KeyDeclarations {
             may_refuse = may_refuse
                 || role != Role::Leaderless
                 || (is_overdue && self.budget.admits_refuser(R::uptime()));
-            let stands_by = self.stands_by::<R>(&mut standby_until);
+            // Held requests are released only below, once their changes get events.
+            if role != Role::Serving {
+                self.intake.observe(term, false, R::uptime());
+            }
+            let stands_by = self.intake.handover().stands_by();
             let wanted = match role {
                 Role::Serving if !is_hidden => DeclaredKeys::Serving,
                 Role::Following | Role::Leaderless if stands_by && !is_hidden => DeclaredKeys::Standby,
@@ -110,16 +111,16 @@ impl KeyDeclarations {
             };
             let failed = !self.update::<R>(&mut declared, wanted, is_hidden).await;
             if role == Role::Serving {
-                self.intake.take_over(term);
+                self.intake.observe(term, true, R::uptime());
             }
             let retry_after = if failed || (is_overdue && !may_refuse) {
                 Some(self.election_timeout)
             } else {
                 waited.and_then(|waited| refusal_delay.checked_sub(waited)).filter(|left| !left.is_zero())
             };
-            let standby_left =
-                standby_until.map(|(_, until)| until.saturating_duration_since(R::Instant::now()));
-            let retry_after = retry_after.into_iter().chain(standby_left).min();
+            let handover_left =
+                self.intake.handover().deadline().map(|until| until.saturating_sub(R::uptime()));
+            let retry_after = retry_after.into_iter().chain(handover_left).min();
             let changed = async {
                 match retry_after {
                     Some(pause) => R::timeout(pause, status.changed()).await.unwrap_or(Ok(())),
@@ -128,32 +129,13 @@ impl KeyDeclarations {
             };
             let changed = R::select2(
                 changed,
-                R::select2(mode_changed(&mut limits, mode), self.intake.standby_began.notified()),
+                R::select2(mode_changed(&mut limits, mode), self.intake.handover_changed.notified()),
             );
             if let None | Some(Select2::First(Err(_))) = stop.run_until_cancelled(changed).await {
                 break;
             }
         }
         self.update::<R>(&mut declared, DeclaredKeys::None, true).await;
-    }
-
-    /// Returns whether the replica holds requests for a transfer. At the deadline, which a new standby sets, it drops
-    /// them and no longer expects copies.
-    fn stands_by<R: Runtime>(&self, deadline: &mut Option<(u64, R::Instant)>) -> bool {
-        let (mut handover, now) = (self.intake.handover(), R::Instant::now());
-        if let Step::Standby { term, .. } = handover.step
-            && deadline.is_none_or(|(of_term, _)| of_term != term)
-        {
-            *deadline = Some((term, now + STANDBY_TIMEOUT));
-        }
-        let mut stands_by = matches!(handover.step, Step::Standby { .. });
-        if deadline.take_if(|(_, at)| now >= *at).is_some() {
-            handover.expected = Served::default();
-            if std::mem::take(&mut stands_by) {
-                handover.step = Step::Idle;
-            }
-        }
-        stands_by
     }
 
     /// Returns `false` if a declaration failed.
@@ -191,7 +173,7 @@ impl KeyDeclarations {
     /// Declares a set of keys off the runtime's threads. If one declaration fails, none is kept.
     async fn declare<R: Runtime>(&self, what: fn(&Self) -> odgm_transport::Result<Declared>) -> Declared {
         let this = self.clone();
-        match R::blocking(move || what(&this)).await {
+        match R::blocking_on_network(move || what(&this)).await {
             Ok(declared) => declared,
             Err(error) => {
                 tracing::warn!(shard = ?self.encoder.shard(), %error, "failed to declare shard keys");
@@ -241,6 +223,6 @@ impl KeyDeclarations {
 async fn undeclare<R: Runtime>(declared: &mut Declared) {
     let declared = std::mem::take(declared);
     if !declared.is_empty() {
-        R::blocking(move || drop(declared)).await;
+        R::blocking_on_network(move || drop(declared)).await;
     }
 }

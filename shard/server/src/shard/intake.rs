@@ -2,8 +2,9 @@
 //! node's byte budget, or rejects it as `BUSY`. Never waits.
 
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
-use odgm_shard_protocol::protocol::{DataQuery, Plane, ReplyEncoder};
+use odgm_shard_protocol::protocol::{DataQuery, Plane, ReplyEncoder, batch};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::session::{Query, Sample};
 use tokio::sync::mpsc::error::TrySendError;
@@ -12,9 +13,10 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::budget::{Budget, Ticket};
-use super::handover::{Fingerprint, Handover, Step, Verdict};
+use super::handover::{Handover, Identity, Verdict};
 use super::metrics::ShardMetrics;
 use super::refusal;
+use crate::containment::contain;
 
 /// Capacity of a shard's request queue.
 pub(super) const QUEUE: usize = 4096;
@@ -49,7 +51,7 @@ pub(super) struct Intake {
     metrics: Arc<ShardMetrics>,
     queue: mpsc::Sender<QueuedRequest>,
     handover: Mutex<Handover<QueuedRequest>>,
-    pub(super) standby_began: Notify,
+    pub(super) handover_changed: Notify,
 }
 
 impl Intake {
@@ -59,8 +61,8 @@ impl Intake {
         metrics: Arc<ShardMetrics>,
     ) -> (Arc<Self>, mpsc::Receiver<QueuedRequest>) {
         let (queue, jobs) = mpsc::channel(QUEUE);
-        let (handover, standby_began) = (Mutex::new(Handover::new()), Notify::new());
-        (Arc::new(Intake { encoder, budget, metrics, queue, handover, standby_began }), jobs)
+        let (handover, handover_changed) = (Mutex::new(Handover::new()), Notify::new());
+        (Arc::new(Intake { encoder, budget, metrics, queue, handover, handover_changed }), jobs)
     }
 
     pub(super) fn offer_query(&self, plane: Plane, query: Query) {
@@ -97,10 +99,10 @@ impl Intake {
         self.handover.lock().unpoisoned()
     }
 
-    /// Queues the requests that were held for this replica, which now serves in `term`.
-    pub(super) fn take_over(&self, term: u64) {
+    /// Calls [`Handover::observe`], and queues the requests that it releases.
+    pub(super) fn observe(&self, term: u64, serves: bool, now: Duration) {
         let mut handover = self.handover();
-        handover.take_over(term).into_iter().for_each(|request| self.enqueue(request));
+        handover.observe(term, serves, now).into_iter().for_each(|request| self.enqueue(request));
     }
 
     fn offer(&self, incoming: Incoming, bytes: usize) {
@@ -111,14 +113,13 @@ impl Intake {
         let request = match ticket {
             Some(ticket) => QueuedRequest { incoming, ticket },
             // The other replica may serve the request, so a refusal could be false.
-            None if is_shared && !matches!(handover.step, Step::Idle) => return,
+            None if is_shared && !handover.is_idle() => return,
             None => return self.reject(incoming),
         };
         if !is_shared {
             return self.enqueue(request);
         }
-        if let Verdict::Serve(request) =
-            handover.receive(request, |request| self.fingerprint(&request.incoming))
+        if let Verdict::Serve(request) = handover.receive(request, |request| self.identify(&request.incoming))
         {
             self.enqueue(request);
         }
@@ -153,8 +154,29 @@ impl Intake {
         }
     }
 
+    fn identify(&self, incoming: &Incoming) -> Identity {
+        let has_rid = |parameters: &str| parameters.split(';').any(|parameter| parameter.starts_with("rid="));
+        let is_repeatable = match incoming {
+            Incoming::Sample(_) => false,
+            Incoming::Query(Plane::Command, query) if batch::is_batch(&query.parameters) => {
+                let (shard, payload) =
+                    ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
+                let parsed =
+                    contain(|| batch::parse(shard, Plane::Command, &query.key, &query.parameters, &payload));
+                parsed
+                    .flatten()
+                    .iter()
+                    .flat_map(|batch| &batch.requests)
+                    .all(|(_, parameters, _)| has_rid(parameters))
+            }
+            Incoming::Query(Plane::Command, query) => has_rid(&query.parameters),
+            Incoming::Query(..) | Incoming::Cache(_) | Incoming::Flush(_) => true,
+        };
+        Identity { fingerprint: self.fingerprint(incoming), is_repeatable }
+    }
+
     /// Nodes compare fingerprints, so each part is hashed with an explicit length.
-    fn fingerprint(&self, incoming: &Incoming) -> Fingerprint {
+    fn fingerprint(&self, incoming: &Incoming) -> Option<u64> {
         let (key, parameters, encoding, payload, attachment) = match incoming {
             Incoming::Query(plane, Query { key, parameters, encoding, payload, attachment, .. }) => {
                 let read = self.encoder.keys().data_query(*plane, key.as_str(), self.encoder.shard());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft_rt::Instant as _;
 
 use super::ObjectShard;
-use super::handover::{Served, Step};
+
 use super::intake::Intake;
 use crate::replication::Role;
 use crate::runtime::Runtime;
@@ -16,24 +16,24 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval at which the declarations are polled.
 const POLL: Duration = Duration::from_millis(2);
 
-/// The leader's side of a hand-over. When it is dropped, the replica accepts requests as usual.
+/// The leader's side of a hand-over. Dropping it before [`Departure::close`] cancels the hand-over.
 #[derive(Debug)]
 pub struct Departure<R: Runtime> {
     shard: Arc<ObjectShard<R>>,
     intake: Weak<Intake>,
+    pub(crate) term: u64,
 }
 
 impl<R: Runtime> ObjectShard<R> {
     /// Begins to record the accepted requests, before a successor is asked to [stand by](ObjectShard::stand_by).
     /// Returns `None` if this replica is already handing over.
     pub fn depart(self: &Arc<Self>) -> Option<Departure<R>> {
-        let intake = self.intake.upgrade()?;
-        let mut handover = intake.handover();
-        if !matches!(handover.step, Step::Idle) {
-            return None;
-        }
-        handover.step = Step::Recording(Vec::new());
-        Some(Departure { shard: self.clone(), intake: self.intake.clone() })
+        let begins = self.intake.upgrade()?.handover().record();
+        begins.then(|| Departure {
+            shard: self.clone(),
+            intake: self.intake.clone(),
+            term: self.handler.status.borrow().term,
+        })
     }
 
     /// Declares the keys and holds the requests, in order to succeed the leader of `term`. Returns whether the keys
@@ -45,25 +45,18 @@ impl<R: Runtime> ObjectShard<R> {
         };
         let begins = follows
             && self.intake.upgrade().is_some_and(|intake| {
-                let mut handover = intake.handover();
-                let is_idle = matches!(handover.step, Step::Idle);
-                if is_idle {
-                    handover.step = Step::Standby { term, held: Vec::new(), served: None };
-                    intake.standby_began.notify_one();
-                }
-                is_idle
+                let begins = intake.handover().stand_by(term, R::uptime());
+                intake.handover_changed.notify_one();
+                begins
             });
         begins && self.until(|| self.answers()).await
     }
 
     /// Passes the result of [`Departure::close`] to the successor. Returns `false` if it no longer stands by.
     pub fn succeed(&self, of_term: u64, fingerprints: &[u64]) -> bool {
-        self.intake.upgrade().is_some_and(|intake| match &mut intake.handover().step {
-            Step::Standby { term, served, .. } if *term == of_term => {
-                served.replace(Served::of(fingerprints)).is_none()
-            }
-            _ => false,
-        })
+        self.intake
+            .upgrade()
+            .is_some_and(|intake| intake.handover().succeed(of_term, fingerprints, R::uptime()))
     }
 
     async fn until(&self, holds: impl Fn() -> bool) -> bool {
@@ -76,17 +69,15 @@ impl<R: Runtime> ObjectShard<R> {
 }
 
 impl<R: Runtime> Departure<R> {
-    /// Stops accepting requests, and waits for the accepted commands. Returns the fingerprints for
-    /// [`ObjectShard::succeed`].
+    /// Stops accepting requests for the rest of the term, which the caller must end, and waits for the accepted
+    /// commands. Returns the fingerprints for [`ObjectShard::succeed`].
     pub async fn close(&self) -> Vec<u64> {
         let Some(intake) = self.intake.upgrade() else { return Vec::new() };
-        let recorded = std::mem::replace(&mut intake.handover().step, Step::Closed);
+        let recorded = intake.handover().close(self.term);
+        intake.handover_changed.notify_one();
         // After a timeout, the commands fail or succeed as in any other change of leader.
         let _ = R::timeout(STEP_TIMEOUT, intake.flush()).await;
-        match recorded {
-            Step::Recording(fingerprints) => fingerprints,
-            _ => Vec::new(),
-        }
+        recorded
     }
 
     /// Waits until the replica has withdrawn its keys, so that it does not refuse what its successor serves.
@@ -98,7 +89,7 @@ impl<R: Runtime> Departure<R> {
 impl<R: Runtime> Drop for Departure<R> {
     fn drop(&mut self) {
         if let Some(intake) = self.intake.upgrade() {
-            intake.handover().step = Step::Idle;
+            intake.handover().cancel();
         }
     }
 }

@@ -68,7 +68,7 @@ fn these_conditions_matter_only_until_a_node_was_ready_once() {
     let cases: &[(Change, &str)] = &[
         (|node| node.replicas.clear(), "shards: shard x/0 is not running: starting"),
         (
-            |node| node.data().catch_up = Some(CatchUp::NoLeaderYet),
+            |node| node.data().catch_up = Some(CatchUp::NoLeaderYet("it campaigns")),
             "shards: shard x/0 has not heard from a leader",
         ),
         (

@@ -46,7 +46,22 @@ pub const CATALOG: &[(&str, &str)] = &[
     ("odgm_consistency_checks_total", "Comparisons of the replicas of a shard, by result"),
     ("odgm_shards_inconsistent", "Shards on this node whose replicas differed in their last comparison"),
     ("odgm_replicas_quarantined", "Replicas on this node that differ from the majority and do not serve"),
-    ("odgm_replica_rebuilds_total", "Replicas that were rebuilt because they differed from the majority"),
+    (
+        "odgm_replica_rebuilds_total",
+        "Replicas that were rebuilt because they were damaged or differed from the majority",
+    ),
+    (
+        "odgm_replicas_damaged",
+        "Replicas on this node that have failed or cannot be read, and are not rebuilt yet",
+    ),
+    (
+        "odgm_silent_links_total",
+        "Connections to other nodes that were reopened because they carried no replies",
+    ),
+    (
+        "odgm_log_lines_dropped_total",
+        "Log lines that were dropped because stderr did not accept them in time",
+    ),
     ("odgm_log_sync_seconds", "Time from appending Raft log entries until they are durable on this node"),
     ("odgm_log_disk_bytes", "Disk space of the log"),
     ("odgm_log_compactions_total", "Compactions of the log"),

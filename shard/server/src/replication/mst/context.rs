@@ -111,11 +111,13 @@ impl MstContext {
     }
 
     /// Updates the role. The first reachable replica of the placement serves, with preference for those that
-    /// have free disk space. During a network partition, one replica serves on each side.
+    /// work and have free disk space. During a network partition, one replica serves on each side.
     pub(super) fn update_role(&self) {
         let placement = self.placement.lock().unpoisoned().clone();
         let reachable = placement.iter().filter(|record| self.router.sees(record.node));
-        let serving = reachable.min_by_key(|record| self.router.is_avoided(record.node));
+        let serving = reachable.min_by_key(|record| {
+            (self.router.is_withdrawn(record.node, self.group), self.router.is_avoided(record.node))
+        });
         let role = match serving {
             Some(record) if record.replica == self.me => Role::Serving,
             Some(_) => Role::Following,

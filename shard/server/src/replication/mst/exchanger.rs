@@ -25,6 +25,7 @@ use super::table::Written;
 use super::traffic::Traffic;
 use crate::Result;
 use crate::cluster::ReplicaRecord;
+use crate::planted::{Bug, planted};
 use crate::runtime::{Runtime, ntp64};
 
 /// Timeout of one exchange request.
@@ -97,7 +98,7 @@ pub(super) async fn run<R: Runtime>(
             let is_unconfirmed = unconfirmed.is_due(context.has_sent.swap(false, Ordering::SeqCst))
                 && context.policy() != ExchangePolicy::EachInterval;
             // The sender of a message dropped by a full queue is unknown, so exchange with all peers.
-            if lost.swap(false, Ordering::SeqCst) || is_unconfirmed {
+            if lost.swap(false, Ordering::SeqCst) || (is_unconfirmed && !planted(Bug::TrustSentChanges)) {
                 context
                     .pending_exchanges
                     .lock()
@@ -161,6 +162,7 @@ pub(super) async fn run<R: Runtime>(
                     }
                 }
                 Err(error) if is_fatal(&error) => context.fail(&error),
+                Err(_) if planted(Bug::ForgetFailedExchange) => {}
                 Err(error) => {
                     tracing::debug!(group = %context.group, replica = %other, %error, "exchange failed");
                     context.pending_exchanges.lock().unpoisoned().insert(other);

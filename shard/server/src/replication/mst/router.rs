@@ -54,6 +54,8 @@ pub struct MstRouter {
     room: Room,
     /// The nodes whose replicas serve only if no other replica is reachable.
     avoided: RwLock<BTreeSet<NodeId>>,
+    /// The replicas that cannot serve: one of a node, or all of them.
+    withdrawn: RwLock<BTreeSet<(NodeId, Option<GroupId>)>>,
 }
 
 /// The group, target and sender of a message.
@@ -97,6 +99,7 @@ impl MstRouter {
             slots: RwLock::default(),
             room: Room::default(),
             avoided: RwLock::default(),
+            withdrawn: RwLock::default(),
         })
     }
 
@@ -116,6 +119,17 @@ impl MstRouter {
     pub fn avoid(&self, nodes: BTreeSet<NodeId>) -> bool {
         let mut avoided = self.avoided.write().unpoisoned();
         std::mem::replace(&mut *avoided, nodes) != *avoided
+    }
+
+    /// Like [`MstRouter::avoid`], for replicas that have failed and nodes whose disks are stalled.
+    pub(crate) fn withdraw(&self, replicas: BTreeSet<(NodeId, Option<GroupId>)>) -> bool {
+        let mut withdrawn = self.withdrawn.write().unpoisoned();
+        std::mem::replace(&mut *withdrawn, replicas) != *withdrawn
+    }
+
+    pub(super) fn is_withdrawn(&self, node: NodeId, group: GroupId) -> bool {
+        let withdrawn = self.withdrawn.read().unpoisoned();
+        withdrawn.contains(&(node, None)) || withdrawn.contains(&(node, Some(group)))
     }
 
     pub(super) fn is_avoided(&self, node: NodeId) -> bool {

@@ -96,6 +96,15 @@ impl<R: Runtime> RaftShard<R> {
         self.within_deadline(self.raft.change_membership(change, false)).await
     }
 
+    /// Like [`RaftShard::change_membership`], but voters that are not in `voters` stay as learners.
+    ///
+    /// # Errors
+    /// Same as [`RaftShard::change_membership`].
+    pub async fn set_voters(&self, voters: BTreeSet<ReplicaId>) -> Result<()> {
+        let change = ChangeMembers::ReplaceAllVoters(voters.into_iter().map(|voter| voter.0).collect());
+        self.within_deadline(self.raft.change_membership(change, true)).await
+    }
+
     /// Removes a learner. Idempotent. Leader only.
     ///
     /// # Errors

@@ -6,4 +6,5 @@ pub(crate) mod fork;
 pub(crate) mod incomplete;
 pub(crate) mod pins;
 pub(crate) mod quarantine;
+pub(super) mod refill;
 pub(crate) mod restored;

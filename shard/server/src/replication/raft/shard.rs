@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::election::liveness::Liveness;
+use super::election::standing::Standing;
 use super::metrics::wait_until;
 use super::repair::fork::ForkCheck;
 use super::repair::incomplete::Recovery;
@@ -70,7 +71,7 @@ pub struct RaftShard<R: Runtime> {
     pub(super) status: watch::Receiver<ShardStatus>,
     pub(super) writes: Queue,
     pub(super) reads: reads::Reads<R>,
-    pub(super) router: Arc<RaftRouter<R>>,
+    pub(crate) router: Arc<RaftRouter<R>>,
     pub(super) stop: CancellationToken,
     pub(super) tasks: Arc<Mutex<Vec<R::JoinHandle<()>>>>,
 }
@@ -101,6 +102,11 @@ impl<R: Runtime> RaftShard<R> {
     /// [`RaftShardOptions::hibernate_after`].
     pub fn hibernates(&self) -> bool {
         self.liveness.hibernates()
+    }
+
+    /// Describes the part of this replica in elections, for an operator who wonders why it has no leader.
+    pub fn election_state(&self) -> &'static str {
+        self.liveness.describe()
     }
 
     /// Takes a snapshot of all applied entries and purges the log behind it, except for recent entries that a
@@ -250,6 +256,10 @@ impl<R: Runtime> RaftShard<R> {
 }
 
 impl<R: Runtime> ShardState for RaftShard<R> {
+    fn is_withdrawn(&self) -> bool {
+        self.state.quarantine.is_active() || self.liveness.standing() == Standing::Stalled
+    }
+
     fn timeline(&self) -> Option<&Timeline> {
         Some(&self.state.timeline)
     }

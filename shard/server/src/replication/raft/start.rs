@@ -18,6 +18,7 @@ use super::heartbeats::rounds::Rounds;
 use super::heartbeats::{group, older_nodes};
 use super::repair::fork::ForkCheck;
 use super::repair::incomplete::{Part, Recovery};
+use super::repair::refill::fit_log;
 use super::shard::RaftShard;
 use super::store::admission::Admission;
 use super::store::compaction;
@@ -70,17 +71,23 @@ async fn open<R: Runtime>(
     .await?;
     let clocks = Arc::new(VoterClocks::<R>::new(state.log_time()));
     let mut machine = StateMachine::new(state.clone(), sink, clocks.clone(), started);
-    if state.applied().map(|at| at.index) > log.state().last.map(|at| at.index) {
+    // With in-memory snapshots, a refill leaves only the data.
+    let is_refilled =
+        state.snapshots.current().is_none() && state.applied() > log.committed().max(log.state().last);
+    if is_refilled || state.applied().map(|at| at.index) > log.state().last.map(|at| at.index) {
         // A killed process may lose the tail of its log although its data already includes those entries,
         // because an entry is applied once a majority has it. The log continues after those entries, so they
         // must be durable.
         machine.store_applied().await?;
     }
+    if let Some(stored) = state.snapshots.restorable().get() {
+        fit_log::<R>(&log, replica, stored).await?;
+    }
     let mailbox = router
         .register(group, replica.0)
         .ok_or_else(|| Error::Invalid(format!("group {group} already has a replica on this node")))?;
-    let (links, turns) = (router.links().clone(), router.turns().clone());
-    let liveness = Liveness::new((group, replica.0), options.clone(), links, turns, clocks);
+    let (links, elections) = (router.links().clone(), router.elections().clone());
+    let liveness = Liveness::new((group, replica.0), options.clone(), links, elections, clocks);
     let own_log = log.clone();
     let network = Network {
         router: router.clone(),

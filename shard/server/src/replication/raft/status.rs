@@ -11,6 +11,7 @@ use openraft_rt::watch::RecvError;
 use tokio::sync::watch;
 
 use super::election::liveness::Liveness;
+use super::election::standing::Standing;
 use super::heartbeats::rounds::Rounds;
 use super::repair::quarantine::Quarantine;
 use super::store::state_machine::Raft;
@@ -36,7 +37,7 @@ pub(crate) async fn publish<R: Runtime>(
     rounds: Rounds<R>,
 ) {
     let (mut metrics, mut roles) = (raft.metrics(), raft.server_metrics());
-    let mut ticked = false;
+    let (mut ticked, mut was_stalled) = (false, false);
     loop {
         drop(roles.borrow_and_update());
         let (mut next, (standing, ticks)) = {
@@ -53,7 +54,8 @@ pub(crate) async fn publish<R: Runtime>(
         let is_steady = matches!(next.role, Role::Serving | Role::Following) && next.applied.is_some();
         quarantine.restrict(&mut next);
         status.send_if_modified(|present| {
-            let changed = *present != next;
+            let is_stalled = standing == Standing::Stalled;
+            let changed = std::mem::replace(&mut was_stalled, is_stalled) != is_stalled || *present != next;
             if changed {
                 *present = next;
             }

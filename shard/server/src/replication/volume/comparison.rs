@@ -17,6 +17,7 @@ use openraft_rt::Instant as _;
 use super::generation::Generation;
 use super::guard::VolumeGuard;
 use super::message::{self, Compared, Probe, ReplicaState, TIMEOUT};
+use crate::replication::ShardState;
 use crate::replication::mst::MstShard;
 use crate::replication::raft::RaftShard;
 use crate::runtime::Runtime;
@@ -201,6 +202,7 @@ impl VolumeGuard {
                     .map_or(ReplicaState::Unknown, |hash| ReplicaState::Entry { hash })
             }
             Probe::Heir { group } => match (host.mst(group), self.state().waiting.get(&group)) {
+                (Some(mst), _) if mst.status().borrow().failure.is_some() => ReplicaState::Unknown,
                 (Some(mst), _) => ReplicaState::Running { retired: mst.retired() },
                 (None, Some(clock)) => ReplicaState::Restored { clock: *clock },
                 (None, None) => ReplicaState::Unknown,

@@ -232,6 +232,11 @@ impl VolumeGuard {
         self.groups.contains(group)
     }
 
+    /// Returns whether the replica of a group holds an abandoned history.
+    pub(crate) fn is_forked(&self, group: GroupId) -> bool {
+        self.state().ledger.recovery.discard.contains(&group)
+    }
+
     /// Returns the remaining recovery work and the last incident.
     pub fn recovery(&self) -> RecoveryState {
         self.state().ledger.recovery.clone()

@@ -65,7 +65,7 @@ impl VolumeGuard {
 
     /// Returns the confirmed leader of a group and the end of its log. Queries all nodes, because all members
     /// that a restored replica knows may have been replaced.
-    async fn find_leader(&self, group: GroupId) -> Option<(Option<ReplicaId>, Position)> {
+    pub(crate) async fn find_leader(&self, group: GroupId) -> Option<(Option<ReplicaId>, Position)> {
         let connected = self.links.peers();
         let probe = Probe::Leader { group };
         let mut answers: FuturesUnordered<_> =

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, watch};
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint};
 use crate::cluster::capture::Capture;
 use crate::replication::{ChangeSink, Role, ShardStatus};
-use crate::runtime::{CoreRuntime, Runtime};
+
 use crate::shard::budget::{Budget, Limits, Reservation};
 use crate::state::{Change, ChangeKind, Mode};
 
@@ -68,6 +68,7 @@ pub struct CaptureInbox {
     /// Notified when the queue is no longer empty.
     pub(super) filled: Notify,
     budgets: Budgets,
+    now: fn() -> Arrival,
     items: Mutex<VecDeque<Item>>,
     /// The status and the mode of the replica, while its task runs.
     status: RwLock<Option<(watch::Receiver<ShardStatus>, watch::Receiver<Limits>)>>,
@@ -79,12 +80,13 @@ pub struct CaptureInbox {
 }
 
 impl CaptureInbox {
-    pub(super) fn new(collection: CollectionName, budgets: Budgets) -> Arc<Self> {
+    pub(super) fn new(collection: CollectionName, budgets: Budgets, now: fn() -> Arrival) -> Arc<Self> {
         Arc::new(CaptureInbox {
             collection,
             captures: watch::Sender::default(),
             filled: Notify::new(),
             budgets,
+            now,
             items: Mutex::default(),
             status: RwLock::default(),
             since: AtomicU64::new(u64::MAX),
@@ -113,7 +115,7 @@ impl CaptureInbox {
         if captures.is_empty() {
             self.since.store(u64::MAX, Ordering::Relaxed);
         } else {
-            self.since.fetch_min(CoreRuntime::wall_clock(), Ordering::Relaxed);
+            self.since.fetch_min((self.now)().wall, Ordering::Relaxed);
         }
         self.captures.send_replace(captures.to_vec());
     }
@@ -156,7 +158,7 @@ impl CaptureInbox {
     }
 
     pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>) {
-        let arrival = now();
+        let arrival = (self.now)();
         // Without a task, nothing else releases the budget.
         if self.status.read().unpoisoned().is_none() {
             let is_old = |item: &Item| match item {
@@ -175,7 +177,7 @@ impl CaptureInbox {
 
     pub(super) fn offer_wildcard(&self, capture: Arc<Capture>, keys: KeyExpr<'static>, value: Option<Value>) {
         let Some(_reservation) = self.reserve(value.as_ref()) else { return };
-        let sample = WildcardSample { capture, keys, value, arrival: now(), _reservation };
+        let sample = WildcardSample { capture, keys, value, arrival: (self.now)(), _reservation };
         self.push([Item::Wildcard(Box::new(sample))]);
     }
 
@@ -221,8 +223,4 @@ impl CaptureInbox {
 /// that opens next write the samples that the other layout has not stored.
 pub(super) fn writing_role(role: Role, mode: Mode) -> Role {
     if mode == Mode::Open { role } else { Role::Following }
-}
-
-fn now() -> Arrival {
-    Arrival { uptime: CoreRuntime::uptime(), wall: CoreRuntime::wall_clock() }
 }

@@ -10,10 +10,11 @@ use odgm_transport::Session;
 use odgm_transport::session::{Declaration, Sample};
 
 use super::inbox::{Budgets, CaptureInbox};
-use super::sample::DropReason;
+use super::sample::{Arrival, DropReason};
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
 use crate::replication::Role;
+use crate::runtime::{CoreRuntime, Runtime};
 use crate::shard::budget::Budget;
 
 /// A replica that is assigned to this node.
@@ -36,6 +37,7 @@ pub struct CapturingReplica {
 pub struct CaptureRouter {
     session: Arc<dyn Session>,
     budgets: Budgets,
+    now: fn() -> Arrival,
     inboxes: Mutex<BTreeMap<GroupId, Arc<CaptureInbox>>>,
     /// By key expression.
     subscriptions: Mutex<BTreeMap<String, Subscription>>,
@@ -59,13 +61,19 @@ impl CaptureRouter {
     /// Creates a router whose serving replicas queue at most `bytes` of samples, and whose other replicas
     /// hold at most as much.
     pub fn new(session: Arc<dyn Session>, bytes: u64) -> Self {
+        CaptureRouter::on::<CoreRuntime>(session, bytes)
+    }
+
+    /// Like [`CaptureRouter::new`], with the clocks of another runtime.
+    pub fn on<R: Runtime>(session: Arc<dyn Session>, bytes: u64) -> Self {
+        let now = || Arrival { uptime: R::uptime(), wall: R::wall_clock() };
         let budgets = Budgets { serving: Budget::new(bytes), holding: Budget::new(bytes) };
-        CaptureRouter { session, budgets, inboxes: Mutex::default(), subscriptions: Mutex::default() }
+        CaptureRouter { session, budgets, now, inboxes: Mutex::default(), subscriptions: Mutex::default() }
     }
 
     /// Returns the inbox of a replica.
     pub fn inbox(&self, group: GroupId, collection: &CollectionName) -> Arc<CaptureInbox> {
-        let new = || CaptureInbox::new(collection.clone(), self.budgets.clone());
+        let new = || CaptureInbox::new(collection.clone(), self.budgets.clone(), self.now);
         self.inboxes.lock().unpoisoned().entry(group).or_insert_with(new).clone()
     }
 

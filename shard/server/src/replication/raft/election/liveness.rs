@@ -13,18 +13,18 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::GroupId;
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::Links;
+use odgm_transport::link::{Links, PeerId};
 use openraft::{RaftMetrics, ServerState};
 use openraft_rt::Instant;
 use tokio::sync::Notify;
 
 use super::promise::Promise;
 use super::standing::{Facts, Standing};
-use super::turns::ElectionTurns;
+use super::turns::{Elections, Prospect};
 use crate::replication::raft::heartbeats::clocks::VoterClocks;
 use crate::replication::raft::heartbeats::lease::Acknowledgements;
 use crate::replication::raft::options::RaftShardOptions;
-use crate::replication::raft::repair::incomplete::Recovery;
+use crate::replication::raft::repair::incomplete::{Part, Recovery};
 use crate::replication::raft::types::{StoredMembership, Types};
 use crate::runtime::Runtime;
 
@@ -40,7 +40,7 @@ pub(crate) struct Liveness<R: Runtime> {
     pub(crate) changed: Notify,
     /// Notified when the leader has a message to send to a follower.
     pub(crate) heartbeat_due: Notify,
-    turns: Arc<ElectionTurns<R>>,
+    elections: Arc<Elections<R>>,
     /// Set once openraft has started.
     recovery: OnceLock<Arc<Recovery>>,
     started: R::Instant,
@@ -51,6 +51,9 @@ pub(crate) struct Liveness<R: Runtime> {
 struct State {
     role: RaftRole,
     standing: Standing,
+    members: Arc<StoredMembership>,
+    /// The turn that the replica has or waits for.
+    turn: Option<Prospect>,
     /// Whether openraft's timer should run.
     ticks: bool,
     /// The replica does not campaign before this time.
@@ -76,6 +79,7 @@ enum RaftRole {
     },
     Follower {
         term: u64,
+        leader: u64,
         rank: u32,
         is_voter: bool,
         /// Whether the replica has caught up since startup.
@@ -113,12 +117,14 @@ impl<R: Runtime> Liveness<R> {
         (group, replica): (GroupId, u64),
         options: RaftShardOptions,
         links: Arc<Links>,
-        turns: Arc<ElectionTurns<R>>,
+        elections: Arc<Elections<R>>,
         clocks: Arc<VoterClocks<R>>,
     ) -> Arc<Self> {
         let state = State {
             role: RaftRole::Stopped,
             standing: Standing::Waiting,
+            members: Arc::default(),
+            turn: None,
             ticks: false,
             campaigns_from: Duration::ZERO,
             active: Duration::ZERO,
@@ -137,7 +143,7 @@ impl<R: Runtime> Liveness<R> {
             clocks,
             changed: Notify::new(),
             heartbeat_due: Notify::new(),
-            turns,
+            elections,
             recovery: OnceLock::new(),
             started: R::Instant::now(),
             state: Mutex::new(state),
@@ -162,6 +168,7 @@ impl<R: Runtime> Liveness<R> {
                 let earlier = members.voter_ids().filter(|voter| *voter < self.replica && *voter != leader);
                 RaftRole::Follower {
                     term,
+                    leader,
                     rank: u32::try_from(earlier.count()).unwrap_or_default(),
                     is_voter,
                     has_caught_up: self.recovery.get().is_some_and(|recovery| recovery.check(metrics)),
@@ -171,6 +178,7 @@ impl<R: Runtime> Liveness<R> {
             _ => RaftRole::NoLeader { is_voter },
         };
         let mut state = self.lock();
+        state.members = members.clone();
         let before = std::mem::replace(&mut state.role, role);
         if before.led_term() != state.role.led_term() {
             self.request_heartbeats(&mut state);
@@ -204,6 +212,9 @@ impl<R: Runtime> Liveness<R> {
             RaftRole::NoLeader { is_voter } => (Facts::NoLeader { may_campaign }, *is_voter),
             RaftRole::Stopped => (Facts::NoLeader { may_campaign: false }, false),
         };
+        let is_fenced = self.elections.is_stalled(self.links.me().0)
+            && self.has_majority(state, |_, node| !self.elections.is_stalled(node));
+        let facts = if is_fenced { Facts::Stalled } else { facts };
         let (mut standing, before) = (Standing::of(facts, &self.options), (state.standing, state.ticks));
         if state.standing.has_leader() && !standing.has_leader() {
             match losses.checked_sub(1) {
@@ -211,13 +222,56 @@ impl<R: Runtime> Liveness<R> {
                 None => standing = state.standing,
             }
         }
-        if state.standing.campaigns() && !standing.campaigns() {
-            self.turns.leave(self.group);
+        let turn = (standing.campaigns() && needs_turn).then(|| self.prospect(state)).flatten();
+        if let Some(left) = std::mem::replace(&mut state.turn, turn).filter(|left| Some(*left) != turn) {
+            self.elections.turns(left).leave(self.group);
         }
-        state.standing = standing;
-        state.ticks =
-            standing.campaigns() && (!needs_turn || self.turns.request(self.group, self.options.seekers));
+        let has_turn =
+            turn.is_some_and(|turn| self.elections.turns(turn).request(self.group, self.options.seekers));
+        (state.standing, state.ticks) = (standing, has_turn || (standing.campaigns() && !needs_turn));
         (state.standing, state.ticks) != before
+    }
+
+    /// Returns the prospect of an election, or `None` if no majority is connected.
+    fn prospect(&self, state: &State) -> Option<Prospect> {
+        let is_silent = |voter| matches!(state.role, RaftRole::Follower { leader, .. } if leader == voter);
+        if self.has_majority(state, |voter, node| !is_silent(voter) && !self.elections.is_stalled(node)) {
+            return Some(Prospect::Good);
+        }
+        self.has_majority(state, |_, _| true).then_some(Prospect::Poor)
+    }
+
+    /// Returns whether the connected voters that `counts` accepts, given their replica and node, are a majority.
+    fn has_majority(&self, state: &State, counts: impl Fn(u64, u64) -> bool) -> bool {
+        let counts = |voter: &&u64| {
+            let node = state.members.get_node(voter).map(|member| member.node);
+            node.is_some_and(|node| counts(**voter, node) && self.links.epoch_of(PeerId(node)).is_some())
+        };
+        state
+            .members
+            .get_joint_config()
+            .iter()
+            .all(|voters| 2 * voters.iter().filter(counts).count() > voters.len())
+    }
+
+    pub(crate) fn describe(&self) -> &'static str {
+        let state = self.lock();
+        match state.standing {
+            Standing::Stalled => "its disk is stalled",
+            Standing::Leading => "it leads, and waits for its first commit",
+            Standing::Yielding | Standing::Isolated | Standing::Probing => {
+                "it leads, but no majority replies"
+            }
+            Standing::Following => "it waits for a commit of the last known leader",
+            Standing::Waiting => "it waits until the lease that it may have granted has expired",
+            _ if !state.members.voter_ids().any(|voter| voter == self.replica) => "it is not a voter",
+            _ if self.recovery.get().is_some_and(|recovery| recovery.part() < Part::Campaigns) => {
+                "it may have lost entries, and cannot campaign"
+            }
+            _ if state.ticks => "it campaigns",
+            _ if state.turn.is_some() => "it waits for its turn to campaign",
+            _ => "no majority of its voters is connected",
+        }
     }
 
     /// Called when the replica stops.

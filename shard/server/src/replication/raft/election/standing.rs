@@ -27,6 +27,8 @@ pub(crate) enum Standing {
     Seeking,
     /// It has no leader, and may not campaign.
     Waiting,
+    /// Its disk is stalled, and the others form a majority without it. It neither sends nor answers heartbeats.
+    Stalled,
 }
 
 /// The facts that determine a [`Standing`].
@@ -48,6 +50,8 @@ pub(crate) enum Facts {
     NoLeader {
         may_campaign: bool,
     },
+    /// See [`Standing::Stalled`].
+    Stalled,
 }
 
 impl Standing {
@@ -78,6 +82,7 @@ impl Standing {
                     Standing::Following
                 }
             }
+            Facts::Stalled => Standing::Stalled,
             Facts::NoLeader { may_campaign: true } => Standing::Seeking,
             Facts::NoLeader { may_campaign: false } => Standing::Waiting,
         }

@@ -61,6 +61,13 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
+    /// Ends `term` in favor of `successor`, whether or not it responds, if this replica still leads in that term.
+    pub(crate) async fn resign(&self, term: u64, successor: ReplicaId) {
+        if self.raft.metrics().borrow_watched().current_term == term {
+            hand_over::<R>(self.raft.clone(), successor, self.options.election_max).await;
+        }
+    }
+
     /// Validates the candidates. Returns this leader's vote and last log index.
     fn check_candidates(&self, candidates: &[ReplicaId]) -> Result<(Vote, Option<u64>)> {
         let metrics = self.raft.metrics();

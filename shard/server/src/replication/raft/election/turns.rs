@@ -5,10 +5,10 @@
 //! they still vote, and follow any leader that is elected.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Mutex, RwLock};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
@@ -16,6 +16,46 @@ use crate::runtime::Runtime;
 
 /// Duration of a turn. It is limited because most of the group may be down while other groups wait.
 const TURN: Duration = Duration::from_secs(3);
+
+/// The chance that an election succeeds. Each has its own turns, so that a poor one delays no good one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prospect {
+    /// A majority of the voters is connected and healthy.
+    Good,
+    /// The majority needs a stalled voter, or the leader that has fallen silent.
+    Poor,
+}
+
+/// What the replicas of a node share for their elections.
+pub(crate) struct Elections<R: Runtime> {
+    good: ElectionTurns<R>,
+    poor: ElectionTurns<R>,
+    /// The nodes whose disks are stalled, possibly including this one.
+    pub(crate) stalled: RwLock<BTreeSet<NodeId>>,
+}
+
+impl<R: Runtime> Default for Elections<R> {
+    fn default() -> Self {
+        Elections {
+            good: ElectionTurns::default(),
+            poor: ElectionTurns::default(),
+            stalled: RwLock::default(),
+        }
+    }
+}
+
+impl<R: Runtime> Elections<R> {
+    pub(crate) fn turns(&self, prospect: Prospect) -> &ElectionTurns<R> {
+        match prospect {
+            Prospect::Good => &self.good,
+            Prospect::Poor => &self.poor,
+        }
+    }
+
+    pub(crate) fn is_stalled(&self, node: u64) -> bool {
+        self.stalled.read().unpoisoned().contains(&NodeId(node))
+    }
+}
 
 /// The replicas of a node that are seeking a leader.
 pub(crate) struct ElectionTurns<R: Runtime>(Mutex<Seekers<R>>);

@@ -23,6 +23,7 @@ use tokio::sync::mpsc;
 
 use super::lease::Stamp;
 use crate::replication::raft::election::liveness::Liveness;
+use crate::replication::raft::election::standing::Standing;
 use crate::replication::raft::wire::node_message::{Leadership, NodeHeartbeat, NodeReply, Support};
 use crate::runtime::Runtime;
 
@@ -181,6 +182,10 @@ impl<R: Runtime> Task<R> {
         let (replicas, mut exceptions, mut promise) = (self.node.replicas(), Vec::new(), self.timeout);
         for (at, Leadership { group, term, replica }) in (0..).zip(list) {
             match replicas.get(&GroupId(*group)).filter(|local| local.replica == *replica) {
+                // Its promise would keep a leader in office that cannot commit with it.
+                Some(local) if local.standing() == Standing::Stalled => {
+                    exceptions.push((at, Support::Absent))
+                }
                 Some(local) if local.renew_promise(from, *term) => {
                     promise = promise.min(local.options.election_max)
                 }

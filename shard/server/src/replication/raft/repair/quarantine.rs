@@ -4,8 +4,8 @@
 //! The quarantine is stored as a row in the data layer: it survives a restart, and ends atomically when a
 //! snapshot replaces the data.
 //!
-//! openraft installs a snapshot only if it is ahead of the follower. To obtain one, the replica rejects
-//! appends while the leader writes a marker and purges its log up to the marker.
+//! The node [refills](crate::supervision) such a replica. [`AppendsPaused`] is for programs that run a replica
+//! without a node: openraft installs a snapshot only if it is ahead of the follower.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -84,7 +84,7 @@ impl<R: Runtime> Log<R> {
 }
 
 /// Runs a call and waits until its callback reports durability.
-async fn durable(call: impl FnOnce(Durable) -> odgm_storage::Result<()>) -> io::Result<()> {
+pub(crate) async fn durable(call: impl FnOnce(Durable) -> odgm_storage::Result<()>) -> io::Result<()> {
     let (tx, rx) = oneshot::channel();
     call(Box::new(move |outcome| {
         // The group may have been stopped in the meantime.
@@ -117,11 +117,16 @@ impl<R: Runtime> RaftLogReader<Types<R>> for Log<R> {
         let entries = self.read(start, end, READ_BYTES).await?;
         // openraft may purge entries that a stream is about to read, and would then send an append with a
         // gap. Given no entries, it sends a heartbeat and retries.
-        Ok(if entries.first().is_some_and(|first| first.log_id.index == start) {
-            entries
-        } else {
-            Vec::new()
-        })
+        Ok(
+            if entries
+                .first()
+                .is_some_and(|first| first.log_id.index == start || planted(Bug::AppendAcrossPurge))
+            {
+                entries
+            } else {
+                Vec::new()
+            },
+        )
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend

@@ -7,51 +7,27 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use odgm_shard_protocol::object::GroupId;
-use odgm_storage::snapshot::{SnapshotMeta as StoredMeta, SnapshotReceiver};
+use odgm_storage::snapshot::SnapshotMeta as StoredMeta;
 use odgm_storage::unpoisoned::Unpoisoned;
-use odgm_transport::link::{Class, PeerId};
-use odgm_transport::stream::{Pull, PullOptions, RangeRequest};
+use odgm_transport::link::PeerId;
 use openraft::vote::RaftVote;
 use openraft_rt::{Instant, WatchReceiver};
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
+use super::download::{Download, Failure};
 use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::state_machine::Raft;
-use crate::replication::disk_budget::SnapshotReservation;
+use crate::planted::{Bug, planted};
 use crate::replication::raft::types::{Snapshot, Vote, position};
 use crate::replication::raft::wire::encode::encode_membership;
-use crate::replication::raft::wire::message::{self, Header, Install, InstallState, Kind};
+use crate::replication::raft::wire::message::{Header, Install, InstallState, Kind};
 use crate::replication::raft::wire::router::RaftRouter;
 use crate::runtime::Runtime;
 
-/// Maximum number of ranges in flight.
-const RANGES: usize = 3;
-/// Timeout for a peer to read one range.
-const RANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of attempts per range before the transfer fails.
-const ATTEMPTS: u32 = 5;
-/// Delay between attempts.
-const PAUSE: Duration = Duration::from_millis(200);
 /// Minimum delay after a snapshot did not fit on the disk, because the leader offers it again immediately.
 const DISK_FULL_BACKOFF: Duration = Duration::from_secs(2);
-
-/// The reason why a snapshot was not installed.
-enum Failure {
-    NoSpace,
-    Other(String),
-}
-
-impl From<odgm_storage::Error> for Failure {
-    fn from(error: odgm_storage::Error) -> Self {
-        match error {
-            odgm_storage::Error::Full { .. } => Failure::NoSpace,
-            other => Failure::Other(other.to_string()),
-        }
-    }
-}
 
 type Join<R> = <R as openraft_rt::AsyncRuntime>::JoinHandle<()>;
 
@@ -168,86 +144,22 @@ impl<R: Runtime> Job<R> {
     }
 
     async fn take_over(&self, install: Install) -> Result<Vote, Failure> {
-        let _reservation = self.pull(&install).await?;
+        let progress = |offset| *self.state.lock().unpoisoned() = InstallState::Working(offset);
+        let download =
+            Download { router: &self.router, header: self.header, from: self.from, progress: &progress };
+        let _reservation =
+            download.run(self.snapshots.store().clone(), install.id, install.stored_bytes).await?;
         let handle = self.stage(&install).await?;
         self.router.room().catches_up(self.header.group);
         let snapshot = Snapshot { meta: install.meta, snapshot: handle };
         let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
         match installed {
-            Ok(response) if response.vote == vote => Ok(vote),
+            Ok(response) if response.vote == vote || planted(Bug::InstallAcrossTerms) => Ok(response.vote),
             // The same leader may return in a new term and query the same file. It would mistake a reply with
             // its own vote for success.
             Ok(_) => Err(Failure::Other("term changed during snapshot installation".to_owned())),
             Err(fatal) => Err(Failure::Other(fatal.to_string())),
         }
-    }
-
-    /// Downloads the missing part of the file. Returns the disk space reservation for the file and its
-    /// import.
-    async fn pull(&self, install: &Install) -> Result<SnapshotReservation, Failure> {
-        let (store, id, total) = (self.snapshots.store().clone(), install.id, install.stored_bytes);
-        let opened = R::blocking(move || {
-            let present = store.list()?.iter().any(|info| info.meta.id == id);
-            if present { Ok(None) } else { store.receive(id, total).map(Some) }
-        });
-        let receiver = opened.await?;
-        // Each byte of a snapshot is written twice: to the snapshot file and to the import.
-        let present = receiver.as_ref().map_or(total, |receiver| receiver.offset());
-        let reservation = self.router.room().reserve(total - present / 2).ok_or(Failure::NoSpace)?;
-        let Some(mut receiver) = receiver else { return Ok(reservation) };
-        let mut failures = 0;
-        while receiver.offset() < total {
-            let before = receiver.offset();
-            let (back, result) = self.pull_from(receiver, id, total).await;
-            receiver = back;
-            let Err(reason) = result else { continue };
-            failures = if receiver.offset() > before { 1 } else { failures + 1 };
-            if failures >= ATTEMPTS {
-                return Err(reason);
-            }
-            R::sleep(PAUSE).await;
-        }
-        R::blocking(move || receiver.finish()).await?;
-        Ok(reservation)
-    }
-
-    /// Pulls with several ranges in flight until the end of the file or the first failure.
-    async fn pull_from(
-        &self,
-        mut receiver: Box<dyn SnapshotReceiver>,
-        id: Uuid,
-        total: u64,
-    ) -> (Box<dyn SnapshotReceiver>, Result<(), Failure>) {
-        let mut ranges = self.ranges(id, receiver.offset(), total);
-        loop {
-            let bytes = match ranges.next().await {
-                Ok(None) => return (receiver, Ok(())),
-                Ok(Some(bytes)) => bytes,
-                Err(error) => return (receiver, Err(Failure::Other(error.to_string()))),
-            };
-            let (back, written) = R::blocking(move || {
-                let written = receiver.write(&bytes);
-                (receiver, written)
-            })
-            .await;
-            receiver = back;
-            if let Err(error) = written {
-                return (receiver, Err(error.into()));
-            }
-            *self.state.lock().unpoisoned() = InstallState::Working(receiver.offset());
-        }
-    }
-
-    /// Returns the stream of a snapshot file from `offset` on.
-    fn ranges(&self, id: Uuid, offset: u64, total: u64) -> Pull {
-        let header = self.header;
-        let encode = move |range: &RangeRequest| {
-            message::encode_pull(header, message::Pull { id, offset: range.offset, len: range.length })
-        };
-        let options =
-            PullOptions { name: Bytes::new(), offset, total, window: RANGES, timeout: RANGE_TIMEOUT };
-        Pull::new(self.router.links().clone(), self.from, options)
-            .with_requests(Class::Bulk.flow(header.group.0), encode)
     }
 
     async fn stage(&self, install: &Install) -> Result<SnapshotHandle, Failure> {

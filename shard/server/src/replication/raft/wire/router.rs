@@ -2,13 +2,13 @@
 //!
 //! It runs on the receiving thread of the links, so it only decodes the header and queues the message.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::GroupId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Incoming, Links, PeerId, ReplyToken};
 use openraft_rt::Instant;
@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use super::encode::Reader;
 use super::message::{Header, Kind};
 use super::node_message::NodeHeartbeat;
-use crate::replication::raft::election::turns::ElectionTurns;
+use crate::replication::raft::election::turns::Elections;
 use crate::replication::raft::heartbeats::node::{NodeHeartbeats, Received};
 use crate::replication::raft::heartbeats::rounds::Rounds;
 use crate::replication::raft::repair::restored::RestoredGroups;
@@ -57,7 +57,7 @@ pub struct RaftRouter<R: Runtime> {
     refuses_commands: AtomicBool,
     room: Arc<Room>,
     heartbeats: Arc<NodeHeartbeats<R>>,
-    turns: Arc<ElectionTurns<R>>,
+    elections: Arc<Elections<R>>,
     restored: Arc<RestoredGroups>,
     started: R::Instant,
 }
@@ -73,7 +73,7 @@ impl<R: Runtime> RaftRouter<R> {
             disk_full: AtomicBool::new(false),
             refuses_commands: AtomicBool::new(false),
             room: Arc::default(),
-            turns: Arc::default(),
+            elections: Arc::default(),
             restored: Arc::default(),
             started: R::Instant::now(),
         })
@@ -98,13 +98,18 @@ impl<R: Runtime> RaftRouter<R> {
         &self.heartbeats
     }
 
-    pub(crate) fn turns(&self) -> &Arc<ElectionTurns<R>> {
-        &self.turns
+    pub(crate) fn elections(&self) -> &Arc<Elections<R>> {
+        &self.elections
     }
 
     /// Returns the groups whose replicas start as restored.
     pub(crate) fn restored(&self) -> &Arc<RestoredGroups> {
         &self.restored
+    }
+
+    /// Sets the nodes whose disks are stalled. The replicas act on it at the next node heartbeat.
+    pub(crate) fn set_stalled(&self, nodes: BTreeSet<NodeId>) {
+        *self.elections.stalled.write().unpoisoned() = nodes;
     }
 
     /// Applies the disk policy for commands, entries and snapshots.

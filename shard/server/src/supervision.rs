@@ -1,0 +1,26 @@
+//! What a node decides about its replicas: transfers of leadership, changes of voters, the reaction to a stalled
+//! disk, and repairs.
+//!
+//! The decisions are pure functions. Their drivers are generic over the [`Runtime`](crate::runtime::Runtime) and
+//! reach the rest of the node through [`Host`], so a node and the simulation run the same code.
+
+mod answer;
+mod condition;
+mod host;
+mod incomplete;
+mod messages;
+mod reconfigure;
+mod repair;
+mod restore;
+mod supervisor;
+mod transfer;
+mod vitals;
+mod watch;
+
+pub use condition::Condition;
+pub use host::{Assigned, Disposal, Host, ReplicaFiles};
+pub use incomplete::WAIT_FOR_OTHERS;
+pub use messages::{NODE_MESSAGE, Request};
+pub use reconfigure::reconfigure;
+pub use supervisor::{Claim, Supervisor};
+pub use transfer::{successors, transfer};

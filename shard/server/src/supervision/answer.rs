@@ -1,0 +1,86 @@
+//! Answers the requests of other supervisors.
+
+use std::sync::{Arc, OnceLock};
+
+use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::link::{Incoming, PeerId};
+use odgm_transport::timer::BoxFuture;
+
+use super::condition::{Condition, Source};
+use super::messages::{self, LogEnd, Message, Reply, Request};
+use super::supervisor::Supervisor;
+use super::transfer::round_trip;
+use crate::cluster::ReplicaRecord;
+use crate::replication::Role;
+use crate::runtime::Runtime;
+
+impl<R: Runtime> Supervisor<R> {
+    /// Handles the request in a message.
+    pub fn answer(self: Arc<Self>, Request(message): Request, incoming: Incoming) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let reply = self.reply(message, incoming.from, incoming.epoch).await;
+            let refused =
+                || Reply::Refused("this node has no replica that is ready for the request".to_owned());
+            if let Some(token) = incoming.reply {
+                token.send(messages::encode(&reply.unwrap_or_else(refused)));
+            }
+        })
+    }
+
+    async fn reply(&self, message: Message, from: PeerId, epoch: u64) -> Option<Reply> {
+        match message {
+            Message::Ping => {}
+            Message::Vitals(report) => self.record(from, epoch, report),
+            Message::StandBy { group, term } => {
+                let object = self.host.object(group).filter(|_| !self.condition(group).needs_source())?;
+                object.stand_by(term).await.then_some(())?;
+                round_trip(self.links()).await;
+            }
+            Message::Succeed { group, term, served } => {
+                self.host.object(group)?.succeed(term, &served).then_some(())?
+            }
+            Message::Log { group } => return Some(Reply::Log(LogEnd::of(&*self.host.raft(group)?))),
+            Message::Source { group } => return self.source(group).map(Reply::Source),
+            Message::Export { group, id } => {
+                return self.source(group).and_then(|_| self.export(group, from, id));
+            }
+        }
+        Some(Reply::Done)
+    }
+
+    fn source(&self, group: GroupId) -> Option<Source> {
+        let status = self.status(group).filter(|status| status.role != Role::Stopped)?;
+        let replica = self
+            .host
+            .raft(group)
+            .map(|raft| raft.replica())
+            .or_else(|| Some(self.host.mst(group)?.replica()))?;
+        (self.condition(group) == Condition::Sound && self.disk_hangs().is_none()).then(|| Source {
+            record: ReplicaRecord { replica, node: NodeId(self.links().me().0) },
+            serves: status.role == Role::Serving,
+            applied: status.applied.map(|at| at.index),
+            voters: status.voters,
+        })
+    }
+
+    fn export(&self, group: GroupId, to: PeerId, id: u64) -> Option<Reply> {
+        let mut exports = self.exports.lock().unpoisoned();
+        if let Some((_, reply)) = exports.get(&(group, to)).filter(|(known, _)| *known == id) {
+            return Some(reply.get().cloned().unwrap_or(Reply::Exporting));
+        }
+        let (exporting, reply) = (self.host.raft(group)?.export(), Arc::new(OnceLock::new()));
+        exports.insert((group, to), (id, reply.clone()));
+        drop(R::spawn(async move {
+            let _ = reply.set(match exporting.await {
+                Ok(info) => Reply::Exported {
+                    id: info.meta.id,
+                    stored_bytes: info.stored_bytes,
+                    position: info.meta.position,
+                },
+                Err(error) => Reply::Refused(error.to_string()),
+            });
+        }));
+        Some(Reply::Exporting)
+    }
+}

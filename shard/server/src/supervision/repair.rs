@@ -1,0 +1,193 @@
+//! Rebuilds the replicas that [need a source](Condition::needs_source), as [`next`] decides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use metrics::{counter, gauge};
+use odgm_shard_protocol::object::GroupId;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::link::{PeerId, RpcError};
+use odgm_transport::timer::BoxFuture;
+
+use super::condition::{Condition, Repair, Source, next};
+use super::host::{Assigned, Disposal};
+use super::messages::{Message, Reply};
+use super::supervisor::Supervisor;
+use super::transfer::{successors, transfer};
+use crate::cluster::{ReplicaRecord, Replication};
+use crate::planted::{Bug, planted};
+use crate::replication::mst::RestoredTable;
+use crate::runtime::{Runtime, until_next_second};
+use crate::state::Position;
+use crate::{Error, Result};
+
+/// Maximum number of replicas that are rebuilt concurrently.
+const CONCURRENT: usize = 4;
+/// The pause after the first attempt. It doubles with each further one, because a bad disk damages a replica again.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// Attempts are forgotten after this time without another.
+const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// Interval at which a source is asked whether its snapshot is complete.
+const EXPORT_POLL: Duration = Duration::from_millis(100);
+
+/// The attempts to rebuild one replica.
+#[derive(Debug, Default)]
+struct Attempts {
+    count: u32,
+    /// The uptime from which the next one may begin.
+    due: Duration,
+    logged: String,
+}
+
+impl<R: Runtime> Supervisor<R> {
+    /// Inspects the replicas every second, and rebuilds those that need it. Never completes.
+    pub fn repair(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let (mut earlier, mut busy) = (BTreeMap::<GroupId, Attempts>::new(), BTreeSet::new());
+            let mut running = FuturesUnordered::<BoxFuture<'_, _>>::new();
+            loop {
+                let (now, mut needy) = (R::uptime(), self.host.assigned());
+                needy.retain(|assigned| {
+                    self.condition(assigned.group).needs_source() && !planted(Bug::LeaveDamagedReplica)
+                });
+                let quarantined = needy
+                    .iter()
+                    .filter(|assigned| self.condition(assigned.group) == Condition::Quarantined)
+                    .count();
+                gauge!("odgm_replicas_quarantined").set(quarantined as f64);
+                gauge!("odgm_replicas_damaged").set((needy.len() - quarantined) as f64);
+                earlier.retain(|_, attempts| now < attempts.due + FORGET_AFTER);
+                needy.sort_by_key(|assigned| earlier.get(&assigned.group).map(|attempts| attempts.due));
+                for assigned @ Assigned { group, .. } in needy {
+                    if running.len() < CONCURRENT
+                        && earlier.get(&group).is_none_or(|attempts| now >= attempts.due)
+                        && busy.insert(group)
+                    {
+                        let attempt = self.attempt(assigned, earlier.remove(&group).unwrap_or_default());
+                        running.push(Box::pin(attempt.map(move |attempts| (group, attempts))));
+                    }
+                }
+                tokio::select! {
+                    biased;
+                    Some((group, attempts)) = running.next() => {
+                        busy.remove(&group);
+                        earlier.insert(group, attempts);
+                    }
+                    () = self.inspect.notified() => {}
+                    () = R::sleep(until_next_second::<R>()) => {}
+                }
+            }
+        })
+    }
+
+    async fn attempt(&self, assigned: Assigned, mut attempts: Attempts) -> Attempts {
+        let (group, sources) = (assigned.group, self.sources(assigned.group).await);
+        let (claim, condition) = (self.claim(group), self.condition(group));
+        attempts.due = R::uptime() + FIRST_PAUSE;
+        if claim.is_none() || !condition.needs_source() {
+            return attempts;
+        }
+        let rebuilding: BoxFuture<'_, _> = match next(assigned.kind, condition, &sources, attempts.count) {
+            Repair::Refill(source) => Box::pin(self.refill(assigned, source, &sources)),
+            Repair::Discard(heir) => Box::pin(self.give_up(assigned, heir)),
+            Repair::Wait(reason) => {
+                if std::mem::replace(&mut attempts.logged, reason.to_owned()) != reason {
+                    tracing::warn!(%group, reason, "cannot rebuild the {condition} replica yet");
+                }
+                return attempts;
+            }
+        };
+        tracing::info!(%group, "rebuilding a {condition} replica");
+        self.rebuilding.lock().unpoisoned().insert(group, condition);
+        match rebuilding.await {
+            Ok(()) => {
+                self.note_start(group, None);
+                counter!("odgm_replica_rebuilds_total").increment(1);
+                tracing::info!(%group, "rebuilt the replica; it starts again and catches up");
+            }
+            Err(error) => {
+                tracing::warn!(%group, %error, "failed to rebuild the {condition} replica; retrying")
+            }
+        }
+        drop(claim);
+        self.host.resume(group);
+        self.rebuilding.lock().unpoisoned().remove(&group);
+        let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(attempts.count)).min(LONGEST_PAUSE);
+        Attempts { count: attempts.count + 1, due: R::uptime() + pause, logged: String::new() }
+    }
+
+    /// Asks all nodes, because the members that a damaged replica knows may be wrong.
+    async fn sources(&self, group: GroupId) -> Vec<Source> {
+        let (links, request) = (self.links(), Message::Source { group });
+        let replies = join_all(links.peers().into_keys().map(|peer| links.ask(peer, &request))).await;
+        replies
+            .into_iter()
+            .filter_map(|reply| if let Ok(Reply::Source(source)) = reply { Some(source) } else { None })
+            .collect()
+    }
+
+    /// The replica keeps running and keeps its data until a verified copy is on the disk.
+    async fn refill(&self, assigned: Assigned, source: ReplicaRecord, sound: &[Source]) -> Result<()> {
+        let Assigned { group, replica, .. } = assigned;
+        if let Some(raft) = self.host.raft(group).filter(|raft| raft.is_leader()) {
+            let ready = successors(&raft)
+                .into_iter()
+                .filter(|ready| sound.iter().any(|sound| sound.record == *ready));
+            // Otherwise the others elect a leader when this replica closes.
+            let _ = transfer(raft, self.host.object(group), ready.map(|ready| ready.replica).collect()).await;
+        }
+        // The running replica may purge its log beyond the first copy.
+        for _ in 0..2 {
+            let copied = self.copy(assigned, source).await?;
+            self.host.close(group).await;
+            if self.on_files(move |files| files.purged(group)).await? <= copied {
+                return self.on_files(move |files| files.commit_refill(group, replica)).await;
+            }
+        }
+        Err(Error::Unavailable(
+            "the healthy replica is further behind than the log of this one reaches".to_owned(),
+        ))
+    }
+
+    /// Downloads a new snapshot of `source`, and returns its position.
+    async fn copy(
+        &self,
+        Assigned { group, replica, .. }: Assigned,
+        source: ReplicaRecord,
+    ) -> Result<Option<Position>> {
+        let request = Message::Export { group, id: R::random() };
+        let (snapshot, position) = loop {
+            match self.links().ask(PeerId(source.node.0), &request).await {
+                Ok(Reply::Exported { id, stored_bytes, position }) => break ((id, stored_bytes), position),
+                Ok(_) | Err(RpcError::Undelivered(odgm_transport::Error::Timeout(_))) => {
+                    R::sleep(EXPORT_POLL).await
+                }
+                Err(error) => {
+                    return Err(Error::Unavailable(format!("the healthy replica sent no snapshot: {error}")));
+                }
+            }
+        };
+        let store = self.on_files(move |files| files.begin_refill(group, replica)).await?;
+        self.raft_router.download((group, replica), source, snapshot, store).await.map(|()| position)
+    }
+
+    async fn give_up(&self, Assigned { group, replica, kind }: Assigned, heir: ReplicaRecord) -> Result<()> {
+        self.host.close(group).await;
+        if kind == Replication::Raft {
+            let leader = self.volume.find_leader(group).await;
+            leader.ok_or_else(|| Error::Unavailable("no majority confirms a leader".to_owned()))?;
+        } else if let Ok(data) = self.on_files(move |files| files.data(group, replica)).await
+            && let Ok(table) = RestoredTable::open::<R>(data, group, replica).await
+            // The heir gets the entries before the damage. It has the others, unless they were never sent.
+            && let Err(error @ Error::Transport(_)) = table.hand_over::<R>(&self.mst_router, heir).await
+        {
+            return Err(error);
+        }
+        self.volume.set_discarded(group);
+        self.remove(group, Disposal::SetAside).await
+    }
+}
