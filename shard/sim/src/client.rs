@@ -13,7 +13,7 @@ use odgm_shard_protocol::protocol::{
 use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::state::{Command, Condition, Operation as Change};
 use odgm_transport::Session;
-use odgm_transport::session::{Call, Declaration};
+use odgm_transport::session::{Call, Congestion, Declaration, Priority, Sample};
 use openraft_rt::AsyncRuntime;
 
 use super::cluster::Cluster;
@@ -68,9 +68,14 @@ pub(crate) fn objects(cluster: &Cluster, group: u64) -> (Vec<String>, Vec<String
     (of_group("register"), of_group("number"))
 }
 
+/// Returns the name of a client on its network.
+pub(crate) fn session_name(group: u64, number: u64) -> String {
+    format!("client-{group}-{number}")
+}
+
 impl Client {
     pub(crate) fn new(cluster: Arc<Cluster>, group: u64, number: u64) -> Self {
-        let session = cluster.around.front.session(&format!("client-{group}-{number}"));
+        let session = cluster.around.front.session(&session_name(group, number));
         let keys = Keys::new("odgm").expect("one concrete chunk is a root");
         Client {
             cluster,
@@ -110,6 +115,9 @@ impl Client {
                 let _ = self.put_for(Duration::from_millis(world::between(100, 2_000)), ATTEMPT).await;
                 continue;
             }
+            if !diverges && !only_reads && world::one_in(8) {
+                self.publish(None);
+            }
             let counts = !diverges && world::one_in(3);
             let from = if counts { &numbers } else { &registers };
             let object = from[usize::try_from(world::below(from.len() as u64)).unwrap_or(0)].clone();
@@ -142,10 +150,52 @@ impl Client {
 
     /// Returns the key that is only ever put with a ttl.
     fn lasting(&self) -> ObjectKey {
+        self.own_key("lasting")
+    }
+
+    /// Returns a key of this group that no recorded operation uses.
+    fn own_key(&self, name: &str) -> ObjectKey {
         let partitions = u32::try_from(self.cluster.around.plan.shards).unwrap_or(1);
-        let names = (0..).filter_map(|number| ObjectId::parse(&format!("lasting{number}")).ok());
+        let names = (0..).filter_map(|number| ObjectId::parse(&format!("{name}{number}")).ok());
         let mut ours = names.filter(|id| partition_of(id, partitions) == partition(self.group));
         ObjectKey { object: ours.next().expect("some name maps to this partition"), entry: None }
+    }
+
+    /// Sends a plain put with a new value, to a key of this group or to a captured key. Returns the value.
+    pub(crate) fn publish(&self, captured: Option<&'static str>) -> String {
+        // A captured sample may be stored twice, so `ExactlyOnce` must skip it.
+        let value = format!("{}{:x}", if captured.is_some() { 's' } else { 'c' }, world::random());
+        let own = || {
+            self.keys.object(
+                Plane::Data,
+                &self.cluster.around.collection,
+                partition(self.group),
+                &self.own_key("plain"),
+            )
+        };
+        let key = captured.and_then(|key| key.try_into().ok()).unwrap_or_else(own);
+        let sample = Sample {
+            key,
+            payload: Some(value.clone().into()),
+            encoding: String::new(),
+            attachment: None,
+            timestamp: None,
+        };
+        // The session is open for the whole run.
+        let _ = self.session.publish(sample, Priority::Data, Congestion::Block);
+        value
+    }
+
+    /// Makes one attempt at an unrecorded read or write, and returns whether it was served.
+    pub(crate) async fn is_served(&self, action: &Action) -> bool {
+        let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };
+        let call = self.call(
+            self.own_key("plain").object.as_str(),
+            action,
+            &format!("rid-{:x}", world::random()),
+            consistency,
+        );
+        matches!(self.ask(call).await.1, Attempt::Decided(..))
     }
 
     /// Checks that a key expires on time after the cluster has healed.
@@ -368,7 +418,7 @@ impl Client {
         }
         let key = self.keys.shard(Plane::Event, &self.cluster.around.collection, partition(self.group));
         let (oracle, at, keys) = (self.cluster.around.oracle.clone(), self.at(), self.keys.clone());
-        let handler = Arc::new(move |sample: odgm_transport::session::Sample| {
+        let handler = Arc::new(move |sample: Sample| {
             let Some((_, _, key)) = keys.parse(Plane::Event, sample.key.as_str()) else { return };
             let Some(numbers) = sample.attachment.as_ref().and_then(Attachment::decode) else { return };
             let value = sample.payload.as_deref().map(text_of);

@@ -198,6 +198,7 @@ impl Cluster {
                     let shards = process.shards();
                     let running = shards.get(&group);
                     !process.life.is_frozen()
+                        && !process.life.disk_hangs()
                         && running.is_some_and(|running| running.status().role == Role::Serving)
                 })
             });
@@ -245,6 +246,11 @@ impl Cluster {
         let mut state = self.lock();
         let node = state.nodes.get_mut(&id).filter(|node| node.process.is_some())?;
         Some(change(node))
+    }
+
+    /// Returns the life of a node's process, if it is running.
+    pub(crate) fn life(&self, id: u64) -> Option<Arc<life::Life>> {
+        self.with_machine(id, |node| node.process.as_ref().map(|process| process.life.clone()))
     }
 
     /// Sets the wall clock offset of a node, in nanoseconds, whether or not its process is running.
@@ -364,6 +370,7 @@ impl Cluster {
             if let Some(process) = &node.process {
                 process.disk_delay.store(0, std::sync::atomic::Ordering::Relaxed);
                 process.life.thaw();
+                process.life.set_disk_hangs(false);
             }
         }
     }

@@ -30,7 +30,11 @@ pub(crate) type StateSink = Arc<dyn Fn(u64, Counters) + Send + Sync>;
 pub(crate) struct CrashingData {
     inner: Arc<MemoryData>,
     kept: Arc<Kept>,
+    is_damaged: IsDamaged,
 }
+
+/// Returns whether a write meets a damaged block.
+type IsDamaged = Box<dyn Fn() -> bool + Send + Sync>;
 
 struct Kept {
     state: Mutex<State>,
@@ -54,7 +58,11 @@ pub(crate) struct Remains(Vec<u8>);
 
 impl CrashingData {
     /// Opens the data that a previous process left, or an empty store.
-    pub(crate) fn open(remains: Option<&Remains>, sink: StateSink) -> Result<Arc<Self>> {
+    pub(crate) fn open(
+        remains: Option<&Remains>,
+        sink: StateSink,
+        is_damaged: IsDamaged,
+    ) -> Result<Arc<Self>> {
         let inner = Arc::new(MemoryData::new(1 << 30));
         if let Some(Remains(bytes)) = remains {
             let mut import = inner.import()?;
@@ -62,7 +70,11 @@ impl CrashingData {
             import.finish()?;
         }
         let state = State { hash: hash_of(&*inner.view())?, views: VecDeque::from([inner.view()]) };
-        Ok(Arc::new(CrashingData { inner, kept: Arc::new(Kept { state: Mutex::new(state), sink }) }))
+        Ok(Arc::new(CrashingData {
+            inner,
+            is_damaged,
+            kept: Arc::new(Kept { state: Mutex::new(state), sink }),
+        }))
     }
 
     /// Returns the data that survives a power loss: the durable state or any later one.
@@ -154,6 +166,13 @@ impl ApplicationDataStorage for CrashingData {
     }
 
     fn write_as(&self, writer: &mut Writer<'_>, batch: WriteBatch, durability: Durability) -> Result<()> {
+        if (self.is_damaged)() {
+            return Err(odgm_storage::Error::Corrupt {
+                path: "/data".into(),
+                offset: 0,
+                what: "block".into(),
+            });
+        }
         let before = self.inner.view();
         let keys: std::collections::BTreeSet<(Keyspace, Bytes)> =
             batch.operations.iter().map(|(keyspace, key, _)| (*keyspace, key.clone())).collect();

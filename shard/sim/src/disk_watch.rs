@@ -8,14 +8,13 @@ use std::path::Path;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::replication::{DiskFacts, DiskPolicy, DiskReport, Role};
+use odgm_shard_server::supervision;
 use odgm_storage::composite::DiskMeasurement;
 use odgm_storage::disk::{Disk, Space};
 use odgm_storage::log::AppendOnlyLogStorage;
-use openraft_rt::AsyncRuntime;
 
 use super::node::{Node, Process};
 use super::replica::Factory;
-use super::runtime::SimulatedRuntime;
 
 const SCALE: u64 = 1024;
 
@@ -68,13 +67,13 @@ fn apply(mut policy: DiskPolicy, process: &Process, factory: &Factory) {
         let serves = status.role == Role::Serving;
         let is_blocked = serves && !policy.blocking_voters(&nodes).is_empty();
         running.object.refuse_adds(is_blocked.then_some("the disks of other replicas are nearly full"));
-        let successors = status.voters.iter().filter(|(_, node)| policy.successors.contains(node));
-        let successors: Vec<_> = successors.map(|(replica, _)| *replica).collect();
+        let successors = supervision::successors(&raft)
+            .into_iter()
+            .filter(|ready| policy.successors.contains(&ready.node));
+        let successors: Vec<_> = successors.map(|ready| ready.replica).collect();
         if serves && !successors.is_empty() {
             // A failed transfer is retried at the next check.
-            drop(SimulatedRuntime::spawn(
-                async move { drop(raft.transfer_leader_to_any(&successors).await) },
-            ));
+            drop(running.transfer(successors));
         }
     }
 }

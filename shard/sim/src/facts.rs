@@ -1,6 +1,6 @@
 //! The simulation's knowledge of every replica: the observations and the facts derived from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -138,6 +138,14 @@ pub(crate) enum Seen {
     /// After all faults healed, a client could not acquire a lock, drain a queue or read a document.
     Stuck {
         what: String,
+    },
+    /// A healthy, connected majority has not served a client for this long.
+    Unserved {
+        waited: Duration,
+    },
+    /// These values were published some time ago, during planned transfers without any other fault.
+    Published {
+        values: BTreeSet<String>,
     },
     /// The wall clock of a node was set.
     ClockSet,

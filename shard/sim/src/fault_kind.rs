@@ -57,11 +57,19 @@ pub enum Kind {
     MixedTiming,
     /// A node starts on an earlier copy of its disk.
     RestoredVolume,
+    /// No disk operation of a node completes until the faults end.
+    HungDisk,
+    /// The data or the log of replicas on several nodes is damaged.
+    Damage,
+    /// After the other faults, leadership is transferred under plain puts while one link is slow.
+    SlowTransfer,
+    /// After the other faults, a minority of the nodes fails in several ways at once, and stays so.
+    Lasting,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Kind; 27] = [
+    pub const ALL: [Kind; 31] = [
         Kind::Latency,
         Kind::Loss,
         Kind::Duplication,
@@ -89,5 +97,9 @@ impl Kind {
         Kind::Suspend,
         Kind::MixedTiming,
         Kind::RestoredVolume,
+        Kind::HungDisk,
+        Kind::Damage,
+        Kind::SlowTransfer,
+        Kind::Lasting,
     ];
 }

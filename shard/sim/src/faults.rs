@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
+use odgm_shard_server::cluster::ReplicaRecord;
+use odgm_shard_server::supervision::reconfigure;
 use odgm_storage::disk::Fault;
 use odgm_transport::sim::{Faults, Scope};
 use openraft_rt::AsyncRuntime;
@@ -16,7 +18,7 @@ use super::fault_kind::Kind;
 use super::node::Power;
 use super::runtime::SimulatedRuntime;
 use super::surroundings::name;
-use super::{lease_faults, life, restore, world};
+use super::{damage, lease_faults, life, restore, transfers, world};
 
 /// One hour in nanoseconds.
 const HOUR: i64 = 3_600_000_000_000;
@@ -71,7 +73,11 @@ async fn strike(cluster: &Arc<Cluster>, kind: Kind, until: Duration) {
         Kind::ClockJump => clock_jump(cluster, node),
         Kind::DiskFull => disk_full(cluster, node, until),
         Kind::SlowDisk => slow_disk(cluster, node, until),
-        Kind::Transfer => transfer(cluster).await,
+        Kind::Transfer if world::one_in(2) => transfers::under_faults(cluster.clone()).await,
+        Kind::Transfer => spawn_background(transfers::under_faults(cluster.clone())),
+        Kind::HungDisk => damage::hang_disk(cluster, node),
+        Kind::Damage => spawn_background(damage::minorities(cluster.clone())),
+        Kind::SlowTransfer | Kind::Lasting => {}
         Kind::Snapshot => snapshot(cluster, node),
         Kind::LeaderCutOff => cut_off_leader(cluster, until),
         Kind::ClockSet => clock_set(cluster, node, until),
@@ -318,21 +324,14 @@ fn disk_full(cluster: &Arc<Cluster>, node: u64, until: Duration) {
     });
 }
 
-async fn transfer(cluster: &Arc<Cluster>) {
-    let group = world::between(1, cluster.around.plan.shards);
-    let Some((from, running)) = cluster.serving(group) else { return };
-    let to = cluster.any_node();
-    let replica = cluster.with_node(to, |node| node.replica);
-    let Some(replica) = replica.filter(|_| to != from) else { return };
-    let Some(raft) = running.raft() else { return };
-    if running.in_process(raft.transfer_leader(ReplicaId(replica))).await.is_ok() {
-        cluster.fired(Kind::Transfer);
-    }
-}
-
 /// Repairs a node that lost its disk as an operator would: a new replica is added as a learner and replaces
 /// the old one.
 async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
+    let record = |id| ReplicaRecord {
+        replica: ReplicaId(cluster.with_machine(id, |node| node.replica)),
+        node: NodeId(id),
+    };
+    let wanted: Vec<_> = (1..=cluster.around.plan.nodes).map(record).collect();
     for group in 1..=cluster.around.plan.shards {
         loop {
             SimulatedRuntime::sleep(Duration::from_millis(100)).await;
@@ -341,20 +340,9 @@ async fn rebuild(cluster: Arc<Cluster>, node: u64, old: u64, new: u64) {
             }
             let Some((_, running)) = cluster.serving(group) else { continue };
             let Some(raft) = running.raft() else { continue };
-            let status = running.status();
-            let votes = |replica: u64| status.voters.iter().any(|(voter, _)| voter.0 == replica);
-            if votes(new) && raft.is_without(ReplicaId(old)) {
+            let is_complete = running.in_process(reconfigure(raft, &wanted, &wanted)).await.unwrap_or(false);
+            if is_complete && raft.is_without(ReplicaId(old)) {
                 break;
-            }
-            // Each step is idempotent; a failed step is retried.
-            let _ = running.in_process(raft.add_learner(ReplicaId(new), NodeId(node))).await;
-            let progress = raft.progress();
-            // Once the new replica is a voter, it may become the leader in the middle of the change.
-            let learned = votes(new)
-                || progress.iter().any(|progress| progress.replica == ReplicaId(new) && progress.lag < 50);
-            if learned {
-                let (add, remove) = ([ReplicaId(new)].into(), [ReplicaId(old)].into());
-                let _ = running.in_process(raft.change_membership(add, remove)).await;
             }
         }
     }

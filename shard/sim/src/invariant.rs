@@ -20,6 +20,8 @@ mod leases;
 mod linearizable;
 mod local_reads;
 mod log_matching;
+mod lossless;
+mod majority;
 mod observed;
 mod one_holder;
 mod progress;
@@ -70,5 +72,7 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::new(observed::NONE_LOST),
         Box::new(observed::MERGES),
         Box::new(progress::Progress),
+        Box::new(lossless::LosslessTransfer),
+        Box::new(majority::MajorityServes),
     ]
 }

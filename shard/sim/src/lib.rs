@@ -12,14 +12,18 @@ mod clock_faults;
 mod cluster;
 pub mod coordination;
 mod coordinator;
+mod damage;
 mod data;
 mod disk;
 mod disk_watch;
 mod facts;
 mod fault_kind;
 mod faults;
+mod files;
 pub mod history;
+mod host;
 mod invariant;
+mod lasting;
 mod lease_faults;
 mod life;
 pub mod linearize;
@@ -33,7 +37,7 @@ mod restore;
 mod runtime;
 mod state;
 mod surroundings;
-mod volume;
+mod transfers;
 mod world;
 
 use std::collections::BTreeMap;
@@ -55,7 +59,7 @@ use odgm_shard_server::planted;
 use self::client::Client;
 use self::cluster::Cluster;
 use self::coordinator::Coordinator;
-use self::facts::Seen;
+use self::facts::{Seen, Spot};
 use self::oracle::Oracle;
 use self::replica::Standing;
 use self::runtime::LifeTimer;
@@ -156,6 +160,7 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
         for client in &mut back {
             client.read_all().await;
         }
+        after_healing(&cluster).await;
         // The upkeep may have written in the meantime.
         settle(&cluster).await;
         report_states(&cluster);
@@ -168,6 +173,23 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
     Outcome { faults, virtual_time }
 }
 
+/// Injects the faults whose effect is defined only for a cluster that was healthy before.
+async fn after_healing(cluster: &Arc<Cluster>) {
+    let plan = &cluster.around.plan;
+    let has = |kind| {
+        plan.workload == Workload::Values
+            && plan.faults.contains(&kind)
+            && cluster.around.oracle.violation().is_none()
+    };
+    if has(Kind::SlowTransfer) {
+        transfers::over_slow_link(cluster).await;
+    }
+    if has(Kind::Lasting) {
+        settle(cluster).await;
+        lasting::run(cluster).await;
+    }
+}
+
 /// Waits until every group is serving and its replicas are equal. The convergence check reports any that are
 /// not.
 async fn settle(cluster: &Arc<Cluster>) {
@@ -175,7 +197,7 @@ async fn settle(cluster: &Arc<Cluster>) {
     let deadline = world::now() + HEALING;
     while world::now() < deadline && cluster.around.oracle.violation().is_none() {
         SimulatedRuntime::sleep(Duration::from_millis(100)).await;
-        if cluster.is_rebuilding() {
+        if cluster.is_rebuilding() || damage::remains(cluster) {
             continue;
         }
         let mut states: BTreeMap<u64, Vec<Option<Standing>>> = BTreeMap::new();
@@ -193,6 +215,12 @@ async fn settle(cluster: &Arc<Cluster>) {
 }
 
 fn report_states(cluster: &Arc<Cluster>) {
+    if damage::remains(cluster) {
+        cluster
+            .around
+            .oracle
+            .see(Spot { node: 0, group: 0 }, Seen::Stuck { what: "a replica stayed damaged".to_owned() });
+    }
     for (at, running) in cluster.all_running() {
         if let Some((applied, state)) = running.standing() {
             cluster.around.oracle.see(at, Seen::Settled { applied, state });

@@ -69,6 +69,7 @@ impl Stops {
 struct State {
     ended: bool,
     frozen: bool,
+    disk_hangs: bool,
     /// Wall clock offset, in nanoseconds.
     wall_offset: i64,
     next: u64,
@@ -126,6 +127,15 @@ impl Life {
 
     pub(crate) fn is_frozen(&self) -> bool {
         self.state.lock().unpoisoned().frozen
+    }
+
+    pub(crate) fn disk_hangs(&self) -> bool {
+        self.state.lock().unpoisoned().disk_hangs
+    }
+
+    /// While the disk hangs, no log write and no blocking call completes.
+    pub(crate) fn set_disk_hangs(&self, hangs: bool) {
+        self.state.lock().unpoisoned().disk_hangs = hangs;
     }
 
     /// Takes the panic messages of the tasks so far.
@@ -197,6 +207,13 @@ pub(crate) fn within<T>(life: Option<Arc<Life>>, call: impl FnOnce() -> T) -> T 
     let result = call();
     CURRENT.set(before);
     result
+}
+
+/// Waits while the disk of the current process hangs.
+pub(crate) async fn disk_responds() {
+    while Life::current().is_some_and(|life| life.disk_hangs()) {
+        SimRuntime::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 /// Spawns a task that belongs to `life`.

@@ -3,23 +3,24 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::NodeId;
+use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_shard_server::Result;
-use odgm_shard_server::cluster::Replication;
+use odgm_shard_server::cluster::capture::{Capture, CaptureSpec};
 use odgm_shard_server::planted::{Bug, planted};
 use odgm_shard_server::replication::Role;
 use odgm_shard_server::replication::mst::{MST_MESSAGE, MstRouter};
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShardOptions};
 use odgm_shard_server::replication::volume::VolumeGuard;
-use odgm_shard_server::shard::Budget;
+use odgm_shard_server::shard::{Budget, CaptureRouter, CapturingReplica};
+use odgm_shard_server::supervision::Request;
 use odgm_storage::disk::{Disk, SimDisk};
 use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
-use odgm_transport::link::{Incoming, LinkOptions, Links, PeerId};
+use odgm_transport::link::{Incoming, IncomingHandler, LinkOptions, Links, PeerId};
 use openraft_rt::AsyncRuntime;
 use tokio::sync::Notify;
 
@@ -27,12 +28,14 @@ use super::data::{CrashingData, Remains};
 use super::disk::ForgivingDisk;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
+use super::files::{self, Directories, Files};
+use super::host::{Replicas, Supervisor};
 use super::life::{self, Life};
 use super::plan::Plan;
-use super::replica::{Factory, Running, Starting, write_options};
+use super::replica::{Factory, Running, Starting, partition, write_options};
 use super::runtime::{LifeTimer, SimulatedRuntime};
 use super::surroundings::{Surroundings, name};
-use super::{volume, world};
+use super::world;
 
 /// How long the committer sleeps when nothing is queued.
 const IDLE: Duration = Duration::from_millis(100);
@@ -50,6 +53,7 @@ pub(crate) struct Process {
     /// The data layers, which exist before their shards.
     pub(crate) data: Arc<Mutex<BTreeMap<u64, Arc<CrashingData>>>>,
     failure: Arc<Mutex<Option<String>>>,
+    directories: Directories,
     /// Additional fsync latency, in microseconds.
     pub(crate) disk_delay: Arc<AtomicU64>,
 }
@@ -71,7 +75,12 @@ impl Process {
             return Some(format!("the log failed: {poison}"));
         }
         let shards = self.shards.lock().unpoisoned();
-        let stopped = shards.iter().find(|(_, running)| running.status().role == Role::Stopped);
+        let directories = self.directories.lock().unpoisoned();
+        let mut sound = shards
+            .iter()
+            .filter(|(group, _)| directories.get(group).is_none_or(|directory| directory.damage.is_none()));
+        let stopped =
+            sound.find(|(_, running)| running.status().role == Role::Stopped && !running.stop.is_cancelled());
         stopped.map(|(group, running)| format!("group {group} stopped: {:?}", running.status().failure))
     }
 
@@ -92,6 +101,7 @@ pub(crate) struct Node {
     /// The id of its replicas.
     pub(crate) replica: u64,
     pub(crate) remains: BTreeMap<u64, Remains>,
+    pub(crate) directories: Directories,
     pub(crate) process: Option<Process>,
     pub(crate) wall_offset: i64,
     /// Whether a disk fault was injected that may make the process exit.
@@ -110,6 +120,7 @@ impl Node {
             disk,
             replica: id,
             remains: BTreeMap::new(),
+            directories: Arc::default(),
             process: None,
             wall_offset: 0,
             tainted: false,
@@ -135,6 +146,7 @@ impl Node {
             shards: Arc::default(),
             data: Arc::default(),
             failure: Arc::default(),
+            directories: self.directories.clone(),
             disk_delay: Arc::default(),
         };
         self.tainted = self.full;
@@ -175,60 +187,32 @@ impl Node {
             raft: self.raft_options(&around.plan),
             writes: write_options(),
         });
-        let (raft, mst) = (Arc::downgrade(&factory.raft_router), Arc::downgrade(&factory.mst_router));
-        disk.create_dir_all(Path::new(volume::DIR))?;
-        let guard = VolumeGuard::open(disk.clone(), Path::new(volume::DIR), &factory.raft_router)?;
-        let host = volume::Host { log: log.clone(), shards: process.shards.clone() };
-        volume::spawn(guard.clone(), host, around.plan.shards, process.failure.clone());
-        let (life, volume) = (Life::current(), Arc::downgrade(&guard));
-        process.volume = Some(guard);
-        links.serve(Arc::new(move |incoming: Incoming| {
-            let admit = || volume.upgrade()?.admit(incoming);
-            let Some(incoming) = life::within(life.clone(), admit) else { return };
-            let Some((raft, mst)) = raft.upgrade().zip(mst.upgrade()) else { return };
-            life::within(life.clone(), || match incoming.payload.first() {
-                Some(&MST_MESSAGE) => mst.receive(incoming),
-                _ => raft.receive(incoming),
-            });
-        }));
-        process.links = Some(links);
-        process.factory = Some(factory.clone());
-
-        for group in 1..=around.plan.shards {
-            let starting = Starting {
-                at: Spot { node: self.id, group },
-                replica: self.replica,
-                disk: disk.clone(),
-                log: log.clone(),
-                wake: wake.clone(),
-                factory: factory.clone(),
-                front: front.clone(),
-                budget: process.budget.clone(),
-                around: around.clone(),
-            };
-            let remains = self.remains.get(&group);
-            let (oracle, kind) = (around.oracle.clone(), around.plan.kind);
-            let at = starting.at;
-            let sink = Arc::new(move |state, counters: odgm_shard_server::state::counters::Counters| {
-                if let (Replication::Raft, Some(position)) = (kind, counters.applied) {
-                    oracle.see(at, Seen::Applied { position, state, revision: counters.revision });
-                }
-            });
-            let data = CrashingData::open(remains, sink)?;
-            process.data.lock().unpoisoned().insert(group, data.clone());
-            let (shards, failure) = (process.shards.clone(), process.failure.clone());
-            let task = async move {
-                match starting.run(data).await {
-                    Ok(running) => {
-                        shards.lock().unpoisoned().insert(group, running);
-                    }
-                    Err(error) => {
-                        *failure.lock().unpoisoned() = Some(format!("group {group} failed to start: {error}"))
-                    }
-                }
-            };
-            life::spawn(Life::current(), Box::pin(task));
-        }
+        disk.create_dir_all(Path::new(files::DIR))?;
+        let guard = VolumeGuard::open(disk.clone(), Path::new(files::DIR), &factory.raft_router)?;
+        let (data, directories) = (process.data.clone(), self.directories.clone());
+        let files = Arc::new(Files { node: self.id, around: around.clone(), disk, log, data, directories });
+        (1..=around.plan.shards).try_for_each(|group| files.open_data(group, self.remains.get(&group)))?;
+        let captures =
+            around.plan.faults.contains(&Kind::SlowTransfer).then(|| captures(&front, around)).transpose()?;
+        let starting = Starting {
+            replica: self.replica,
+            files: files.clone(),
+            wake,
+            factory: factory.clone(),
+            front,
+            budget: process.budget.clone(),
+            captures,
+        };
+        let replicas = Arc::new(Replicas {
+            starting,
+            shards: process.shards.clone(),
+            failure: process.failure.clone(),
+            resumed: Notify::new(),
+        });
+        let supervisor = Supervisor::new(replicas.clone(), files, guard.clone(), &factory);
+        links.serve(dispatch(Arc::downgrade(&factory), Arc::downgrade(&guard), Arc::downgrade(&supervisor)));
+        life::spawn(Life::current(), Box::pin(replicas.run(supervisor, guard.clone())));
+        (process.links, process.factory, process.volume) = (Some(links), Some(factory), Some(guard));
         Ok(())
     }
 
@@ -289,9 +273,10 @@ impl Node {
     /// Wipes the disk. The replicas that start afterwards use the id `replica`.
     pub(crate) fn wipe(&mut self, around: &Surroundings, replica: u64) {
         let lost = std::mem::replace(&mut self.disk, SimDisk::new(world::random()));
-        volume::keep_ledger(&lost, &self.disk).expect("a new disk has no faults");
+        files::keep_ledger(&lost, &self.disk).expect("a new disk has no faults");
         self.full = false;
         self.remains.clear();
+        self.directories = Arc::default();
         self.replica = replica;
         for group in 1..=around.plan.shards {
             around.oracle.see(Spot { node: self.id, group }, Seen::Wiped);
@@ -314,9 +299,45 @@ async fn commit(log: Arc<AppendLog>, wake: Arc<Notify>, delay: Arc<AtomicU64>) {
         loop {
             let micros = world::between(100, 900) + delay.load(Ordering::Relaxed);
             SimulatedRuntime::sleep(Duration::from_micros(micros)).await;
+            life::disk_responds().await;
             if !log.step() {
                 break;
             }
         }
     }
+}
+
+/// Returns the handler for the messages of the current process.
+fn dispatch(
+    factory: Weak<Factory>,
+    volume: Weak<VolumeGuard>,
+    supervisor: Weak<Supervisor>,
+) -> IncomingHandler {
+    let deliver = move |incoming: Incoming| {
+        let incoming = volume.upgrade()?.admit(incoming)?;
+        match (Request::decode(&incoming.payload), incoming.payload.first()) {
+            (Some(request), _) => {
+                drop(SimulatedRuntime::spawn(supervisor.upgrade()?.answer(request, incoming)))
+            }
+            (None, Some(&MST_MESSAGE)) => factory.upgrade()?.mst_router.receive(incoming),
+            (None, _) => factory.upgrade()?.raft_router.receive(incoming),
+        }
+        Some(())
+    };
+    let life = Life::current();
+    Arc::new(move |incoming| _ = life::within(life.clone(), || deliver(incoming)))
+}
+
+/// Subscribes all replicas of a process to `fleet/**`.
+fn captures(front: &Arc<dyn Session>, around: &Surroundings) -> Result<CaptureRouter> {
+    let router = CaptureRouter::on::<SimulatedRuntime>(front.clone(), 1 << 20);
+    let replica = |group| CapturingReplica {
+        group: GroupId(group),
+        collection: around.collection.clone(),
+        partition: partition(group),
+        partitions: u32::try_from(around.plan.shards).unwrap_or(1),
+        captures: Vec::from_iter(Capture::new(&CaptureSpec::new("fleet/**")).map(Arc::new)),
+    };
+    router.route(&Vec::from_iter((1..=around.plan.shards).map(replica)))?;
+    Ok(router)
 }

@@ -65,6 +65,10 @@ impl Plan {
                     | Kind::Suspend
                     | Kind::MixedTiming
                     | Kind::RestoredVolume
+                    | Kind::HungDisk
+                    | Kind::Damage
+                    | Kind::SlowTransfer
+                    | Kind::Lasting
             )
         };
         let early = Kind::ALL.into_iter().filter(|kind| !late(kind));
@@ -85,6 +89,7 @@ impl Plan {
             12 => faults.extend([Kind::HeldAnswers, Kind::Suspend, Kind::MixedTiming, Kind::Idle]),
             _ => {}
         }
+        faults.extend(node_faults(seed));
         let defaults = RaftShardOptions::default();
         let idles = faults.contains(&Kind::Idle);
         let raft = RaftShardOptions {
@@ -102,8 +107,9 @@ impl Plan {
             reads: if random.random_bool(0.7) { ReadMode::Lease } else { ReadMode::Index },
             ..defaults
         };
-        // Each of these faults takes about three seconds.
-        let is_slow = |kind: &Kind| matches!(kind, Kind::LeaderCutOff | Kind::RestoredVolume);
+        // Each of these faults takes several seconds.
+        let is_slow =
+            |kind: &Kind| matches!(kind, Kind::LeaderCutOff | Kind::RestoredVolume | Kind::HungDisk);
         let longer = Duration::from_secs(if faults.iter().any(is_slow) { 8 } else { 0 });
         Plan {
             seed,
@@ -158,6 +164,10 @@ impl Plan {
             // Not drawn at random, as in `Plan::of`.
             | Kind::ClockSet
             | Kind::Suspend
+            | Kind::HungDisk
+            | Kind::Damage
+            | Kind::SlowTransfer
+            | Kind::Lasting
             | Kind::Idle => false,
         };
         let mut faults: Vec<Kind> =
@@ -168,9 +178,17 @@ impl Plan {
         if seed % 4 == 3 {
             faults.push(Kind::Suspend);
         }
+        faults.extend(node_faults(seed).filter(|kind| !alone && *kind != Kind::SlowTransfer));
         let nodes = if alone { 1 } else { random.random_range(2..=4) };
         // Use one group: tokio decides the order in which tasks waiting for a change of the same links are
         // woken.
         Plan { kind, nodes, shards: 1, faults, data_outlives: true, ..Plan::of(seed, None) }
     }
+}
+
+/// Returns the faults of a seed that a node's own decisions must handle. Their periods share no factor with each
+/// other or with those of the other faults, so that all combinations occur.
+fn node_faults(seed: u64) -> impl Iterator<Item = Kind> {
+    let periods = [(3, Kind::Lasting), (5, Kind::Damage), (7, Kind::SlowTransfer), (11, Kind::HungDisk)];
+    periods.into_iter().filter(move |(period, _)| seed.is_multiple_of(*period)).map(|(_, kind)| kind)
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use odgm_shard_protocol::object::{GroupId, NodeId, Partition, ReplicaId};
 use odgm_shard_server::cluster::program::FORMATS;
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
@@ -11,25 +12,25 @@ use odgm_shard_server::replication::raft::ReplicaData;
 use odgm_shard_server::replication::{
     ChangeSink, Opened, ReplicaParts, Role, ShardFactory, ShardStatus, WriteOptions,
 };
-use odgm_shard_server::shard::{Budget, EventManager, Limits, ObjectShard, ShardParts};
+use odgm_shard_server::shard::{Budget, CaptureRouter, EventManager, Limits, ObjectShard, ShardParts};
 use odgm_shard_server::state::Settings;
-use odgm_shard_server::{Error, Result};
-use odgm_storage::disk::Disk;
-use odgm_storage::log::{AppendLog, AppendOnlyLogStorage};
-use odgm_storage::snapshot::file::FileSnapshots;
-use odgm_storage::snapshot::{Compression, RetainPolicy, SnapshotStoreOptions};
+use odgm_shard_server::{Error, Result, supervision};
+use odgm_storage::log::AppendOnlyLogStorage;
+use odgm_storage::snapshot::RetainPolicy;
+use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::Session;
 use openraft_rt::AsyncRuntime;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::data::CrashingData;
 use super::facts::{Seen, Spot};
+use super::files::Files;
 use super::life::{self, Life};
 use super::log::WatchedLog;
 use super::runtime::SimulatedRuntime;
 use super::state::{Shard, WatchedState};
-use super::surroundings::Surroundings;
 
 pub(crate) type Factory = ShardFactory<SimulatedRuntime>;
 
@@ -45,7 +46,9 @@ pub(crate) fn write_options() -> WriteOptions {
 /// A running replica.
 #[derive(Clone)]
 pub(crate) struct Running {
-    replica: Arc<Opened<SimulatedRuntime>>,
+    pub(super) replica: Arc<Opened<SimulatedRuntime>>,
+    /// Cancelled when the node closes the replica.
+    pub(super) stop: CancellationToken,
     /// Serves clients until it is dropped.
     pub(super) object: Arc<ObjectShard<SimulatedRuntime>>,
     data: Arc<CrashingData>,
@@ -73,6 +76,14 @@ impl Running {
         std::future::poll_fn(|context| life::within(self.life.clone(), || call.as_mut().poll(context))).await
     }
 
+    /// Transfers the leadership as a node does. Returns whether one of the candidates has it.
+    pub(crate) fn transfer(&self, candidates: Vec<ReplicaId>) -> impl Future<Output = bool> + use<> {
+        let begin =
+            |raft: &Arc<Shard>| supervision::transfer(raft.clone(), Some(self.object.clone()), candidates);
+        let transfer = life::within(self.life.clone(), || self.raft().map(begin));
+        async { OptionFuture::from(transfer).await.is_some_and(|leader| leader.is_ok()) }
+    }
+
     pub(crate) fn status(&self) -> ShardStatus {
         self.replica.state.status().borrow().clone()
     }
@@ -98,28 +109,31 @@ impl Running {
     }
 }
 
-/// A replica that is being started.
+/// What a process needs to start its replicas.
 pub(super) struct Starting {
-    pub(super) at: Spot,
     pub(super) replica: u64,
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) log: Arc<AppendLog>,
+    pub(super) files: Arc<Files>,
     pub(super) wake: Arc<Notify>,
     pub(super) factory: Arc<Factory>,
     pub(super) front: Arc<dyn Session>,
     pub(super) budget: Arc<Budget>,
-    pub(super) around: Surroundings,
+    pub(super) captures: Option<CaptureRouter>,
 }
 
 impl Starting {
-    pub(super) async fn run(self, data: Arc<CrashingData>) -> Result<Running> {
-        let Starting { at, replica, disk, log, wake, factory, front, budget, around } = self;
-        let kind = around.plan.kind;
-        let dir = PathBuf::from(format!("/group-{}", at.group));
-        let options =
-            SnapshotStoreOptions { compression: Compression::None, ..SnapshotStoreOptions::default() };
-        let snapshots = FileSnapshots::open(disk, &dir.join("snapshots"), options)?;
-        let inner = log.group(odgm_storage::log::GroupId(at.group))?;
+    pub(super) fn placement(&self) -> Vec<ReplicaRecord> {
+        (1..=self.files.around.plan.nodes)
+            .map(|id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) })
+            .collect()
+    }
+
+    pub(super) async fn run(&self, group: u64) -> Result<Running> {
+        let (around, replica, wake) = (&self.files.around, self.replica, self.wake.clone());
+        let (at, kind) = (Spot { node: self.files.node, group }, around.plan.kind);
+        let (data, snapshots) =
+            (self.files.data.lock().unpoisoned()[&group].clone(), self.files.snapshots(group)?);
+        let inner = self.files.log.group(odgm_storage::log::GroupId(group))?;
+        let inbox = self.captures.as_ref().map(|captures| captures.inbox(GroupId(group), &around.collection));
         let watched =
             WatchedLog { at, inner, wake, oracle: around.oracle.clone(), snapshots: snapshots.clone() };
         match kind {
@@ -145,21 +159,21 @@ impl Starting {
             snapshots,
             retain: RetainPolicy::Latest { count: 1 },
             data: ReplicaData::Exported(data.clone()),
-            dir,
+            dir: PathBuf::from(format!("/group-{group}")),
             // Longer than any run.
             tombstones: Duration::from_secs(24 * 3600),
-            sink,
+            sink: inbox.iter().fold(sink, |sink, inbox| inbox.sink(sink)),
         };
-        let nodes = 1..=around.plan.nodes;
+
         // A group with a log is bootstrapped once, by the harness.
-        let replicas = nodes.map(|id| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) }).collect();
-        let shard = ShardRecord { group: GroupId(at.group), founders: Vec::new(), replicas };
-        let mut opened = factory.open(kind, parts, shard).await?;
+        let shard =
+            ShardRecord { group: GroupId(at.group), founders: Vec::new(), replicas: self.placement() };
+        let mut opened = self.factory.open(kind, parts, shard).await?;
         if let Some(raft) = &opened.raft {
             let oracle = around.oracle.clone();
             opened.state = Arc::new(WatchedState { at, shard: raft.clone(), oracle });
         }
-        let object = ObjectShard::start(ShardParts {
+        let object = ObjectShard::<SimulatedRuntime>::start(ShardParts {
             root: "odgm".to_owned(),
             collection: around.collection.clone(),
             partition: partition(at.group),
@@ -167,15 +181,17 @@ impl Starting {
                 .map_err(|error| Error::Invalid(error.to_string()))?,
             incarnation: *b"the-incarnation!",
             limits: watch::Sender::new(Limits { timeout: SERVER_TIMEOUT, ..Limits::default() }).subscribe(),
-            budget,
+            budget: self.budget.clone(),
             election_timeout: around.plan.raft.election_max,
             state: opened.state.clone(),
             events,
             settings: watch::Sender::new(Settings::default()).subscribe(),
-            session: front,
+            session: self.front.clone(),
         })?;
         object.allow_formats(FORMATS);
-        Ok(Running { replica: Arc::new(opened), object, data, life: Life::current() })
+        let stop = CancellationToken::new();
+        drop(inbox.map(|inbox| SimulatedRuntime::spawn(object.capture(inbox, stop.clone()))));
+        Ok(Running { replica: Arc::new(opened), stop, object, data, life: Life::current() })
     }
 }
 

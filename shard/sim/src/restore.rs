@@ -18,6 +18,7 @@ use super::cluster::Cluster;
 use super::data::Remains;
 use super::facts::{Seen, Spot};
 use super::fault_kind::Kind;
+use super::files::Directory;
 use super::node::{Node, Power};
 use super::runtime::SimulatedRuntime;
 use super::world;
@@ -28,6 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 struct VolumeCopy {
     disk: SimDisk,
     data: BTreeMap<u64, Remains>,
+    directories: BTreeMap<u64, Directory>,
     /// The sequence number of its generation.
     sequence: u64,
 }
@@ -64,7 +66,12 @@ fn take_copy(node: &Node, data_outlives: bool) -> Option<VolumeCopy> {
     let data = layers.iter().filter(|_| data_outlives);
     let data = data.map(|(group, data)| Some((*group, data.after_death().ok()?))).collect::<Option<_>>()?;
     let sequence = process.volume.as_ref()?.saved_sequence(node.id);
-    Some(VolumeCopy { disk: node.disk.fork(), data, sequence })
+    Some(VolumeCopy {
+        disk: node.disk.fork(),
+        data,
+        directories: node.directories.lock().unpoisoned().clone(),
+        sequence,
+    })
 }
 
 fn guard(cluster: &Cluster, node: u64) -> Option<Arc<VolumeGuard>> {
@@ -106,7 +113,10 @@ async fn isolate_bystanders(cluster: &Cluster, node: u64, until: Duration) -> Ve
 
 fn put_back(cluster: &Cluster, node: u64, copy: VolumeCopy) {
     cluster.crash(node, Power::Lost, ms(1, 300));
-    cluster.with_machine(node, |node| (node.disk, node.remains, node.full) = (copy.disk, copy.data, false));
+    cluster.with_machine(node, |node| {
+        (node.disk, node.remains, node.full) = (copy.disk, copy.data, false);
+        node.directories = Arc::new(copy.directories.into());
+    });
     for group in 1..=cluster.around.plan.shards {
         cluster.around.oracle.see(Spot { node, group }, Seen::Wiped);
     }
@@ -114,10 +124,10 @@ fn put_back(cluster: &Cluster, node: u64, copy: VolumeCopy) {
     cluster.fired(Kind::RestoredVolume);
 }
 
-async fn await_recovery(cluster: &Cluster, node: u64) {
+pub(super) async fn await_recovery(cluster: &Cluster, node: u64) {
     let has_caught_up = |group| {
         let running = cluster.running(Spot { node, group });
-        running.is_some_and(|running| running.raft().is_some_and(|raft| raft.has_caught_up()))
+        running.is_some_and(|running| running.raft().is_none_or(|raft| raft.has_caught_up()))
     };
     // A node that is killed before its ledger records the recovery recovers again. Together with the next
     // restored node it would form a majority.

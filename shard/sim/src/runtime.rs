@@ -209,19 +209,12 @@ impl Runtime for SimulatedRuntime {
         world::random()
     }
 
-    /// Runs to completion even if the caller stops waiting, like a thread.
     async fn blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-        let pause = Duration::from_micros(world::between(1, 200));
-        let handle = Self::spawn(async move {
-            SimRuntime::sleep(pause).await;
-            call()
-        });
-        match handle.await {
-            Ok(value) => value,
-            // Either the call panicked, which its life has recorded, or the life has ended and this future is
-            // never polled again.
-            Err(_) => std::future::pending().await,
-        }
+        on_thread(life::disk_responds(), call).await
+    }
+
+    async fn blocking_on_network<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
+        on_thread(std::future::ready(()), call).await
     }
 }
 
@@ -240,5 +233,24 @@ impl Timer for LifeTimer {
 
     fn spawn(&self, task: BoxFuture<'static, ()>) {
         life::spawn(self.0.clone(), task);
+    }
+}
+
+/// Runs to completion even if the caller stops waiting, like a thread.
+async fn on_thread<T: Send + 'static>(
+    ready: impl Future<Output = ()> + Send + 'static,
+    call: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    let pause = Duration::from_micros(world::between(1, 200));
+    let handle = SimulatedRuntime::spawn(async move {
+        SimRuntime::sleep(pause).await;
+        ready.await;
+        call()
+    });
+    match handle.await {
+        Ok(value) => value,
+        // Either the call panicked, which its life has recorded, or the life has ended and this future is
+        // never polled again.
+        Err(_) => std::future::pending().await,
     }
 }

@@ -47,6 +47,10 @@ impl ShardState for WatchedState {
         self.shard.view()
     }
 
+    fn is_withdrawn(&self) -> bool {
+        self.shard.is_withdrawn()
+    }
+
     fn log_time(&self) -> LogTime {
         self.shard.log_time()
     }

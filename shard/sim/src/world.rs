@@ -75,3 +75,10 @@ pub(crate) fn note(what: u64) {
 pub(crate) fn trace() -> (u64, u64) {
     (HASH.get(), POLLS.get())
 }
+
+/// Returns the numbers from 1 to `count` in random order.
+pub(crate) fn shuffled(count: u64) -> Vec<u64> {
+    let mut numbers: Vec<u64> = (1..=count).collect();
+    numbers.sort_by_cached_key(|_| random());
+    numbers
+}

@@ -1,5 +1,5 @@
-//! A command with a request id takes effect once, however often it is sent. The check relies on every put of
-//! a run having a unique value.
+//! A command with a request id takes effect once, however often it is sent, and a plain put at most once.
+//! The check relies on every put of a run having a unique value.
 
 use std::collections::BTreeMap;
 

@@ -32,6 +32,7 @@ impl Invariant for ReplicaOrder {
 
     fn see(&mut self, _: &Facts, at: Spot, seen: &Seen) -> Result<(), String> {
         match seen {
+            Seen::Wiped => drop(self.last.remove(&at)),
             Seen::Opened => self.last.entry(at).or_default().reopened = true,
             Seen::Diverged { changes } => {
                 for change in changes {
