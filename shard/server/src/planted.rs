@@ -75,11 +75,13 @@ pub enum Bug {
     InstallAcrossTerms,
     /// A leader sends the entries that follow a purged one as if there were no gap.
     AppendAcrossPurge,
+    /// A leader stamps a command although it has read no other clock.
+    StampWithoutClocks,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 35] = [
+    pub const ALL: [Bug; 36] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -115,6 +117,7 @@ impl Bug {
         Bug::TrustSentChanges,
         Bug::InstallAcrossTerms,
         Bug::AppendAcrossPurge,
+        Bug::StampWithoutClocks,
     ];
 
     /// Returns the command-line name of the bug.
@@ -155,6 +158,7 @@ impl Bug {
             Bug::TrustSentChanges => "trust-sent-changes",
             Bug::InstallAcrossTerms => "install-across-terms",
             Bug::AppendAcrossPurge => "append-across-purge",
+            Bug::StampWithoutClocks => "stamp-without-clocks",
         }
     }
 

@@ -162,7 +162,7 @@ impl Client {
     }
 
     /// Sends a plain put with a new value, to a key of this group or to a captured key. Returns the value.
-    pub(crate) fn publish(&self, captured: Option<&'static str>) -> String {
+    pub(crate) fn publish(&self, captured: Option<String>) -> String {
         // A captured sample may be stored twice, so `ExactlyOnce` must skip it.
         let value = format!("{}{:x}", if captured.is_some() { 's' } else { 'c' }, world::random());
         let own = || {

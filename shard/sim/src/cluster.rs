@@ -199,7 +199,7 @@ impl Cluster {
                     let running = shards.get(&group);
                     !process.life.is_frozen()
                         && !process.life.disk_hangs()
-                        && running.is_some_and(|running| running.status().role == Role::Serving)
+                        && running.is_some_and(Running::must_answer)
                 })
             });
             let serving = serving.map(|node| node.id);

@@ -7,6 +7,7 @@
 //! `faults`, then heals the cluster, after which every group must serve again. The `oracle` checks every
 //! `invariant` at every step. The same seed produces the same run, as the run's hash verifies.
 
+mod captures;
 mod client;
 mod clock_faults;
 mod cluster;
@@ -38,6 +39,7 @@ mod runtime;
 mod state;
 mod surroundings;
 mod transfers;
+mod wakeups;
 mod world;
 
 use std::collections::BTreeMap;

@@ -18,7 +18,7 @@ use odgm_transport::timer::BoxFuture;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 
-use super::world;
+use super::{wakeups, world};
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Life>>> = const { RefCell::new(None) };
@@ -231,7 +231,11 @@ pub(crate) fn spawn(life: Option<Arc<Life>>, future: BoxFuture<'static, ()>) {
         state.next += 1;
         state.tasks.insert(id, slot.clone());
     }
-    drop(SimRuntime::spawn(Task { number, id, life, slot }));
+    let (mut task, mut waker) = (Task { number, id, life, slot }, None);
+    drop(SimRuntime::spawn(std::future::poll_fn(move |context| {
+        let waker = waker.get_or_insert_with(|| wakeups::waker(number, context.waker()));
+        wakeups::in_order(|| Pin::new(&mut task).poll(&mut Context::from_waker(waker)))
+    })));
 }
 
 struct Task {

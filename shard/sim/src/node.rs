@@ -6,15 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use odgm_shard_protocol::object::{GroupId, NodeId};
+use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::Result;
-use odgm_shard_server::cluster::capture::{Capture, CaptureSpec};
 use odgm_shard_server::planted::{Bug, planted};
 use odgm_shard_server::replication::Role;
 use odgm_shard_server::replication::mst::{MST_MESSAGE, MstRouter};
 use odgm_shard_server::replication::raft::{RaftRouter, RaftShardOptions};
 use odgm_shard_server::replication::volume::VolumeGuard;
-use odgm_shard_server::shard::{Budget, CaptureRouter, CapturingReplica};
+use odgm_shard_server::shard::Budget;
 use odgm_shard_server::supervision::Request;
 use odgm_storage::disk::{Disk, SimDisk};
 use odgm_storage::log::{AppendLog, AppendLogOptions, AppendOnlyLogStorage};
@@ -32,10 +31,10 @@ use super::files::{self, Directories, Files};
 use super::host::{Replicas, Supervisor};
 use super::life::{self, Life};
 use super::plan::Plan;
-use super::replica::{Factory, Running, Starting, partition, write_options};
+use super::replica::{Factory, Running, Starting, write_options};
 use super::runtime::{LifeTimer, SimulatedRuntime};
 use super::surroundings::{Surroundings, name};
-use super::world;
+use super::{captures, world};
 
 /// How long the committer sleeps when nothing is queued.
 const IDLE: Duration = Duration::from_millis(100);
@@ -192,8 +191,12 @@ impl Node {
         let (data, directories) = (process.data.clone(), self.directories.clone());
         let files = Arc::new(Files { node: self.id, around: around.clone(), disk, log, data, directories });
         (1..=around.plan.shards).try_for_each(|group| files.open_data(group, self.remains.get(&group)))?;
-        let captures =
-            around.plan.faults.contains(&Kind::SlowTransfer).then(|| captures(&front, around)).transpose()?;
+        let captures = around
+            .plan
+            .faults
+            .contains(&Kind::SlowTransfer)
+            .then(|| captures::subscribe(&front, around))
+            .transpose()?;
         let starting = Starting {
             replica: self.replica,
             files: files.clone(),
@@ -326,18 +329,4 @@ fn dispatch(
     };
     let life = Life::current();
     Arc::new(move |incoming| _ = life::within(life.clone(), || deliver(incoming)))
-}
-
-/// Subscribes all replicas of a process to `fleet/**`.
-fn captures(front: &Arc<dyn Session>, around: &Surroundings) -> Result<CaptureRouter> {
-    let router = CaptureRouter::on::<SimulatedRuntime>(front.clone(), 1 << 20);
-    let replica = |group| CapturingReplica {
-        group: GroupId(group),
-        collection: around.collection.clone(),
-        partition: partition(group),
-        partitions: u32::try_from(around.plan.shards).unwrap_or(1),
-        captures: Vec::from_iter(Capture::new(&CaptureSpec::new("fleet/**")).map(Arc::new)),
-    };
-    router.route(&Vec::from_iter((1..=around.plan.shards).map(replica)))?;
-    Ok(router)
 }

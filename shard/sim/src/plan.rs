@@ -91,6 +91,8 @@ impl Plan {
         }
         faults.extend(node_faults(seed));
         let defaults = RaftShardOptions::default();
+        // Otherwise a follower behind the slow link would need one snapshot after another.
+        let margin = if faults.contains(&Kind::SlowTransfer) { 200 } else { 0 };
         let idles = faults.contains(&Kind::Idle);
         let raft = RaftShardOptions {
             hibernate_after: if idles { Duration::from_millis(20) } else { defaults.hibernate_after },
@@ -98,8 +100,8 @@ impl Plan {
             seekers: if seed.is_multiple_of(4) { 1 } else { defaults.seekers },
             deadline: Duration::from_millis(1_500),
             request_deadline: Duration::from_millis(1_500),
-            snapshot_entries: random.random_range(20..200),
-            keep_entries: random.random_range(0..20),
+            snapshot_entries: random.random_range(20..200) + margin,
+            keep_entries: random.random_range(0..20) + margin,
             batch_commands: 16,
             batch_bytes: 4 << 10,
             inflight_bytes: 1 << 20,
@@ -180,9 +182,7 @@ impl Plan {
         }
         faults.extend(node_faults(seed).filter(|kind| !alone && *kind != Kind::SlowTransfer));
         let nodes = if alone { 1 } else { random.random_range(2..=4) };
-        // Use one group: tokio decides the order in which tasks waiting for a change of the same links are
-        // woken.
-        Plan { kind, nodes, shards: 1, faults, data_outlives: true, ..Plan::of(seed, None) }
+        Plan { kind, nodes, faults, data_outlives: true, ..Plan::of(seed, None) }
     }
 }
 

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use odgm_shard_protocol::object::{GroupId, NodeId, Partition, ReplicaId};
 use odgm_shard_server::cluster::program::FORMATS;
 use odgm_shard_server::cluster::{ReplicaRecord, Replication, ShardRecord};
@@ -53,6 +53,8 @@ pub(crate) struct Running {
     pub(super) object: Arc<ObjectShard<SimulatedRuntime>>,
     data: Arc<CrashingData>,
     life: Option<Arc<Life>>,
+    /// The number of transfers in progress.
+    transfers: Arc<AtomicUsize>,
 }
 
 /// The state by which replicas are compared: the last applied index (for a group with a log) and a hash.
@@ -78,10 +80,23 @@ impl Running {
 
     /// Transfers the leadership as a node does. Returns whether one of the candidates has it.
     pub(crate) fn transfer(&self, candidates: Vec<ReplicaId>) -> impl Future<Output = bool> + use<> {
-        let begin =
-            |raft: &Arc<Shard>| supervision::transfer(raft.clone(), Some(self.object.clone()), candidates);
-        let transfer = life::within(self.life.clone(), || self.raft().map(begin));
-        async { OptionFuture::from(transfer).await.is_some_and(|leader| leader.is_ok()) }
+        let (raft, object, transfers) = (self.raft().cloned(), self.object.clone(), self.transfers.clone());
+        let transfer = async move {
+            let transfer = supervision::transfer(raft?, Some(object), candidates);
+            transfers.fetch_add(1, Ordering::Relaxed);
+            let leader = transfer.await;
+            transfers.fetch_sub(1, Ordering::Relaxed);
+            leader.ok()
+        };
+        let task = life::within(self.life.clone(), || SimulatedRuntime::spawn(transfer));
+        async { matches!(task.await, Ok(Some(_))) }
+    }
+
+    /// Returns whether the replica must answer clients. A transfer that fails interrupts them like an election.
+    pub(crate) fn must_answer(&self) -> bool {
+        self.status().role == Role::Serving
+            && self.transfers.load(Ordering::Relaxed) == 0
+            && !self.stop.is_cancelled()
     }
 
     pub(crate) fn status(&self) -> ShardStatus {
@@ -191,7 +206,14 @@ impl Starting {
         object.allow_formats(FORMATS);
         let stop = CancellationToken::new();
         drop(inbox.map(|inbox| SimulatedRuntime::spawn(object.capture(inbox, stop.clone()))));
-        Ok(Running { replica: Arc::new(opened), stop, object, data, life: Life::current() })
+        Ok(Running {
+            replica: Arc::new(opened),
+            stop,
+            object,
+            data,
+            life: Life::current(),
+            transfers: Arc::default(),
+        })
     }
 }
 

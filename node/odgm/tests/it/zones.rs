@@ -23,6 +23,9 @@ fn the_status_names_a_critical_zone_until_replicas_and_votes_have_left_it() {
     });
     assert_eq!(cluster[0].shard("@system").unwrap()["voters"].as_array().unwrap().len(), 5);
     cluster[..2].iter_mut().for_each(|node| node.kill());
-    assert_eq!(cluster[2].done(&["count", "default"]), "1");
+    for key in 0..8 {
+        cluster[2].done(&["put", &format!("default/{key}"), "1"]);
+    }
+    assert_eq!(cluster[2].done(&["get", "default/a"]), "1");
     cluster[2].done(&["collection", "delete", "default", "--yes"]);
 }

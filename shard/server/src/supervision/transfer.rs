@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_transport::link::{Links, PeerId, RpcError};
 use odgm_transport::timer::BoxFuture;
@@ -95,8 +95,12 @@ async fn hand_over<R: Runtime>(
 ) -> Result<ReplicaId> {
     let (group, term, links) = (raft.group(), departure.term, raft.router.links());
     // Every node sends to the successor by now. What it has sent to this replica alone must arrive first.
-    R::sleep(PROPAGATION).await;
-    round_trip(links).await;
+    let propagated = async {
+        R::sleep(PROPAGATION).await;
+        round_trip(links).await;
+    };
+    // Closing is final, so the successor must first prove that it stores entries.
+    join(raft.qualify(successor.replica), propagated).await.0?;
     let served = departure.close().await;
     // Without a reply the successor may have the list too, so there is no way back.
     let is_confirmed =

@@ -13,7 +13,7 @@ use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::planted::Bug;
 use odgm_shard_sim::history::{self, Operation};
 use odgm_shard_sim::linearize::{Verdict, check};
-use odgm_shard_sim::{Plan, Report, Totals, Workload, coordination, run};
+use odgm_shard_sim::{Kind, Plan, Report, Totals, Workload, coordination, run};
 use odgm_storage::unpoisoned::Unpoisoned;
 
 /// Runs simulated clusters from seeds.
@@ -41,6 +41,9 @@ struct Arguments {
     /// Inject the named bug, and stop at the first seed that detects it.
     #[arg(long)]
     bug: Option<String>,
+    /// Inject these faults instead of those that the seed selects.
+    #[arg(long, value_delimiter = ',', value_parser = fault)]
+    faults: Vec<Kind>,
     /// Print the trace even if the seed passes.
     #[arg(long)]
     trace: bool,
@@ -54,7 +57,15 @@ fn kind(text: &str) -> Result<Replication, String> {
 }
 
 fn plan(arguments: &Arguments, seed: u64, bug: Option<Bug>) -> Plan {
-    Plan { bug, workload: arguments.workload, ..Plan::of_kind(arguments.kind, seed) }
+    let plan = Plan { bug, workload: arguments.workload, ..Plan::of_kind(arguments.kind, seed) };
+    if arguments.faults.is_empty() { plan } else { Plan { faults: arguments.faults.clone(), ..plan } }
+}
+
+fn fault(text: &str) -> Result<Kind, String> {
+    Kind::ALL
+        .into_iter()
+        .find(|kind| format!("{kind:?}") == text)
+        .ok_or_else(|| format!("expected one of {:?}", Kind::ALL))
 }
 
 thread_local! {
@@ -165,7 +176,10 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
                         let planted = bug.map(|bug| format!(" --bug {}", bug.name())).unwrap_or_default();
                         let kind = format!("{:?}", arguments.kind).to_lowercase();
                         let workload = format!("{:?}", arguments.workload).to_lowercase();
-                        let again = format!("--kind {kind} --workload {workload} --seed {seed}{planted}");
+                        let faults: String =
+                            arguments.faults.iter().map(|kind| format!(" --faults {kind:?}")).collect();
+                        let again =
+                            format!("--kind {kind} --workload {workload} --seed {seed}{planted}{faults}");
                         println!("seed {seed}: {violation}\n  again: odgm-sim {again}");
                     }
                     totals.lock().unpoisoned().add(&report);
@@ -176,7 +190,13 @@ fn many(arguments: &Arguments, bug: Option<Bug>) -> ExitCode {
     let totals = totals.into_inner().unpoisoned();
     print!("{totals}");
     let silent = totals.silent_kinds();
-    if bug.is_none() && arguments.kind == Replication::Raft && totals.seeds >= 200 && !silent.is_empty() {
+    if bug.is_none()
+        && arguments.faults.is_empty()
+        && arguments.workload == Workload::Values
+        && arguments.kind == Replication::Raft
+        && totals.seeds >= 200
+        && !silent.is_empty()
+    {
         println!("never struck: {silent:?}");
         return ExitCode::from(1);
     }

@@ -63,7 +63,7 @@ fn every_invariant_holds_for_all_seeds() {
 
 #[test]
 fn the_same_seed_gives_the_same_run() {
-    for seed in [3, 4, 50, 51] {
+    for seed in [3, 4, 35, 50, 51] {
         let plan = Plan { workload: workload(seed), ..Plan::of(seed, None) };
         let (first, second) = (run(&plan, false), run(&plan, true));
         assert_eq!((first.trace_hash, first.steps), (second.trace_hash, second.steps), "seed {seed}");

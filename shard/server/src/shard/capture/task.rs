@@ -174,7 +174,7 @@ impl<R: Runtime> CaptureTask<R> {
         }
         let former = std::mem::take(&mut self.queryables);
         let (handler, session, inbox) = (self.handler.clone(), self.session.clone(), self.inbox.clone());
-        let declared = R::blocking(move || {
+        let declared = R::blocking_on_network(move || {
             drop(former);
             let serve = |capture: &Arc<Capture>| {
                 let (handler, inbox, served) = (handler.clone(), inbox.clone(), capture.clone());

@@ -61,6 +61,12 @@ impl<R: Runtime> RaftShard<R> {
         })
     }
 
+    /// Waits until a voter has replied to a new message and has all entries so far. Changes nothing.
+    pub(crate) async fn qualify(&self, to: ReplicaId) -> Result<()> {
+        let (vote, last) = self.check_candidates(&[to])?;
+        self.await_successor(&[to], vote, last).await?.map(drop).ok_or(Error::NotLeader { serving: None })
+    }
+
     /// Ends `term` in favor of `successor`, whether or not it responds, if this replica still leads in that term.
     pub(crate) async fn resign(&self, term: u64, successor: ReplicaId) {
         if self.raft.metrics().borrow_watched().current_term == term {
