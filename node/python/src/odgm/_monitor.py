@@ -82,7 +82,8 @@ class _Monitor:
                 return True
             if moves is None:
                 del self._checks[subject]
-        if now > self._spares_needed + CHECK_TIMEOUT:
+        if self._spares and now > self._spares_needed + CHECK_TIMEOUT:
+            self._checks.clear()  # They may be waiting for a ping on a spare connection.
             self._end_spares()
         return False
 
@@ -123,6 +124,7 @@ class _Monitor:
                     if ping.poll().has_ended:
                         break
                 else:
+                    self._spares_needed = time.monotonic()
                     return
                 yield from _sleep(PROBE_INTERVAL)
 

@@ -63,5 +63,5 @@ def probe(session: zenoh.Session, root: str, key: str) -> Query:
 
 
 def ping(session: zenoh.Session, root: str) -> Query:
-    """Makes a round trip to the connected node, behind all other traffic."""
-    return Query(session, f"{root}/@meta/-", zenoh.Priority.BACKGROUND, None)
+    """Makes a round trip to the connected node, behind all other traffic. Nothing serves this key."""
+    return Query(session, f"{root}/@ping", zenoh.Priority.BACKGROUND, None)

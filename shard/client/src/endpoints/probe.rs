@@ -47,10 +47,10 @@ pub(super) async fn served(connection: Arc<Connection>, probe: Call) -> Option<(
 
 /// Makes a round trip to the connected node, behind all other traffic. Returns `None` if the node is silent.
 pub(super) async fn ping(connection: &Arc<Connection>, root: &str) -> Option<()> {
-    let key = KeyExpr::try_from(format!("{root}/@meta/-")).ok()?;
+    let key = KeyExpr::try_from(format!("{root}/@ping")).ok()?;
     // With `many`, pings share a batch. zenoh needs space in this queue to close the session.
     let ping = Call { many: true, priority: Priority::Background, ..Call::new(key, CHECK_TIMEOUT) };
-    // The node refuses the name. If the key is forbidden, it ends the query without a reply.
+    // Nothing serves this key, so the node ends the query itself, also if the key is forbidden.
     let reply = send(connection.clone(), ping).await?.next().await.map(decode);
     (!matches!(reply, Some(Answer::Foreign(_))) && connection.connections() > 0).then_some(())
 }
