@@ -9,7 +9,7 @@ pub(crate) mod aside;
 mod ballast;
 mod boot;
 mod check;
-mod damage;
+pub(crate) mod damage;
 mod directory;
 mod disk_space;
 mod disk_watch;
@@ -33,7 +33,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) use directory::{LOCK, LOG, SHARDS};
 pub use disk_space::{DiskMeasurement, DiskSpace, DiskSpaceState, Shortage};
-pub use health::{Damage, Health, Status};
+pub use health::{Damage, Health, Status, is_damage};
 pub use layers::Layers;
 pub use metered::Clock;
 pub use metrics::{LayerMetrics, StorageMetrics};
@@ -190,6 +190,9 @@ impl CompositeStorage {
                 self.meter.faults.note_damage(group, Damage::Log);
             }
         })?;
+        if dir.join(damage::DAMAGED).exists() {
+            self.meter.faults.note_damage(group, Damage::Data);
+        }
         let held = self.shards().values().filter(|open| open.is_held()).count();
         self.check_write_buffers((held + others) as u64 + 1)?;
         self.check_inodes(&dir)?;

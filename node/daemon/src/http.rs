@@ -227,7 +227,12 @@ async fn readyz(
     State(Monitoring { views, of_status, .. }): State<Monitoring>,
     RawQuery(query): RawQuery,
 ) -> Response {
-    let has_flag = |name| query.iter().flat_map(|query| query.split('&')).any(|flag| flag.starts_with(name));
+    let has_flag = |name| {
+        query
+            .iter()
+            .flat_map(|query| query.split('&'))
+            .any(|flag| flag.starts_with(name) && flag != "majority=false")
+    };
     let (verbose, mut checks) = (has_flag("verbose"), (views.checks)());
     if has_flag("majority") {
         checks.push(majority(read(of_status.clone(), views.status.clone()).await.as_ref()));

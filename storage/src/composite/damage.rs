@@ -21,6 +21,8 @@ const REFILL: &str = "refill";
 const REFILLED: &str = "refilled";
 /// Marks a replica whose data is read in full at its next open.
 const VERIFY: &str = "verify";
+/// Marks a replica in whose data the doctor has found damage.
+pub(crate) const DAMAGED: &str = "damaged";
 
 impl CompositeStorage {
     /// Returns the groups whose replica is known to be damaged. Never blocks.
@@ -60,7 +62,7 @@ impl CompositeStorage {
             return Ok(());
         }
         self.check_closed(group, replica)?;
-        ["data", CHECKPOINTS, "snapshots", VERIFY]
+        ["data", CHECKPOINTS, "snapshots", VERIFY, DAMAGED]
             .iter()
             .try_for_each(|name| aside::remove(&dir.join(name)))?;
         self.meter.faults.forget(group);

@@ -80,17 +80,26 @@ pub enum Damage {
     Log,
 }
 
-/// Returns the damage that an error proves. A log is given up only for a checksum error.
-fn damage_of(layer: Layer, call: Call, error: &Error) -> Option<Damage> {
+/// Returns whether the error of a read proves that the data is damaged.
+pub fn is_damage(error: &Error) -> bool {
     /// The error of a read from a bad sector.
     const EIO: i32 = 5;
+    match error {
+        Error::Corrupt { .. } => true,
+        Error::Io { source, .. } => {
+            matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof)
+                || source.raw_os_error() == Some(EIO)
+        }
+        _ => false,
+    }
+}
+
+/// Returns the damage that an error proves. A log is given up only for a checksum error.
+fn damage_of(layer: Layer, call: Call, error: &Error) -> Option<Damage> {
     match (layer, error) {
         (Layer::Log, Error::Corrupt { .. }) => Some(Damage::Log),
         (Layer::Data, Error::Corrupt { .. }) => Some(Damage::Data),
-        (Layer::Data, Error::Io { source, .. }) if call == Call::Read => {
-            let is_malformed = matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof);
-            (is_malformed || source.raw_os_error() == Some(EIO)).then_some(Damage::Data)
-        }
+        (Layer::Data, _) if call == Call::Read && is_damage(error) => Some(Damage::Data),
         _ => None,
     }
 }

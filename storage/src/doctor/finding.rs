@@ -53,7 +53,7 @@ pub enum Remedy {
     /// A repair quarantines the file, and the next snapshot replaces it.
     SetAside,
     /// The other replicas of the shard hold the data. The running node rebuilds this replica from them. A repair
-    /// abandons it.
+    /// marks it, or abandons it if its log is damaged.
     Refill,
     /// The entire node must be rebuilt from the other nodes.
     ReplaceNode,
@@ -68,9 +68,9 @@ impl fmt::Display for Remedy {
             Remedy::WriteLayers => "--repair rebuilds it from the contents of the directory",
             Remedy::SetAside => "--repair moves it to damaged/, and the next snapshot replaces it",
             Remedy::Refill => {
-                "start the node: it rebuilds this replica from a healthy one by itself. --repair is not needed, and \
-                 abandons the replica. A shard with one replica can only be restored from a snapshot or a backup"
-}
+                "run --repair and start the node: it rebuilds this replica from a healthy one. A shard with one \
+                 replica can only be restored from a snapshot or a backup"
+            }
             Remedy::ReplaceNode => {
                 "keep this directory. If `odgm cluster status` shows that the other nodes serve every shard, start \
                  this node with an empty directory and run `odgm node replace`. Shards with one replica can only be \

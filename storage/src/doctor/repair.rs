@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 
 use super::replica::{self, Replica};
-use super::{Doctor, Finding, Part, Remedy, Report, log};
+use super::{Doctor, Finding, Part, Remedy, Report, Severity, log};
 use crate::Result;
 use crate::composite::aside::{self, remove};
+use crate::composite::damage::DAMAGED;
 use crate::composite::{Layers, LogBackend, LogLayer, lost};
-use crate::disk::RealDisk;
+use crate::disk::{Disk, OpenMode, RealDisk};
 use crate::log::{AppendOnlyLogStorage, GroupId, wait_durable};
 use crate::snapshot::checkpoints;
 
@@ -26,7 +27,8 @@ pub struct Repair {
 
 impl Doctor {
     /// Runs a check, repairs what can be repaired, and checks again. Files that hold data are never deleted
-    /// but moved to `damaged/`. A damaged replica is abandoned entirely: its group is removed from the log,
+    /// but moved to `damaged/`. A replica with damaged data is marked, so that its node rebuilds it. One with a
+    /// damaged log is abandoned: its group is removed from the log,
     /// and a marker prevents it from restarting under its old id. Can be run again if interrupted.
     ///
     /// Findings that require [`Remedy::ReplaceNode`] are left unchanged.
@@ -50,6 +52,21 @@ impl Doctor {
         for finding in findings.iter().filter(|finding| finding.remedy == Remedy::SetAside) {
             for path in whole(finding) {
                 done.push(self.set_aside(&path)?);
+            }
+        }
+        for replica in replica::list(&self.shards_dir())?.0 {
+            let (Replica { group, replica, .. }, mark) = (&replica, replica.dir.join(DAMAGED));
+            let is_damaged = findings.iter().any(|finding| {
+                (finding.remedy, finding.group, finding.replica)
+                    == (Remedy::Refill, Some(*group), Some(*replica))
+                    && !has_lost_log(finding)
+            });
+            if is_damaged && !mark.exists() {
+                RealDisk.open(&mark, OpenMode::Create)?.sync_all()?;
+                done.push(format!(
+                    "marked replica {replica} of group {} for a rebuild at the next start",
+                    group.0
+                ));
             }
         }
         self.repair_log(&report, options, &mut done)?;
@@ -102,7 +119,7 @@ impl Doctor {
         Ok(())
     }
 
-    /// Returns the replicas to abandon, each with the reason: damaged replicas, and all replicas of a group
+    /// Returns the replicas to abandon, each with the reason: all replicas of a group
     /// that is damaged in the log. The log continues to reject a group that has no replica directory.
     fn given_up(&self, report: &Report) -> Result<Vec<(Replica, String)>> {
         let (mut replicas, _) = replica::list(&self.shards_dir())?;
@@ -113,6 +130,7 @@ impl Doctor {
         });
         let concerns = |replica: &Replica, finding: &Finding| {
             finding.remedy == Remedy::Refill
+                && has_lost_log(finding)
                 && finding.group == Some(replica.group)
                 && finding.replica.is_none_or(|number| number == replica.replica)
         };
@@ -149,4 +167,8 @@ fn remove_group(log: &dyn AppendOnlyLogStorage, group: GroupId) -> Result<()> {
         log.remove_group(group, durable);
         Ok(())
     })
+}
+
+fn has_lost_log(finding: &Finding) -> bool {
+    finding.part == Part::Log || finding.severity == Severity::Lost
 }

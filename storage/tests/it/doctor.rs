@@ -261,38 +261,49 @@ fn a_torn_tail_is_reported_and_truncated_by_repair() {
 }
 
 #[test]
-fn repair_abandons_a_damaged_replica_and_keeps_the_others() {
-    for hit in ["log/0000000000000001.log", "shards/7-1/data/current"] {
-        let dir = stopped(LogBackend::AppendLog);
-        let path = file(dir.path(), &[hit]);
-        let bytes = std::fs::read(&path).unwrap();
-        let vote = bytes.windows(6).position(|window| window == b"vote 7");
-        flip(&path, vote.unwrap_or(5));
-        if vote.is_none() {
-            // A single corrupt byte in a pointer file would be corrected, so corrupt a second one.
-            flip(&path, 7);
-        }
-        let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-        assert!(repair.done.iter().any(|done| done.contains("abandoned replica 1 of group 7")), "{repair:?}");
-        let [lost] = &repair.report.findings[..] else { panic!("{repair:?}") };
-        assert_eq!((lost.severity, lost.group), (Severity::Lost, Some(HIT)));
-        assert!(!repair.report.is_healthy());
-        assert!(dir.path().join("damaged/shards/7-1/data/1").exists(), "nothing is deleted");
-        let again = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-        assert_eq!((again.done.len(), again.report.findings.len()), (0, 1), "{again:?}");
+fn repair_abandons_a_replica_with_a_damaged_log_and_keeps_the_others() {
+    let dir = stopped(LogBackend::AppendLog);
+    let path = file(dir.path(), &["log/0000000000000001.log"]);
+    let bytes = std::fs::read(&path).unwrap();
+    let vote = bytes.windows(6).position(|window| window == b"vote 7");
+    flip(&path, vote.unwrap());
+    let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
+    assert!(repair.done.iter().any(|done| done.contains("abandoned replica 1 of group 7")), "{repair:?}");
+    let [lost] = &repair.report.findings[..] else { panic!("{repair:?}") };
+    assert_eq!((lost.severity, lost.group), (Severity::Lost, Some(HIT)));
+    assert!(!repair.report.is_healthy());
+    assert!(dir.path().join("damaged/shards/7-1/data/1").exists(), "nothing is deleted");
+    let again = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
+    assert_eq!((again.done.len(), again.report.findings.len()), (0, 1), "{again:?}");
 
-        let storage = open(dir.path(), LogBackend::AppendLog).unwrap();
-        let refused = storage.shard(HIT, 1).unwrap_err();
-        assert!(
-            matches!(&refused, Error::Refused { reason, .. } if reason.contains("node replace")),
-            "{refused}"
-        );
-        assert_eq!(value(&storage.shard(GroupId(8), 1).unwrap()).as_deref(), Some("newest"));
-        // The replacement replica starts empty and has a new id.
-        storage.remove_shard(HIT, 1).unwrap();
-        let next = storage.shard(HIT, 2).unwrap();
-        assert_eq!((next.log().state(), next.log().vote(), value(&next)), (LogState::default(), None, None));
+    let storage = open(dir.path(), LogBackend::AppendLog).unwrap();
+    let refused = storage.shard(HIT, 1).unwrap_err();
+    assert!(
+        matches!(&refused, Error::Refused { reason, .. } if reason.contains("the node rebuilds it")),
+        "{refused}"
+    );
+    assert_eq!(value(&storage.shard(GroupId(8), 1).unwrap()).as_deref(), Some("newest"));
+    // The replacement replica starts empty and has a new id.
+    storage.remove_shard(HIT, 1).unwrap();
+    let next = storage.shard(HIT, 2).unwrap();
+    assert_eq!((next.log().state(), next.log().vote(), value(&next)), (LogState::default(), None, None));
+}
+
+#[test]
+fn repair_marks_a_replica_with_damaged_data_and_keeps_its_log() {
+    let dir = stopped(LogBackend::AppendLog);
+    // A single corrupt byte in a pointer file would be corrected.
+    for offset in [5, 7] {
+        flip(&file(dir.path(), &["shards/7-1/data/current"]), offset);
     }
+    let repair = || doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
+    assert_eq!(repair().done, ["marked replica 1 of group 7 for a rebuild at the next start"]);
+    assert!(repair().done.is_empty());
+    let storage = open(dir.path(), LogBackend::AppendLog).unwrap();
+    storage.shard(HIT, 1).unwrap_err();
+    assert_eq!(storage.damage(), [(HIT, odgm_storage::composite::Damage::Data)].into());
+    assert!(storage.log().group(HIT).unwrap().vote().is_some());
+    assert_eq!(value(&storage.shard(GroupId(8), 1).unwrap()).as_deref(), Some("newest"));
 }
 
 #[test]
@@ -303,7 +314,7 @@ fn an_interrupted_repair_resumes() {
     let report = check(dir.path());
     assert_eq!((worst(&report).severity, worst(&report).remedy), (Severity::Lost, Remedy::Refill));
     let repair = doctor(dir.path(), |doctor| doctor.repair(&small()).unwrap());
-    assert_eq!(worst(&repair.report).remedy, Remedy::ReplaceNode, "{repair:?}");
+    assert_eq!(worst(&repair.report).remedy, Remedy::Refill, "{repair:?}");
     assert_eq!(repair.report.checked.groups, 2, "the group left the log");
     assert!(dir.path().join("damaged/shards/7-1/data/1").exists());
 }

@@ -11,6 +11,7 @@ use odgm_shard_server::replication::raft::{RaftRouter, ReplicaData};
 use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_shard_server::replication::{ChangeSink, ReplicaParts};
 use odgm_shard_server::runtime::CoreRuntime;
+use odgm_shard_server::state::ObjectTable;
 use odgm_storage::composite::{CompositeStorage, DataBackend, Health};
 use odgm_storage::disk::{Disk, OpenMode, RealDisk};
 use odgm_storage::log::AppendOnlyLogStorage;
@@ -122,6 +123,16 @@ impl Stores {
             .shard(odgm_storage::log::GroupId(group.0), replica.0)
             .with_context(|| format!("replica {replica} of group {group}"))?;
         let data = shard.data().clone();
+        // A replica stores a vote before it applies anything, and all groups share the files of the log.
+        let has_lost_log = group == GroupId::SYSTEM
+            && shard.log().vote().is_none()
+            && ObjectTable::open(data.clone())?.applied().is_some();
+        anyhow::ensure!(
+            !has_lost_log,
+            "files of the log in {} are missing: put them back, or start the node with an empty directory and run \
+             `odgm node replace`",
+            self.dir.display()
+        );
         Ok(ReplicaParts {
             group,
             replica,

@@ -161,10 +161,14 @@ impl Availability {
             ));
         }
         if !shards.is_empty() {
-            let cause = if self.lacks_majority() { String::new() } else { format!("; {absent}") };
+            let cause = if self.lacks_majority() || self.absent.is_empty() {
+                String::new()
+            } else {
+                format!("; {absent}")
+            };
             problems.push(Problem::outage(
                 format!("shards without a majority of their replicas: {}{cause}", listed(&shards)),
-                "Start the absent nodes.",
+                if self.absent.is_empty() { "Their other replicas are lost. Save what is left with `odgm backup --data`, and restore it." } else { "Start the absent nodes." },
             ));
         }
         if !self.without_leader.is_empty() {

@@ -95,8 +95,15 @@ fn check_version(tree: &Path) -> Result<()> {
         |path: &Path, what: &str| Error::Corrupt { path: path.to_owned(), offset: 0, what: what.to_owned() };
     let current = match std::fs::read(&path) {
         Ok(current) => current,
-        // The tree was still being created.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        // Fjall takes a tree without a pointer for one that was still being created, and deletes it.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            let has_tables = tree.join("tables").read_dir().is_ok_and(|mut tables| tables.next().is_some());
+            return if has_tables {
+                Err(corrupt(&path, "tree version pointer: it is missing"))
+            } else {
+                Ok(())
+            };
+        }
         Err(error) => return Err(Error::io("read", path, error)),
     };
     let parts = (current.first_chunk::<8>(), current.get(8..24).and_then(|sum| sum.try_into().ok()));
