@@ -74,7 +74,7 @@ impl Check {
     /// Records that a probe got a sample, or a refusal that [`is_served`].
     pub fn served(&mut self, endpoint: usize, sent: Duration, now: Duration) {
         self.served.push(endpoint);
-        self.grace_from.get_or_insert(now + now.saturating_sub(sent) * 4);
+        self.grace_from.get_or_insert_with(|| now + now.saturating_sub(sent) * 4);
     }
 }
 

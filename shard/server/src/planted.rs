@@ -71,17 +71,15 @@ pub enum Bug {
     ForgetFailedExchange,
     /// `eventual` replicas do not compare after they have sent changes.
     TrustSentChanges,
-    /// A snapshot installation that failed in one term is reported as complete in the next.
-    InstallAcrossTerms,
+    /// An `mst` replica runs its queued commands when its disk resumes, although another one has served since.
+    RunSupersededCommands,
     /// A leader sends the entries that follow a purged one as if there were no gap.
     AppendAcrossPurge,
-    /// A leader stamps a command although it has read no other clock.
-    StampWithoutClocks,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 36] = [
+    pub const ALL: [Bug; 35] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -115,9 +113,8 @@ impl Bug {
         Bug::RidWindowInLogTime,
         Bug::ForgetFailedExchange,
         Bug::TrustSentChanges,
-        Bug::InstallAcrossTerms,
+        Bug::RunSupersededCommands,
         Bug::AppendAcrossPurge,
-        Bug::StampWithoutClocks,
     ];
 
     /// Returns the command-line name of the bug.
@@ -156,9 +153,8 @@ impl Bug {
             Bug::RidWindowInLogTime => "rid-window-in-log-time",
             Bug::ForgetFailedExchange => "forget-failed-exchange",
             Bug::TrustSentChanges => "trust-sent-changes",
-            Bug::InstallAcrossTerms => "install-across-terms",
+            Bug::RunSupersededCommands => "run-superseded-commands",
             Bug::AppendAcrossPurge => "append-across-purge",
-            Bug::StampWithoutClocks => "stamp-without-clocks",
         }
     }
 

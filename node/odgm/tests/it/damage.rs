@@ -68,13 +68,13 @@ fn a_damaged_majority_is_refilled_from_the_last_healthy_replica() {
 }
 
 #[test]
-fn an_abandoned_replica_and_unreadable_cluster_records_are_rebuilt_at_startup() {
+fn a_marked_replica_and_unreadable_cluster_records_are_rebuilt_at_startup() {
     let (mut cluster, value) = cluster("raft");
     let records = directory(&cluster[1], "@system").join("data");
     transfer(&cluster, 1);
     flip(&mut cluster[1]);
     let repaired = odgm(&["doctor", "--data", cluster[1].data_dir().to_str().unwrap(), "--repair"]);
-    assert!(odgm_harness::stdout(&repaired).contains("abandoned replica"), "{repaired:?}");
+    assert!(odgm_harness::stdout(&repaired).contains("marked replica"), "{repaired:?}");
     files(&records).iter().for_each(|file| std::fs::write(file, "damaged").unwrap());
     cluster[1].launch();
     await_rebuilds(&mut cluster[1], 2);
@@ -98,4 +98,43 @@ fn a_damaged_mst_replica_is_set_aside_and_copied_from_another() {
     until("it serves again", || node.served("c") == 1);
     assert_eq!(node.done(&["get", "c/a"]), value);
     assert!(!files(&node.data_dir().join("damaged")).is_empty());
+}
+
+#[test]
+fn a_damaged_mst_replica_passes_on_the_writes_that_only_it_has() {
+    let (mut cluster, value) = cluster("mst");
+    let serving = cluster.await_serving("c");
+    let others = [1, 2].map(|step| (serving + step) % 3);
+    // This value fills the block of `a`.
+    cluster[serving].done(&["put", "c/a/b", &value]);
+    flip(&mut cluster[serving]);
+    others.into_iter().for_each(|node| cluster[node].kill());
+    cluster[serving].launch();
+    until("it takes a write", || cluster[serving].run(&["put", "c/z", "alone"]).status.success());
+    assert!(!cluster[serving].run(&["get", "c/a"]).status.success());
+    others.into_iter().for_each(|node| cluster[node].launch());
+    await_rebuilds(&mut cluster[serving], 1);
+    assert_eq!(["c/a", "c/z"].map(|key| cluster[serving].done(&["get", key])), [&value, "alone"]);
+}
+
+#[test]
+fn missing_files_are_not_mistaken_for_empty_ones() {
+    let (mut cluster, value) = cluster("raft");
+    transfer(&cluster, 1);
+    let replica = directory(&cluster[1], "c");
+    cluster[1].done(&["shard", "compact", "c/0"]);
+    assert_eq!(cluster[1].terminate(), Some(0));
+    files(&replica.join("data"))
+        .iter()
+        .filter(|file| file.ends_with("keyspaces/1/current"))
+        .for_each(|file| std::fs::remove_file(file).unwrap());
+    cluster[1].launch();
+    await_rebuilds(&mut cluster[1], 1);
+    transfer(&cluster, 1);
+    assert_eq!(cluster[1].done(&["get", "c/a"]), value);
+
+    assert_eq!(cluster[1].terminate(), Some(0));
+    std::fs::remove_dir_all(cluster[1].data_dir().join("log")).unwrap();
+    cluster[1].launch();
+    until("the node refuses to start", || cluster[1].log().contains("are missing: put them back"));
 }

@@ -139,7 +139,7 @@ impl Session for MovingSession {
         let (key, tokens) = (key.clone(), Arc::new(Mutex::new(HashSet::new())));
         Ok(self.declare(move |session| {
             // The next node reports the tokens that still exist.
-            let former = std::mem::take(&mut *tokens.lock().unpoisoned());
+            let former: Vec<_> = tokens.lock().unpoisoned().drain().collect();
             former.into_iter().for_each(|token| handler(token, false));
             let (tokens, handler) = (tokens.clone(), handler.clone());
             let remember = move |token: KeyExpr<'static>, is_alive| {

@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::planted::{Bug, planted};
 
 /// Maximum number of held requests. The node's budget limits their size.
-const MAX_HELD: usize = 65_536;
+pub(super) const MAX_HELD: usize = 65_536;
 /// How long a successor waits for the list, and then for its election.
 const STANDBY: Duration = Duration::from_secs(4);
 /// How long requests may still arrive after a replica has withdrawn its keys: the lease of a link between nodes.

@@ -1,6 +1,7 @@
 //! The intake, called by zenoh's receiving threads. It queues a request for the shard's worker, within the
 //! node's byte budget, or rejects it as `BUSY`. Never waits.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use uuid::Uuid;
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::budget::{Budget, Ticket};
-use super::handover::{Handover, Identity, Verdict};
+use super::handover::{Handover, Identity, MAX_HELD, Verdict};
 use super::metrics::ShardMetrics;
 use super::refusal;
 use crate::containment::contain;
@@ -52,6 +53,8 @@ pub(super) struct Intake {
     queue: mpsc::Sender<QueuedRequest>,
     handover: Mutex<Handover<QueuedRequest>>,
     pub(super) handover_changed: Notify,
+    /// Whether the queue may exceed [`QUEUE`], because it holds the requests that a hand-over has delayed.
+    has_backlog: AtomicBool,
 }
 
 impl Intake {
@@ -60,9 +63,20 @@ impl Intake {
         budget: Arc<Budget>,
         metrics: Arc<ShardMetrics>,
     ) -> (Arc<Self>, mpsc::Receiver<QueuedRequest>) {
-        let (queue, jobs) = mpsc::channel(QUEUE);
+        let (queue, jobs) = mpsc::channel(QUEUE + MAX_HELD);
         let (handover, handover_changed) = (Mutex::new(Handover::new()), Notify::new());
-        (Arc::new(Intake { encoder, budget, metrics, queue, handover, handover_changed }), jobs)
+        (
+            Arc::new(Intake {
+                encoder,
+                budget,
+                metrics,
+                queue,
+                handover,
+                handover_changed,
+                has_backlog: AtomicBool::new(false),
+            }),
+            jobs,
+        )
     }
 
     pub(super) fn offer_query(&self, plane: Plane, query: Query) {
@@ -102,7 +116,10 @@ impl Intake {
     /// Calls [`Handover::observe`], and queues the requests that it releases.
     pub(super) fn observe(&self, term: u64, serves: bool, now: Duration) {
         let mut handover = self.handover();
-        handover.observe(term, serves, now).into_iter().for_each(|request| self.enqueue(request));
+        for request in handover.observe(term, serves, now) {
+            self.has_backlog.store(true, Ordering::Relaxed);
+            self.send(request);
+        }
     }
 
     fn offer(&self, incoming: Incoming, bytes: usize) {
@@ -126,6 +143,15 @@ impl Intake {
     }
 
     fn enqueue(&self, request: QueuedRequest) {
+        match self.queue.max_capacity() - self.queue.capacity() {
+            0 => self.has_backlog.store(false, Ordering::Relaxed),
+            QUEUE.. if !self.has_backlog.load(Ordering::Relaxed) => return self.reject(request.incoming),
+            _ => {}
+        }
+        self.send(request);
+    }
+
+    fn send(&self, request: QueuedRequest) {
         if let Err(TrySendError::Full(request) | TrySendError::Closed(request)) = self.queue.try_send(request)
         {
             self.reject(request.incoming);

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use futures_util::TryFutureExt;
 use odgm_shard_protocol::object::{GroupId, NodeId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::link::{Incoming, PeerId};
@@ -69,17 +70,20 @@ impl<R: Runtime> Supervisor<R> {
         if let Some((_, reply)) = exports.get(&(group, to)).filter(|(known, _)| *known == id) {
             return Some(reply.get().cloned().unwrap_or(Reply::Exporting));
         }
-        let (exporting, reply) = (self.host.raft(group)?.export(), Arc::new(OnceLock::new()));
+        let exporting: BoxFuture<'static, _> = match self.host.mst(group) {
+            Some(mst) => {
+                Box::pin(mst.verify().map_ok(move |()| Reply::Verified { items: mst.digest().items }))
+            }
+            None => Box::pin(self.host.raft(group)?.export().map_ok(|info| Reply::Exported {
+                id: info.meta.id,
+                stored_bytes: info.stored_bytes,
+                position: info.meta.position,
+            })),
+        };
+        let reply = Arc::new(OnceLock::new());
         exports.insert((group, to), (id, reply.clone()));
         drop(R::spawn(async move {
-            let _ = reply.set(match exporting.await {
-                Ok(info) => Reply::Exported {
-                    id: info.meta.id,
-                    stored_bytes: info.stored_bytes,
-                    position: info.meta.position,
-                },
-                Err(error) => Reply::Refused(error.to_string()),
-            });
+            let _ = reply.set(exporting.await.unwrap_or_else(|error| Reply::Refused(error.to_string())));
         }));
         Some(Reply::Exporting)
     }

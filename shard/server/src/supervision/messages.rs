@@ -45,7 +45,8 @@ pub(super) enum Message {
     Vitals(Report),
     /// Asks whether the replica is sound.
     Source { group: GroupId },
-    /// Requests a snapshot of the replica. Repeated with the same `id` until it is complete.
+    /// Makes the replica read all its data: into a snapshot, if it has a log. Repeated with the same `id` until it is
+    /// complete.
     Export { group: GroupId, id: u64 },
 }
 
@@ -57,6 +58,7 @@ pub(super) enum Reply {
     Log(LogEnd),
     Source(Source),
     Exporting,
+    Verified { items: u64 },
     Exported { id: Uuid, stored_bytes: u64, position: Option<Position> },
 }
 

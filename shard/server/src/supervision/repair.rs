@@ -34,6 +34,9 @@ const FORGET_AFTER: Duration = Duration::from_secs(60);
 /// Interval at which a source is asked whether its snapshot is complete.
 const EXPORT_POLL: Duration = Duration::from_millis(100);
 
+/// Number of consecutive polls without a reply after which another source is tried.
+const SILENT_POLLS: u32 = 5;
+
 /// The attempts to rebuild one replica.
 #[derive(Debug, Default)]
 struct Attempts {
@@ -159,35 +162,64 @@ impl<R: Runtime> Supervisor<R> {
         Assigned { group, replica, .. }: Assigned,
         source: ReplicaRecord,
     ) -> Result<Option<Position>> {
-        let request = Message::Export { group, id: R::random() };
-        let (snapshot, position) = loop {
-            match self.links().ask(PeerId(source.node.0), &request).await {
-                Ok(Reply::Exported { id, stored_bytes, position }) => break ((id, stored_bytes), position),
-                Ok(_) | Err(RpcError::Undelivered(odgm_transport::Error::Timeout(_))) => {
-                    R::sleep(EXPORT_POLL).await
-                }
-                Err(error) => {
-                    return Err(Error::Unavailable(format!("the healthy replica sent no snapshot: {error}")));
-                }
-            }
+        let Reply::Exported { id, stored_bytes, position } = self.read_by(source, group).await? else {
+            return Err(Error::Unavailable("the other replica sent no snapshot".to_owned()));
         };
+        let snapshot = (id, stored_bytes);
         let store = self.on_files(move |files| files.begin_refill(group, replica)).await?;
         self.raft_router.download((group, replica), source, snapshot, store).await.map(|()| position)
     }
 
-    async fn give_up(&self, Assigned { group, replica, kind }: Assigned, heir: ReplicaRecord) -> Result<()> {
-        self.host.close(group).await;
-        if kind == Replication::Raft {
+    /// Waits until `source` has read all its data, which proves that it is not damaged too.
+    async fn read_by(&self, source: ReplicaRecord, group: GroupId) -> Result<Reply> {
+        let (request, mut silent) = (Message::Export { group, id: R::random() }, 0);
+        loop {
+            match self.links().ask(PeerId(source.node.0), &request).await {
+                Ok(Reply::Exporting) => silent = 0,
+                Ok(reply) => return Ok(reply),
+                Err(RpcError::Undelivered(odgm_transport::Error::Timeout(_))) if silent < SILENT_POLLS => {
+                    silent += 1
+                }
+                Err(error) => {
+                    return Err(Error::Unavailable(format!("cannot read the other replica: {error}")));
+                }
+            }
+            R::sleep(EXPORT_POLL).await;
+        }
+    }
+
+    async fn give_up(&self, assigned: Assigned, heir: ReplicaRecord) -> Result<()> {
+        let group = assigned.group;
+        if assigned.kind == Replication::Raft {
+            self.host.close(group).await;
             let leader = self.volume.find_leader(group).await;
             leader.ok_or_else(|| Error::Unavailable("no majority confirms a leader".to_owned()))?;
-        } else if let Ok(data) = self.on_files(move |files| files.data(group, replica)).await
-            && let Ok(table) = RestoredTable::open::<R>(data, group, replica).await
-            // The heir gets the entries before the damage. It has the others, unless they were never sent.
-            && let Err(error @ Error::Transport(_)) = table.hand_over::<R>(&self.mst_router, heir).await
-        {
-            return Err(error);
+        } else {
+            self.salvage(assigned, heir).await?;
         }
         self.volume.set_discarded(group);
         self.remove(group, Disposal::SetAside).await
+    }
+
+    /// Closes an `mst` or `eventual` replica, and gives `heir` every entry that can be read.
+    async fn salvage(&self, Assigned { group, replica, .. }: Assigned, heir: ReplicaRecord) -> Result<()> {
+        let verified = self.read_by(heir, group).await?;
+        self.host.close(group).await;
+        let opened = match self.on_files(move |files| files.data(group, replica)).await {
+            Ok(data) => RestoredTable::open::<R>(data, group, replica).await,
+            Err(error) => Err(error),
+        };
+        match opened {
+            Ok(table) => table.hand_over::<R>(&self.mst_router, heir).await,
+            Err(error @ Error::Storage(odgm_storage::Error::Locked { .. })) => Err(error),
+            // The heir may be new, and these files the only copy.
+            Err(error) if verified == (Reply::Verified { items: 0 }) => Err(Error::Unavailable(format!(
+                "the other replica is empty, and this one is unreadable: {error}"
+            ))),
+            Err(error) => {
+                tracing::error!(%group, %error, "the replica is unreadable: writes that no other replica has are lost");
+                Ok(())
+            }
+        }
     }
 }

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use super::options::{ExchangePolicy, MstOptions};
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use super::traffic::Traffic;
 use crate::cluster::ReplicaRecord;
+use crate::planted::{Bug, planted};
 use crate::replication::log_clock::{LogClock, WallSteps};
 use crate::replication::{ChangeSink, Role, ShardStatus};
 use crate::runtime::Runtime;
@@ -62,6 +64,9 @@ pub(super) struct MstContext {
     pub(super) digest: Mutex<Digest>,
     /// The highest known floor, as of the same change.
     pub(super) retired: AtomicU64,
+    /// Cancelled while another replica serves because this one's disk hangs. That drops the queued commands, whose
+    /// late stamps would undo what their clients have written since.
+    pub(super) superseded: Mutex<CancellationToken>,
 }
 
 impl MstContext {
@@ -123,6 +128,16 @@ impl MstContext {
             Some(_) => Role::Following,
             None => Role::Leaderless,
         };
+        let is_withdrawn = placement
+            .iter()
+            .any(|record| record.replica == self.me && self.router.is_withdrawn(record.node, self.group));
+        let mut superseded = self.superseded.lock().unpoisoned();
+        if is_withdrawn && role == Role::Following && !planted(Bug::RunSupersededCommands) {
+            superseded.cancel();
+        } else if superseded.is_cancelled() {
+            *superseded = CancellationToken::new();
+        }
+        drop(superseded);
         let serving = serving.map(|record| record.node);
         let voters: Vec<_> = placement.iter().map(|record| (record.replica, record.node)).collect();
         self.status.send_if_modified(|status| {

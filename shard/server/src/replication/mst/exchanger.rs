@@ -282,7 +282,8 @@ pub(super) async fn push_all_to<R: Runtime>(context: &Arc<MstContext>, other: Re
         let reading = context.clone();
         let at = from.clone();
         let (message, rest) =
-            R::blocking(move || message::inheritance(&reading.table.lock().unpoisoned(), at)).await?;
+            R::blocking(move || message::inheritance(&reading.table.lock().unpoisoned(), at, &mut Err))
+                .await?;
         context.router.request(other.node, context.route(other.replica), &message, REQUEST_TIMEOUT).await?;
         match rest {
             Some(rest) => from = rest,

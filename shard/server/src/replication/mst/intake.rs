@@ -32,23 +32,30 @@ pub(super) async fn write<R: Runtime>(
         if batch.is_empty() {
             continue;
         }
-        let (given, waiters): (Vec<_>, Vec<_>) =
-            batch.drain(..).map(|pending| (pending.command, pending.waiter)).unzip();
+        let mut taken = std::mem::take(&mut batch);
         let (wall, uptime) = R::clocks();
         let time = context.clock.read(wall, uptime);
         let window_ms = window.ms(R::Instant::now(), time);
         let writing = context.clone();
-        let written = R::blocking(move || {
+        let (waiters, written) = R::blocking(move || {
             let WriteOptions { durability, .. } = writing.options.writes;
             let mut table = writing.table.lock().unpoisoned();
-            let now = writing.now::<R>(&mut table)?;
-            let Written { outcomes, changes, entries } = table.write(given, now, window_ms, durability)?;
-            let messages = message::push(&mut table, entries, now);
-            (writing.sink)(changes);
-            writing.update_digest(&table);
-            drop(table);
-            writing.send_to_others(&messages);
-            Ok(outcomes)
+            let now = writing.now::<R>(&mut table);
+            // A hung disk may have held the table for a long time.
+            taken.retain(|pending| !pending.waiter.is_gone());
+            let (given, waiters): (Vec<_>, Vec<_>) =
+                taken.into_iter().map(|pending| (pending.command, pending.waiter)).unzip();
+            let written = now.and_then(|now| {
+                let Written { outcomes, changes, entries } =
+                    table.write(given, now, window_ms, durability)?;
+                let messages = message::push(&mut table, entries, now);
+                (writing.sink)(changes);
+                writing.update_digest(&table);
+                drop(table);
+                writing.send_to_others(&messages);
+                Ok(outcomes)
+            });
+            (waiters, written)
         })
         .await;
         match written {

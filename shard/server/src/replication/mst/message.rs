@@ -112,9 +112,14 @@ pub fn push(table: &mut MstTable, entries: Vec<Entry>, now: u64) -> Vec<Bytes> {
 /// Encodes one batch of this replica's entries for handover to a remaining replica, and returns where the
 /// rest begins. Entries stamped by other replicas are included: those replicas may have left earlier and
 /// handed their only copy to this one.
-pub(super) fn inheritance(table: &MstTable, from: Bytes) -> Result<(Bytes, Option<Bytes>)> {
+pub(super) fn inheritance(
+    table: &MstTable,
+    from: Bytes,
+    unreadable: &mut dyn FnMut(Error) -> Result<()>,
+) -> Result<(Bytes, Option<Bytes>)> {
     let mut bytes = BATCH_BYTES;
-    let (entries, rest) = table.entries(&Range { from, to: None }, &|_| true, &mut bytes)?;
+    let (entries, rest) =
+        table.readable_entries(&Range { from, to: None }, &|_| true, &mut bytes, unreadable)?;
     Ok((encode(&Request::Inherit { entries }), rest))
 }
 

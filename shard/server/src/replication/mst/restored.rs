@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
+use odgm_storage::composite::is_damage;
 use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::unpoisoned::Unpoisoned;
 
@@ -16,9 +17,9 @@ use super::exchange::Exchange;
 use super::message;
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
-use crate::Result;
 use crate::cluster::ReplicaRecord;
 use crate::runtime::Runtime;
+use crate::{Error, Result};
 
 /// Timeout for one batch of entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,16 +47,31 @@ impl RestoredTable {
         self.table.lock().unpoisoned().clock()
     }
 
-    /// Sends all entries to another replica; they are durable there when this returns.
+    /// Sends all entries that are not damaged to another replica; they are durable there when this returns.
     pub(crate) async fn hand_over<R: Runtime>(&self, router: &MstRouter, heir: ReplicaRecord) -> Result<()> {
         let route = Route { group: self.group, target: heir.replica, sender: self.replica };
-        let mut next = Some(Bytes::new());
+        let (mut next, mut damaged) = (Some(Bytes::new()), 0_u64);
         while let Some(from) = next {
             let table = self.table.clone();
-            let (batch, rest) =
-                R::blocking(move || message::inheritance(&table.lock().unpoisoned(), from)).await?;
+            let ((batch, rest), skipped) = R::blocking(move || {
+                let mut skipped = 0;
+                let mut skip = |error: Error| match error {
+                    Error::Storage(cause) if is_damage(&cause) => {
+                        skipped += 1;
+                        Ok(())
+                    }
+                    error => Err(error),
+                };
+                message::inheritance(&table.lock().unpoisoned(), from, &mut skip)
+                    .map(|batch| (batch, skipped))
+            })
+            .await?;
+            damaged += skipped;
             router.request(heir.node, route, &batch, REQUEST_TIMEOUT).await?;
             next = rest;
+        }
+        if damaged > 0 {
+            tracing::error!(group = %self.group, keys = damaged, "damaged keys are lost unless another replica has them");
         }
         Ok(())
     }

@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::context::{Digest, MstContext};
 use super::exchanger::{self, push_all_to};
 use super::intake::{listen, write};
+use super::message::inheritance;
 use super::options::{ExchangePolicy, MstOptions};
 use super::router::{Mailbox, MstRouter};
 use super::table::MstTable;
@@ -115,6 +116,7 @@ impl<R: Runtime> MstShard<R> {
             placement_changed: AtomicBool::new(false),
             digest: Mutex::default(),
             retired: AtomicU64::new(0),
+            superseded: Mutex::default(),
         });
         context.update_digest(&context.table.lock().unpoisoned());
         context.update_role();
@@ -173,6 +175,21 @@ impl<R: Runtime> MstShard<R> {
         self.context.retired.load(Ordering::Relaxed)
     }
 
+    /// Reads all entries, so that the storage finds any damage.
+    pub(crate) fn verify(&self) -> BoxFuture<'static, Result<()>> {
+        let context = self.context.clone();
+        Box::pin(async move {
+            let mut next = Some(bytes::Bytes::new());
+            while let Some(from) = next {
+                let context = context.clone();
+                next = R::blocking(move || inheritance(&context.table.lock().unpoisoned(), from, &mut Err))
+                    .await?
+                    .1;
+            }
+            Ok(())
+        })
+    }
+
     /// Sends all entries of this replica, which has left the placement, to a remaining replica.
     ///
     /// # Errors
@@ -213,10 +230,12 @@ impl<R: Runtime> ShardState for MstShard<R> {
             .ok_or_else(stopped)
             .and_then(|queue| queue.submit(command));
         let deadline = self.context.options.writes.deadline;
+        let superseded = self.context.superseded.lock().unpoisoned().clone();
         Box::pin(async move {
-            match R::timeout(deadline, submitted?).await {
-                Ok(Ok(outcome)) => outcome,
-                Ok(Err(_)) => Err(stopped()),
+            match R::timeout(deadline, superseded.run_until_cancelled(submitted?)).await {
+                Ok(Some(Ok(outcome))) => outcome,
+                Ok(Some(Err(_))) => Err(stopped()),
+                Ok(None) => Err(Error::Unavailable("the disk of this replica is not responding".to_owned())),
                 Err(_) => Err(Error::Timeout(deadline)),
             }
         })

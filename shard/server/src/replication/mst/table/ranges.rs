@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::MstTable;
 use super::items::{items, read_fingerprint};
-use crate::Result;
 use crate::replication::mst::edit::{is_being_removed, read_entry};
 use crate::replication::mst::item::{Entry, Item, Mark};
 use crate::replication::mst::tree::{Fingerprint, Range};
+use crate::{Error, Result};
 
 impl MstTable {
     /// Returns the fingerprint of a range.
@@ -43,6 +43,17 @@ impl MstTable {
         wanted: &dyn Fn(&Mark) -> bool,
         bytes: &mut usize,
     ) -> Result<(Vec<Entry>, Option<Bytes>)> {
+        self.readable_entries(range, wanted, bytes, &mut Err)
+    }
+
+    /// Like [`MstTable::entries`]. An entry that cannot be read is skipped if `unreadable` accepts the error.
+    pub(in crate::replication::mst) fn readable_entries(
+        &self,
+        range: &Range,
+        wanted: &dyn Fn(&Mark) -> bool,
+        bytes: &mut usize,
+        unreadable: &mut dyn FnMut(Error) -> Result<()>,
+    ) -> Result<(Vec<Entry>, Option<Bytes>)> {
         let view = self.storage.view();
         let mut entries = Vec::new();
         for found in items(view.as_ref(), range) {
@@ -56,9 +67,13 @@ impl MstTable {
             if *bytes == 0 {
                 return Ok((entries, Some(slot)));
             }
-            let entry = read_entry(view.as_ref(), slot, item)?;
-            *bytes = bytes.saturating_sub(entry.bytes());
-            entries.push(entry);
+            match read_entry(view.as_ref(), slot, item) {
+                Ok(entry) => {
+                    *bytes = bytes.saturating_sub(entry.bytes());
+                    entries.push(entry);
+                }
+                Err(error) => unreadable(error)?,
+            }
         }
         Ok((entries, None))
     }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
-use crate::planted::{Bug, planted};
 use crate::replication::log_clock::{LogClock, LogTime};
 use crate::replication::raft::wire::encode::Malformed;
 use crate::replication::raft::wire::message;
@@ -103,7 +102,6 @@ impl<R: Runtime> VoterClocks<R> {
 fn limited(wall: u64, mut clocks: Vec<u64>) -> Option<u64> {
     clocks.sort_unstable_by(|one, other| other.cmp(one));
     match clocks.get(clocks.len() / 2) {
-        Some(0) if planted(Bug::StampWithoutClocks) => Some(ntp64(TOLERANCE)),
         None | Some(0) => None,
         Some(reached) => Some(wall.min(reached.saturating_add(ntp64(TOLERANCE)))),
     }

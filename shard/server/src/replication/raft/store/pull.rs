@@ -19,7 +19,6 @@ use uuid::Uuid;
 use super::download::{Download, Failure};
 use super::snapshot::{SnapshotHandle, SnapshotSet};
 use super::state_machine::Raft;
-use crate::planted::{Bug, planted};
 use crate::replication::raft::types::{Snapshot, Vote, position};
 use crate::replication::raft::wire::encode::encode_membership;
 use crate::replication::raft::wire::message::{Header, Install, InstallState, Kind};
@@ -153,13 +152,7 @@ impl<R: Runtime> Job<R> {
         self.router.room().catches_up(self.header.group);
         let snapshot = Snapshot { meta: install.meta, snapshot: handle };
         let (vote, installed) = (install.vote, self.raft.install_full_snapshot(install.vote, snapshot).await);
-        match installed {
-            Ok(response) if response.vote == vote || planted(Bug::InstallAcrossTerms) => Ok(response.vote),
-            // The same leader may return in a new term and query the same file. It would mistake a reply with
-            // its own vote for success.
-            Ok(_) => Err(Failure::Other("term changed during snapshot installation".to_owned())),
-            Err(fatal) => Err(Failure::Other(fatal.to_string())),
-        }
+        confirm(vote, installed.map_err(|fatal| Failure::Other(fatal.to_string()))?.vote)
     }
 
     async fn stage(&self, install: &Install) -> Result<SnapshotHandle, Failure> {
@@ -172,5 +165,24 @@ impl<R: Runtime> Job<R> {
         let staged = handle.clone();
         R::blocking(move || staged.stage()).await?;
         Ok(handle)
+    }
+}
+
+/// Fails an installation that the replica has answered with another vote. The same leader may return in that term and
+/// query the same file. It would mistake a reply with its own vote for success.
+fn confirm(offered: Vote, own: Vote) -> Result<Vote, Failure> {
+    (own == offered)
+        .then_some(own)
+        .ok_or_else(|| Failure::Other("term changed during snapshot installation".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_of_an_earlier_term_of_the_same_leader_is_not_reported_as_installed() {
+        assert!(confirm(Vote::new_committed(1, 7), Vote::new_committed(2, 7)).is_err());
+        assert!(confirm(Vote::new_committed(2, 7), Vote::new_committed(2, 7)).is_ok());
     }
 }
