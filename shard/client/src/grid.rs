@@ -9,7 +9,7 @@ use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal, parameters};
 use odgm_storage_base::unpoisoned::Unpoisoned;
 use odgm_transport::options::SessionOptions;
-use odgm_transport::session::Call;
+use odgm_transport::session::{Call, Priority};
 use odgm_transport::zenoh::ZenohSession;
 use odgm_transport::{KeyExpr, Session};
 
@@ -43,6 +43,8 @@ pub struct GridClient {
     pub(super) buffer_bytes: usize,
     /// See [`GridClient::with_shared_buffer`].
     pub(super) shared: Option<Arc<(SharedBuffer, Turns)>>,
+    /// The priority of requests. Commands are batched only at the default, `Data`.
+    pub(super) priority: Priority,
     pub(super) batcher: Arc<Batcher>,
     /// `None` unless the client was given several endpoints.
     pub(super) routes: Option<Arc<Routes>>,
@@ -82,6 +84,7 @@ impl GridClient {
             refreshing,
             buffer_bytes: usize::MAX,
             shared: None,
+            priority: Priority::Data,
             batcher: Arc::default(),
             routes: None,
             moving: None,
@@ -176,7 +179,7 @@ impl GridClient {
     }
 
     pub(super) fn call(&self, key: KeyExpr<'static>, given: &[(&str, &str)]) -> Call {
-        let mut call = Call::new(key, self.options.attempt);
+        let mut call = Call { priority: self.priority, ..Call::new(key, self.options.attempt) };
         call.parameters = parameters::join(given.iter().map(|(name, value)| (*name, (*value).to_owned())));
         call
     }

@@ -12,7 +12,7 @@ use odgm_shard_protocol::protocol::parameters::duration_text;
 use odgm_shard_protocol::protocol::refusal::JSON;
 use odgm_shard_protocol::protocol::{Body, MAX_RID_BYTES, Plane};
 use odgm_transport::KeyExpr;
-use odgm_transport::session::Sample;
+use odgm_transport::session::{Priority, Sample};
 use serde_json::Value;
 
 use super::ask::{Question, Repeats};
@@ -289,8 +289,8 @@ impl GridClient {
             return Err(ClientError::Invalid("invalid rid: must be 1 to 64 bytes".into()));
         }
         let partition = self.partition(collection, &key.object).await?;
-        let target =
-            request.wait.is_zero().then_some(Target { plane: Plane::Command, collection, partition, key });
+        let is_batched = request.wait.is_zero() && self.priority == Priority::Data;
+        let target = is_batched.then_some(Target { plane: Plane::Command, collection, partition, key });
         let key = self.options.keys.object(Plane::Command, collection, partition, key);
         self.send_to(target, collection, key, request, rid).await
     }

@@ -98,3 +98,16 @@ async fn a_large_value_crosses_a_slow_link_once() {
     eventually("the client sees that it is disconnected", async || client.session().connections() == 0).await;
     client.session().close().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lock_is_renewed_while_a_large_value_occupies_the_link() {
+    let node = Node::start();
+    let link = TcpProxy::slow(node.endpoint(), 700_000);
+    // Nothing overtakes the bytes that the kernel has buffered.
+    let (client, things) =
+        connect(&[format!("{}#so_sndbuf=32768", link.endpoint())], &Login::default()).await;
+    let lock = things.lock("dock", Duration::from_secs(8)).await.unwrap();
+    things.put("large", vec![7; 7_000_000]).await.unwrap();
+    assert!(lock.is_held());
+    client.session().close().unwrap();
+}

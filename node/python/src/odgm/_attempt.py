@@ -22,6 +22,7 @@ class Request:
     payload: bytes | None = None
     encoding: str | None = None
     attachment: bytes | None = None
+    is_urgent: bool = False
 
     @property
     def rid(self) -> str | None:
@@ -52,7 +53,7 @@ class Attempt:
         selector = f"{key}?{parameters}" if parameters else key
         self._pending = channel.monitor(key, timeout)
         self._replies = channel.get(
-            selector, timeout, request.payload, request.encoding, request.attachment
+            selector, timeout, request.payload, request.encoding, request.attachment, request.is_urgent
         )
 
     def wait(self) -> "Attempt":

@@ -138,6 +138,7 @@ class Channel:
         payload: bytes | None = None,
         encoding: str | None = None,
         attachment: bytes | None = None,
+        is_urgent: bool = False,
     ) -> "Handler[zenoh.Reply]":
         return self.on_session(
             lambda session: session.get(
@@ -148,6 +149,7 @@ class Channel:
                 payload=payload,
                 encoding=encoding,
                 attachment=attachment,
+                priority=zenoh.Priority.INTERACTIVE_HIGH if is_urgent else None,
                 cancellation_token=self._cancel,
             )
         )

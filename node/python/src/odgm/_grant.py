@@ -103,4 +103,6 @@ class Grant:
 
     def _send(self, parameters: dict[str, object], timeout: float | None) -> None:
         condition = {"if_created": self.token, "incarnation": self.incarnation}
-        self._target.send(Request(parameters | condition), timeout=timeout)
+        # A renewal must not wait behind large values. A release must not overtake the writes of the holder.
+        request = Request(parameters | condition, is_urgent=parameters["op"] == "touch")
+        self._target.send(request, timeout=timeout)

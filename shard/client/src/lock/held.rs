@@ -11,6 +11,7 @@ use std::time::Duration;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_protocol::protocol::parameters::duration_text;
+use odgm_transport::session::Priority;
 use odgm_transport::uptime;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -124,7 +125,9 @@ impl Grant {
         let Target { client, ttl, .. } = &self.target;
         // A request to a stalled node must leave time for another.
         let attempt = client.options.attempt.min(*ttl / 4);
-        let client = client.with_timeouts(attempt, attempt);
+        let mut client = client.with_timeouts(attempt, attempt);
+        // A renewal must not wait behind large values, which the probes of the failover overtake too.
+        client.priority = Priority::InteractiveHigh;
         uptime::sleep_until(at).await;
         loop {
             let sent = uptime::now();
