@@ -186,6 +186,16 @@ impl Client {
         value
     }
 
+    /// Returns the value of the key that plain puts write.
+    pub(crate) async fn published(&self) -> Option<String> {
+        let call = self.call(self.own_key("plain").object.as_str(), &Action::Read, "", Consistency::Local);
+        if let Attempt::Decided(Answer::Value { value, .. }, _) = self.ask(call).await.1 {
+            Some(value)
+        } else {
+            None
+        }
+    }
+
     /// Makes one attempt at an unrecorded read or write, and returns whether it was served.
     pub(crate) async fn is_served(&self, action: &Action) -> bool {
         let consistency = if self.diverges() { Consistency::Local } else { Consistency::Linearizable };

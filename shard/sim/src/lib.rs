@@ -36,6 +36,7 @@ mod replica;
 mod report;
 mod restore;
 mod runtime;
+mod scenarios;
 mod state;
 mod surroundings;
 mod transfers;
@@ -54,6 +55,7 @@ pub use oracle::Violation;
 pub use plan::{Plan, Workload};
 pub use report::{Report, Totals};
 pub use runtime::SimulatedRuntime;
+pub use scenarios::Scenario;
 
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::planted;
@@ -74,11 +76,16 @@ const AFTERWARDS: Duration = Duration::from_secs(1);
 
 /// Runs a plan to completion or to its first violation. `verbose` records a trace and has no other effect.
 pub fn run(plan: &Plan, verbose: bool) -> Report {
+    run_with(plan, None, verbose)
+}
+
+/// Like [`run`], with a scenario after the faults of the plan.
+pub fn run_with(plan: &Plan, scenario: Option<Scenario>, verbose: bool) -> Report {
     planted::plant(plan.bug);
     let mut runtime = SimulatedRuntime::with_seed(plan.seed);
     let oracle = Arc::new(Oracle::new(plan, verbose));
     let (seen, wanted) = (oracle.clone(), plan.clone());
-    let fired = runtime.block_on(async move { simulate(wanted, seen).await });
+    let fired = runtime.block_on(async move { simulate(wanted, scenario, seen).await });
     let (trace_hash, steps) = world::trace();
     drop(runtime);
     planted::plant(None);
@@ -100,7 +107,7 @@ struct Outcome {
     virtual_time: Duration,
 }
 
-async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
+async fn simulate(plan: Plan, scenario: Option<Scenario>, oracle: Arc<Oracle>) -> Outcome {
     let timer = Arc::new(LifeTimer(None));
     let around = Surroundings {
         network: SimNetwork::new(plan.seed ^ 1, timer.clone()),
@@ -163,6 +170,9 @@ async fn simulate(plan: Plan, oracle: Arc<Oracle>) -> Outcome {
             client.read_all().await;
         }
         after_healing(&cluster).await;
+        if let Some(scenario) = scenario {
+            scenarios::run(&cluster, scenario).await;
+        }
         // The upkeep may have written in the meantime.
         settle(&cluster).await;
         report_states(&cluster);

@@ -66,7 +66,7 @@ pub(super) async fn over_slow_link(cluster: &Arc<Cluster>) {
 }
 
 /// Transfers a group to another node, and calls `publish` meanwhile. Returns whether the transfer succeeded.
-async fn transfer(cluster: &Cluster, group: u64, mut publish: impl FnMut()) -> bool {
+pub(super) async fn transfer(cluster: &Cluster, group: u64, mut publish: impl FnMut()) -> bool {
     let Some((from, running)) = cluster.serving(group) else { return false };
     let to = world::shuffled(cluster.around.plan.nodes).into_iter().find(|node| *node != from);
     cluster.around.oracle.note(|| format!("node {from} transfers group {group} to {to:?}"));

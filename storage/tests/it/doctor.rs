@@ -174,7 +174,7 @@ fn a_flipped_bit_in_any_kind_of_file_is_reported_with_a_remedy() {
         (AppendLog, &["shards/7-1/data/1/keyspaces/1/tables/"], middle, Part::Data, Damage, Refill),
         (AppendLog, &["shards/7-1/data/1/keyspaces/1/current"], first, Part::Data, Warning, Remedy::None),
         (AppendLog, &["shards/7-1/data/1/keyspaces/1/v"], middle, Part::Data, Damage, Refill),
-        (AppendLog, &["shards/0-1/data/1/keyspaces/1/v"], middle, Part::Data, Damage, ReplaceNode),
+        (AppendLog, &["shards/0-1/data/1/keyspaces/1/v"], middle, Part::Data, Damage, Refill),
         (AppendLog, &["shards/7-1/checkpoints/", "MANIFEST"], middle, Part::Checkpoint, Damage, SetAside),
         (AppendLog, &["shards/7-1/checkpoints/", "tables/"], middle, Part::Checkpoint, Damage, SetAside),
         (AppendLog, &["shards/7-1/snapshots/"], end, Part::Snapshot, Damage, SetAside),

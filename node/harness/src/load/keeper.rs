@@ -57,7 +57,7 @@ async fn keep(node: usize, mut connection: Connection, service: Service, shared:
             let covers = |(from, to): &(Instant, Instant)| *from + SUFFICIENT <= lost && lost <= *to;
             if let Some(serving) = service.lock().unpoisoned().iter().position(covers) {
                 shared.record.violated(format!(
-                    "lock {name} was lost although odgm-{serving} had served its partition for {SUFFICIENT:?}"
+                    "lock {name} was lost after {:.1?}, although odgm-{serving} had served its partition for {SUFFICIENT:?}", lost - granted
                 ));
             }
         }

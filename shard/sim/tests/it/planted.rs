@@ -62,7 +62,7 @@ fn an_acknowledgement_before_the_fsync_is_detected() {
 
 #[test]
 fn a_vote_before_its_fsync_is_detected() {
-    finds(Bug::VoteBeforeFsync, 8, "durable votes");
+    finds(Bug::VoteBeforeFsync, 9, "durable votes");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn a_snapshot_without_request_ids_is_detected() {
 
 #[test]
 fn a_read_before_the_first_commit_of_the_term_is_detected() {
-    finds(Bug::ReadBeforeCommit, 39, "read barrier");
+    finds(Bug::ReadBeforeCommit, 40, "read barrier");
 }
 
 #[test]
@@ -82,12 +82,12 @@ fn a_dropped_truncation_is_detected() {
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 29, "durable stays");
+    finds(Bug::IgnoreFailedFsync, 37, "durable stays");
 }
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds(Bug::ReuseReplicaId, 154, "election safety");
+    finds(Bug::ReuseReplicaId, 157, "election safety");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_skipped_unpublished_tail_is_detected() {
 
 #[test]
 fn a_stalled_log_time_is_detected() {
-    finds(Bug::StandingLogTime, 61, "time to live");
+    finds(Bug::StandingLogTime, 109, "time to live");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn trusting_a_restored_volume_is_detected() {
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 292, "read barrier");
+    finds(Bug::NoVoteDelay, 303, "read barrier");
 }
 
 #[test]

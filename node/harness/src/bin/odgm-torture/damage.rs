@@ -124,14 +124,17 @@ impl Nemesis {
                     .violated(format!("odgm doctor exited with {code:?} for {}: {said}", flipped.display()));
             }
             self.grid.restart(node);
-            self.watch_damaged(node, "after doctor").await;
+            // The doctor has marked all damage, so a node that is ready has repaired it.
+            if self.watch_damaged(node, "after doctor").await {
+                return;
+            }
             self.grid.kill(node);
         }
         self.replace(node).await;
     }
 
-    /// Watches a damaged node, which may serve or refuse but must not panic.
-    async fn watch_damaged(&mut self, node: usize, how: &str) {
+    /// Watches a damaged node, which may serve or refuse but must not panic. Returns whether it is ready.
+    async fn watch_damaged(&mut self, node: usize, how: &str) -> bool {
         let (start, time) = (Instant::now(), self.random.random_range(WATCHED));
         while start.elapsed() < Duration::from_millis(time) {
             if let Some((_, end)) = self.grid.ended().into_iter().find(|(ended, _)| *ended == node) {
@@ -140,13 +143,14 @@ impl Nemesis {
                     let log = self.grid.log(node);
                     self.shared.record.violated(format!("odgm-{node} with flipped bytes: {end}\n{log}"));
                 }
-                return;
+                return false;
             }
             tokio::time::sleep(PAUSE).await;
         }
         let ready = !self.grid.unready().contains(&node);
         let how = if ready { format!("{how}: serves") } else { format!("{how}: partly unavailable") };
         self.note(format!("a node with flipped bytes, {how}"));
+        ready
     }
 
     /// Replaces a stopped node with an empty one.

@@ -1,0 +1,84 @@
+//! Scripted faults, for timings that random ones rarely hit. They run in a healthy cluster, under all invariants.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
+use odgm_transport::sim::{Faults, Scope};
+use openraft_rt::AsyncRuntime;
+
+use super::client::Client;
+use super::cluster::Cluster;
+use super::facts::{Seen, Spot};
+use super::runtime::SimulatedRuntime;
+use super::{damage, transfers};
+
+/// The number of the client that publishes.
+const PUBLISHER: u64 = 2;
+const LATENCY: Duration = Duration::from_millis(20);
+/// Time after which earlier transfers and exchanges have ended.
+const CALM: Duration = Duration::from_secs(7);
+
+/// A scripted fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scenario {
+    /// Leadership is transferred repeatedly under plain puts, and each time the messages of a later step are lost.
+    LossAtEachStepOfATransfer,
+    /// All messages between nodes are lost for this time after the last write, while their links stay open.
+    LossAfterTheLastWrite(Duration),
+    /// The disk of the serving replica hangs under plain puts, and resumes once another one has stored a newer value.
+    DiskResumes,
+}
+
+pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
+    let client = Client::new(cluster.clone(), 1, PUBLISHER);
+    lose_messages(cluster, Duration::ZERO).await;
+    SimulatedRuntime::sleep(CALM).await;
+    match scenario {
+        Scenario::LossAtEachStepOfATransfer => {
+            for step in 0..16 {
+                let loss = async {
+                    SimulatedRuntime::sleep(LATENCY * step).await;
+                    lose_messages(cluster, LATENCY).await;
+                };
+                join(transfers::transfer(cluster, 1, || drop(client.publish(None))), loss).await;
+                SimulatedRuntime::sleep(CALM).await;
+            }
+        }
+        Scenario::LossAfterTheLastWrite(time) => {
+            client.publish(None);
+            lose_messages(cluster, time).await;
+        }
+        Scenario::DiskResumes => resume_disk(cluster, &client).await,
+    }
+    cluster.heal();
+}
+
+async fn lose_messages(cluster: &Cluster, time: Duration) {
+    let faults =
+        |loss| Faults { latency: LATENCY..=LATENCY, loss, scope: Scope::Publications, ..Faults::default() };
+    cluster.around.network.set_faults(faults(1.0));
+    SimulatedRuntime::sleep(time).await;
+    cluster.around.network.set_faults(faults(0.0));
+}
+
+async fn resume_disk(cluster: &Cluster, client: &Client) {
+    let serving = || cluster.serving(1).map(|(node, _)| node);
+    let Some(node) = serving() else { return };
+    damage::hang_disk(cluster, node);
+    for _ in (0..1_000).take_while(|_| serving() == Some(node)) {
+        client.publish(None);
+        SimulatedRuntime::sleep(LATENCY).await;
+    }
+    SimulatedRuntime::sleep(LATENCY * 5).await;
+    let newest = client.publish(None);
+    SimulatedRuntime::sleep(LATENCY * 2).await;
+    cluster.heal();
+    SimulatedRuntime::sleep(CALM).await;
+    if client.published().await != Some(newest) {
+        cluster.around.oracle.see(
+            Spot { node, group: 1 },
+            Seen::Stuck { what: "an earlier put replaced a later one".to_owned() },
+        );
+    }
+}
