@@ -75,11 +75,13 @@ pub enum Bug {
     RunSupersededCommands,
     /// A leader sends the entries that follow a purged one as if there were no gap.
     AppendAcrossPurge,
+    /// A rebuilt `mst` replica stamps writes with times that the others have already agreed on.
+    ForgetPromise,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 35] = [
+    pub const ALL: [Bug; 36] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -115,6 +117,7 @@ impl Bug {
         Bug::TrustSentChanges,
         Bug::RunSupersededCommands,
         Bug::AppendAcrossPurge,
+        Bug::ForgetPromise,
     ];
 
     /// Returns the command-line name of the bug.
@@ -155,6 +158,7 @@ impl Bug {
             Bug::TrustSentChanges => "trust-sent-changes",
             Bug::RunSupersededCommands => "run-superseded-commands",
             Bug::AppendAcrossPurge => "append-across-purge",
+            Bug::ForgetPromise => "forget-promise",
         }
     }
 

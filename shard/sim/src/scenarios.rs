@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use odgm_storage::composite::Damage;
 use odgm_transport::sim::{Faults, Scope};
 use openraft_rt::AsyncRuntime;
 
@@ -28,6 +29,8 @@ pub enum Scenario {
     LossAfterTheLastWrite(Duration),
     /// The disk of the serving replica hangs under plain puts, and resumes once another one has stored a newer value.
     DiskResumes,
+    /// The serving replica is rebuilt while its wall clock is an hour behind, and then takes a write.
+    RebuildWithAnEarlyClock,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -50,6 +53,13 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
             lose_messages(cluster, time).await;
         }
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
+        Scenario::RebuildWithAnEarlyClock => {
+            let Some((node, _)) = cluster.serving(1) else { return };
+            cluster.set_clock(node, -3_600_000_000_000);
+            damage::inflict(cluster, node, 1, Damage::Data);
+            SimulatedRuntime::sleep(CALM).await;
+            client.publish(None);
+        }
     }
     cluster.heal();
 }

@@ -192,7 +192,8 @@ fn a_flipped_bit_in_any_kind_of_file_is_reported_with_a_remedy() {
         assert!(near, "{} is named as {}", path.display(), found.path.display());
         assert_eq!(report.is_healthy(), severity == Warning, "{report:?}");
         let group = found.group.map(|group| group.0);
-        assert!(remedy != Refill || group == Some(7), "{}: {found:?}", path.display());
+        let damaged = if parts[0].starts_with("shards/0-") { 0 } else { 7 };
+        assert!(remedy != Refill || group == Some(damaged), "{}: {found:?}", path.display());
     }
 }
 

@@ -18,6 +18,8 @@ use odgm_transport::timer::BoxFuture;
 use super::host::{Assigned, Disposal};
 use super::supervisor::Supervisor;
 use crate::cluster::{ReplicaRecord, Replication};
+use crate::planted::{Bug, planted};
+use crate::replication::mst::RestoredTable;
 use crate::replication::raft::RaftShard;
 use crate::replication::volume::Salvage;
 use crate::runtime::Runtime;
@@ -123,6 +125,10 @@ impl<R: Runtime> Supervisor<R> {
                 // A replica that leaves the placement gets no copy.
                 if others.len() < placement.len() {
                     volume.refill::<R>(router, (group, replica), open().await?, heir).await?;
+                    if !planted(Bug::ForgetPromise) {
+                        let table = RestoredTable::open::<R>(open().await?, group, replica).await?;
+                        table.recall_promises::<R>(router, &others).await?;
+                    }
                 }
                 tracing::info!(%group, "rebuilt a restored replica from another replica");
             }

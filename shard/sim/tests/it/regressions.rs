@@ -111,3 +111,8 @@ fn replicas_synchronize_even_if_their_first_exchange_is_lost() {
         "convergence",
     );
 }
+
+#[test]
+fn the_writes_of_a_rebuilt_replica_reach_the_others_although_its_clock_is_behind() {
+    scripted(Bug::ForgetPromise, Mst, Scenario::RebuildWithAnEarlyClock, "convergence");
+}

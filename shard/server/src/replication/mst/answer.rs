@@ -67,6 +67,7 @@ fn answer_request(
             Response::Given { held: 0 }
         }
         Request::Nudge => Response::Done,
+        Request::Recall => Response::Recalled(table.promise_of(initiator)),
     };
     Ok((response, changes))
 }

@@ -31,6 +31,8 @@ pub(super) enum Request {
     Inherit { entries: Vec<Entry> },
     /// Asks the receiver to initiate an exchange with the sender.
     Nudge,
+    /// Asks for the latest time that the sender has promised to stamp after.
+    Recall,
 }
 
 /// A range with few items.
@@ -60,6 +62,8 @@ pub(super) enum Response {
     Given { held: u64 },
     /// Acknowledgement.
     Done,
+    /// The time that the initiator has promised, or 0.
+    Recalled(u64),
 }
 
 /// The result of comparing a range.

@@ -14,7 +14,7 @@ use odgm_storage::data::ApplicationDataStorage;
 use odgm_storage::unpoisoned::Unpoisoned;
 
 use super::exchange::Exchange;
-use super::message;
+use super::message::{self, Request, Response};
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use crate::cluster::ReplicaRecord;
@@ -74,6 +74,27 @@ impl RestoredTable {
             tracing::error!(group = %self.group, keys = damaged, "damaged keys are lost unless another replica has them");
         }
         Ok(())
+    }
+
+    /// Advances the clock of a new table past what the discarded one has promised to the other replicas. If the wall
+    /// clock is behind, they would otherwise ignore its writes.
+    pub(crate) async fn recall_promises<R: Runtime>(
+        &self,
+        router: &MstRouter,
+        others: &[ReplicaRecord],
+    ) -> Result<()> {
+        let mut promised = 0;
+        for other in others {
+            let route = Route { group: self.group, target: other.replica, sender: self.replica };
+            let response =
+                router.request(other.node, route, &message::encode(&Request::Recall), REQUEST_TIMEOUT).await;
+            // A replica that is down, or of an earlier version, got about the same promise as the others.
+            if let Ok(Response::Recalled(time)) = response.and_then(|bytes| message::decode(&bytes)) {
+                promised = time.max(promised);
+            }
+        }
+        let table = self.table.clone();
+        R::blocking(move || table.lock().unpoisoned().promise(promised).map(drop)).await
     }
 
     /// Fetches all entries from another replica in one exchange.

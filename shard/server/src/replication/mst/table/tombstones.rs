@@ -55,6 +55,11 @@ impl MstTable {
         self.remove(agreed)
     }
 
+    /// Returns the time up to which the messages of a peer are ignored.
+    pub(in crate::replication::mst) fn promise_of(&self, peer: ReplicaId) -> u64 {
+        self.agreed.have.get(&peer).copied().unwrap_or(0)
+    }
+
     /// Notifies the table that the placement changed.
     pub fn placement_changed(&mut self) {
         self.agreed.placement_changed();
