@@ -68,18 +68,15 @@ pub(super) fn next(kind: Replication, condition: Condition, sources: &[Source], 
     let Some(source) = sources.iter().cycle().nth(attempt as usize) else {
         return Repair::Wait("no healthy replica of the shard is reachable");
     };
-    let leader = sources.iter().find(|source| source.serves);
-    let has_majority = leader.is_some_and(|leader| {
-        let votes =
-            |source: &&&Source| leader.voters.iter().any(|(voter, _)| *voter == source.record.replica);
-        2 * sources.iter().filter(votes).count() > leader.voters.len()
-    });
+    let best = sources[0];
+    let votes = |source: &&&Source| best.voters.iter().any(|(voter, _)| *voter == source.record.replica);
+    let has_majority = 2 * sources.iter().filter(votes).count() > best.voters.len();
     let wait = Repair::Wait("the shard has no majority without this replica");
     match (kind, condition) {
-        (Replication::Raft, Condition::Lost) if !has_majority => wait,
+        (Replication::Raft, Condition::Lost) if !(has_majority && best.serves) => wait,
         (Replication::Raft, Condition::Lost) => Repair::Discard(source.record),
         // It harms no client, and its vote keeps the shard available.
-        (Replication::Raft, Condition::Quarantined) if leader.is_some() && !has_majority => wait,
+        (Replication::Raft, Condition::Quarantined) if !has_majority => wait,
         (Replication::Raft, _) => Repair::Refill(source.record),
         (Replication::Mst | Replication::Eventual, _) => Repair::Discard(source.record),
         (Replication::None, _) => Repair::Wait("the shard has no other replica"),
@@ -132,10 +129,17 @@ mod tests {
             [0, 1, 2].map(|attempt| decide(Replication::Raft, Damaged, &[2, 3], 3, attempt)),
             [3, 2, 3].map(refill)
         );
-        assert_eq!(
-            [0, 2].map(|leader| decide(Replication::Raft, Quarantined, &[2], leader, 0)),
-            [refill(2), None]
-        );
+    }
+
+    #[test]
+    fn a_quarantined_replica_waits_for_a_majority_whether_or_not_the_election_has_ended() {
+        for leader in [0, 2] {
+            assert_eq!(decide(Replication::Raft, Quarantined, &[2], leader, 0), None);
+            assert_eq!(
+                decide(Replication::Raft, Quarantined, &[2, 3], leader, 0),
+                Some(Repair::Refill(record(2)))
+            );
+        }
     }
 
     #[test]

@@ -94,8 +94,11 @@ impl<R: Runtime> Supervisor<R> {
         if claim.is_none() || !condition.needs_source() {
             return attempts;
         }
+        if !sources.is_empty() {
+            Box::pin(self.step_down(group, &sources)).await;
+        }
         let rebuilding: BoxFuture<'_, _> = match next(assigned.kind, condition, &sources, attempts.count) {
-            Repair::Refill(source) => Box::pin(self.refill(assigned, source, &sources)),
+            Repair::Refill(source) => Box::pin(self.refill(assigned, source)),
             Repair::Discard(heir) => Box::pin(self.give_up(assigned, heir)),
             Repair::Wait(reason) => {
                 if std::mem::replace(&mut attempts.logged, reason.to_owned()) != reason {
@@ -133,16 +136,20 @@ impl<R: Runtime> Supervisor<R> {
             .collect()
     }
 
-    /// The replica keeps running and keeps its data until a verified copy is on the disk.
-    async fn refill(&self, assigned: Assigned, source: ReplicaRecord, sound: &[Source]) -> Result<()> {
-        let Assigned { group, replica, .. } = assigned;
+    /// Hands leadership to a sound replica.
+    async fn step_down(&self, group: GroupId, sound: &[Source]) {
         if let Some(raft) = self.host.raft(group).filter(|raft| raft.is_leader()) {
             let ready = successors(&raft)
                 .into_iter()
                 .filter(|ready| sound.iter().any(|sound| sound.record == *ready));
-            // Otherwise the others elect a leader when this replica closes.
+            // After a failure, this is repeated, or the others elect a leader when this replica closes.
             let _ = transfer(raft, self.host.object(group), ready.map(|ready| ready.replica).collect()).await;
         }
+    }
+
+    /// The replica keeps running and keeps its data until a verified copy is on the disk.
+    async fn refill(&self, assigned: Assigned, source: ReplicaRecord) -> Result<()> {
+        let Assigned { group, replica, .. } = assigned;
         // The running replica may purge its log beyond the first copy.
         for _ in 0..2 {
             let copied = self.copy(assigned, source).await?;
