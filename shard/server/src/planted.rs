@@ -77,11 +77,13 @@ pub enum Bug {
     AppendAcrossPurge,
     /// A rebuilt `mst` replica stamps writes with times that the others have already agreed on.
     ForgetPromise,
+    /// A leader that stops during a transfer tells its successor that it has served nothing.
+    EmptyListAfterStop,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 36] = [
+    pub const ALL: [Bug; 37] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -118,6 +120,7 @@ impl Bug {
         Bug::RunSupersededCommands,
         Bug::AppendAcrossPurge,
         Bug::ForgetPromise,
+        Bug::EmptyListAfterStop,
     ];
 
     /// Returns the command-line name of the bug.
@@ -159,6 +162,7 @@ impl Bug {
             Bug::RunSupersededCommands => "run-superseded-commands",
             Bug::AppendAcrossPurge => "append-across-purge",
             Bug::ForgetPromise => "forget-promise",
+            Bug::EmptyListAfterStop => "empty-list-after-stop",
         }
     }
 

@@ -12,6 +12,7 @@ use super::client::Client;
 use super::cluster::Cluster;
 use super::facts::{Seen, Spot};
 use super::runtime::SimulatedRuntime;
+use super::surroundings::name;
 use super::{damage, transfers};
 
 /// The number of the client that publishes.
@@ -31,6 +32,8 @@ pub enum Scenario {
     DiskResumes,
     /// The serving replica is rebuilt while its wall clock is an hour behind, and then takes a write.
     RebuildWithAnEarlyClock,
+    /// The leader is stopped for a repair while its transfer under plain puts waits for a slow link.
+    RepairDuringATransfer,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -52,6 +55,7 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
             client.publish(None);
             lose_messages(cluster, time).await;
         }
+        Scenario::RepairDuringATransfer => repair_during_transfers(cluster, &client).await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
         Scenario::RebuildWithAnEarlyClock => {
             let Some((node, _)) = cluster.serving(1) else { return };
@@ -70,6 +74,22 @@ async fn lose_messages(cluster: &Cluster, time: Duration) {
     cluster.around.network.set_faults(faults(1.0));
     SimulatedRuntime::sleep(time).await;
     cluster.around.network.set_faults(faults(0.0));
+}
+
+async fn repair_during_transfers(cluster: &Cluster, client: &Client) {
+    for step in 0..8 {
+        let Some((leader, _)) = cluster.serving(1) else { return };
+        let other = leader % cluster.around.plan.nodes + 1;
+        let slow_down = |latency| cluster.around.network.slow_down(&name(leader), &name(other), latency);
+        slow_down(LATENCY * 30);
+        let repair = async {
+            SimulatedRuntime::sleep(LATENCY * 2 * step).await;
+            damage::inflict(cluster, leader, 1, Damage::Data);
+        };
+        join(transfers::transfer(cluster, 1, || drop(client.publish(None))), repair).await;
+        slow_down(Duration::ZERO);
+        SimulatedRuntime::sleep(CALM).await;
+    }
 }
 
 async fn resume_disk(cluster: &Cluster, client: &Client) {

@@ -72,12 +72,18 @@ impl<R: Runtime> Departure<R> {
     /// Stops accepting requests for the rest of the term, which the caller must end, and waits for the accepted
     /// commands. Returns the fingerprints for [`ObjectShard::succeed`].
     pub async fn close(&self) -> Vec<u64> {
-        let Some(intake) = self.intake.upgrade() else { return Vec::new() };
+        self.try_close().await.unwrap_or_default()
+    }
+
+    /// Like [`Departure::close`], but returns `None` if the shard has stopped and its list is lost. With an empty list,
+    /// the successor would run the served requests again.
+    pub async fn try_close(&self) -> Option<Vec<u64>> {
+        let intake = self.intake.upgrade()?;
         let recorded = intake.handover().close(self.term);
         intake.handover_changed.notify_one();
         // After a timeout, the commands fail or succeed as in any other change of leader.
         let _ = R::timeout(STEP_TIMEOUT, intake.flush()).await;
-        recorded
+        Some(recorded)
     }
 
     /// Waits until the replica has withdrawn its keys, so that it does not refuse what its successor serves.

@@ -101,7 +101,9 @@ async fn hand_over<R: Runtime>(
     };
     // Closing is final, so the successor must first prove that it stores entries.
     join(raft.qualify(successor.replica), propagated).await.0?;
-    let served = departure.close().await;
+    let served = departure.try_close().await.or_else(|| planted(Bug::EmptyListAfterStop).then(Vec::new));
+    let served = served
+        .ok_or_else(|| Error::Unavailable("leadership transfer failed: the replica stopped".to_owned()))?;
     // Without a reply the successor may have the list too, so there is no way back.
     let is_confirmed =
         links.ask(PeerId(successor.node.0), &Message::Succeed { group, term, served }).await.is_ok();

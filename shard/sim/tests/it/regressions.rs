@@ -44,6 +44,11 @@ fn a_transfer_with_a_lost_reply_runs_no_request_twice() {
 }
 
 #[test]
+fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
+    scripted(Bug::EmptyListAfterStop, Raft, Scenario::RepairDuringATransfer, "exactly once");
+}
+
+#[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
     finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 3, "lossless transfer");
 }
