@@ -79,11 +79,15 @@ pub enum Bug {
     ForgetPromise,
     /// A leader that stops during a transfer tells its successor that it has served nothing.
     EmptyListAfterStop,
+    /// A rebuilt `mst` replica starts without its promise if one message is lost.
+    RecallOnce,
+    /// An `eventual` replica does not pass on the entries that it inherits.
+    KeepInheritance,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 37] = [
+    pub const ALL: [Bug; 39] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -121,6 +125,8 @@ impl Bug {
         Bug::AppendAcrossPurge,
         Bug::ForgetPromise,
         Bug::EmptyListAfterStop,
+        Bug::RecallOnce,
+        Bug::KeepInheritance,
     ];
 
     /// Returns the command-line name of the bug.
@@ -163,6 +169,8 @@ impl Bug {
             Bug::AppendAcrossPurge => "append-across-purge",
             Bug::ForgetPromise => "forget-promise",
             Bug::EmptyListAfterStop => "empty-list-after-stop",
+            Bug::RecallOnce => "recall-once",
+            Bug::KeepInheritance => "keep-inheritance",
         }
     }
 

@@ -121,3 +121,18 @@ fn replicas_synchronize_even_if_their_first_exchange_is_lost() {
 fn the_writes_of_a_rebuilt_replica_reach_the_others_although_its_clock_is_behind() {
     scripted(Bug::ForgetPromise, Mst, Scenario::RebuildWithAnEarlyClock, "convergence");
 }
+
+#[test]
+fn a_rebuilt_replica_asks_again_for_its_promise() {
+    finds_among(Bug::RecallOnce, (8545..8845).map(|seed| Plan::of_kind(Mst, seed)), None, "convergence");
+}
+
+#[test]
+fn inherited_entries_reach_all_replicas() {
+    finds_among(
+        Bug::KeepInheritance,
+        (6955..7255).map(|seed| Plan::of_kind(Eventual, seed)),
+        None,
+        "convergence",
+    );
+}

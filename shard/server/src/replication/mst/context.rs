@@ -55,7 +55,7 @@ pub(super) struct MstContext {
     pub(super) status: watch::Sender<ShardStatus>,
     /// The replicas that need an exchange, because an entry could not be sent to them or they requested one.
     pub(super) pending_exchanges: Mutex<BTreeSet<ReplicaId>>,
-    /// Set when entries were sent to other replicas since the last check.
+    /// Set when entries were sent to other replicas, or inherited from one, since the last check.
     pub(super) has_sent: AtomicBool,
     pub(super) wake: Notify,
     /// Set when the placement has changed and the table has not been notified yet.

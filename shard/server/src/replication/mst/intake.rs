@@ -1,6 +1,7 @@
 //! The intake of a replica: two tasks that process client commands and messages from other replicas.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
@@ -11,6 +12,7 @@ use super::context::{MstContext, is_fatal};
 use super::router::Message;
 use super::table::Written;
 use super::{answer, message};
+use crate::planted::{Bug, planted};
 use crate::replication::queue::{Pending, WriteOptions, stopped};
 use crate::replication::rid_window::RidWindow;
 use crate::runtime::Runtime;
@@ -88,7 +90,11 @@ pub(super) async fn listen<R: Runtime>(
 ) {
     while let Some(Some(message)) = stop.run_until_cancelled(messages.recv()).await {
         let Message { sender, body, reply } = message;
-        if message::is_nudge(&body) {
+        let (is_nudge, is_inheritance) = match message::decode(&body) {
+            Ok(message::Request::Nudge) => (true, false),
+            request => (false, matches!(request, Ok(message::Request::Inherit { .. }))),
+        };
+        if is_nudge {
             context.pending_exchanges.lock().unpoisoned().insert(sender);
             if let Some(reply) = reply {
                 reply.send(message::done());
@@ -106,6 +112,10 @@ pub(super) async fn listen<R: Runtime>(
             } else {
                 answer::answer_non_member(&mut table, &body, now)?
             };
+            // The sender gives its entries to one replica only, which must pass them on.
+            if is_inheritance && !planted(Bug::KeepInheritance) {
+                answering.has_sent.store(true, Ordering::SeqCst);
+            }
             (answering.sink)(changes);
             answering.update_digest(&table);
             Ok(answer)

@@ -136,8 +136,3 @@ pub(super) fn nudge() -> Bytes {
 pub(super) fn done() -> Bytes {
     encode(&Response::Done)
 }
-
-/// Returns whether a message requests an exchange.
-pub(super) fn is_nudge(message: &[u8]) -> bool {
-    matches!(decode(message), Ok(Request::Nudge))
-}

@@ -18,11 +18,15 @@ use super::message::{self, Request, Response};
 use super::router::{MstRouter, Route};
 use super::table::MstTable;
 use crate::cluster::ReplicaRecord;
+use crate::planted::{Bug, planted};
 use crate::runtime::Runtime;
 use crate::{Error, Result};
 
 /// Timeout for one batch of entries.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often each replica is asked for a promise while none replies. Those of an earlier version never do.
+const RECALL_ROUNDS: usize = 5;
+const RECALL_PAUSE: Duration = Duration::from_millis(200);
 
 /// The table of a replica that is not running.
 #[derive(Debug)]
@@ -83,18 +87,24 @@ impl RestoredTable {
         router: &MstRouter,
         others: &[ReplicaRecord],
     ) -> Result<()> {
-        let mut promised = 0;
-        for other in others {
+        let mut promised = None;
+        for (asked, other) in others.iter().cycle().take(others.len() * RECALL_ROUNDS).enumerate() {
+            if asked >= others.len() {
+                if promised.is_some() || planted(Bug::RecallOnce) {
+                    break;
+                }
+                R::sleep(RECALL_PAUSE).await;
+            }
             let route = Route { group: self.group, target: other.replica, sender: self.replica };
             let response =
                 router.request(other.node, route, &message::encode(&Request::Recall), REQUEST_TIMEOUT).await;
             // A replica that is down, or of an earlier version, got about the same promise as the others.
             if let Ok(Response::Recalled(time)) = response.and_then(|bytes| message::decode(&bytes)) {
-                promised = time.max(promised);
+                promised = promised.max(Some(time));
             }
         }
         let table = self.table.clone();
-        R::blocking(move || table.lock().unpoisoned().promise(promised).map(drop)).await
+        R::blocking(move || table.lock().unpoisoned().promise(promised.unwrap_or(0)).map(drop)).await
     }
 
     /// Fetches all entries from another replica in one exchange.
