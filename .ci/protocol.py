@@ -31,7 +31,7 @@ ASKED = [
     "odgm/@admin/collections?frob=1",
     *(f"odgm/@cmd/default/*/a?op={op};ttl=1s;frob=1" for op in ("put", "touch", "merge", "lock")),
     "odgm/@cmd/default/0?op=claim;ttl=1s;frob=1",
-    *(f"odgm/@cmd/default/*/a?op={op};frob=1" for op in ("delete", "increment")),
+    *(f"odgm/@cmd/default/*/a?op={op};frob=1" for op in ("delete", "increment", "fail")),
     "odgm/@cmd/default/0?op=txn;frob=1",
     "odgm/@cmd/default/*/a?op=frob",
     *(f"odgm/@admin/{path}?op=frob" for path in ("collections", "collections/a", "nodes", "nodes/a", "shards/default/0")),

@@ -288,6 +288,21 @@ def test_the_console_and_events_work_behind_nginx(page: Page, nodes: list[Node],
             nginx.kill()
 
 
+def test_captured_keys_are_found_by_their_own_names(page: Page, tmp_path: Path) -> None:
+    node = Node(tmp_path)
+    node.config["http"]["data"] = True
+    with running([node]), odgm.connect(node.endpoint, timeout=DEADLINE) as grid:
+        fleet = grid.create_collection("fleet", capture="fleet/**")
+        page.goto(f"{node.url}/#/tail?collection=fleet&pattern=fleet/*/battery")
+        expect(page.get_by_text("live", exact=True)).to_be_visible()
+        for name in "fleet/r7/pose", "fleet/r7/battery":
+            fleet.put(fleet.stored_key(name), "87")
+        expect(page.locator("tbody a")).to_have_text(["fleet/r7/battery"])
+        page.goto(f"{node.url}/#/browse?collection=fleet&pattern=fleet/r7/pose")
+        page.get_by_role("link", name="fleet/r7/pose").click()
+        expect(page.get_by_label("Value")).to_have_text("87")
+
+
 def test_an_event_source_survives_the_limit(page: Page, tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.config["http"] |= {"data": True, "limits": {"event_streams": 1}}

@@ -6,6 +6,7 @@ mod aligned;
 mod arguments;
 mod backup;
 mod bench;
+mod captured;
 mod check;
 mod configuration;
 mod description;
@@ -152,8 +153,9 @@ fn takes_one_rid(command: &Command) -> bool {
     }
 }
 
-async fn ask(connected: &session::Connected, common: &Common, command: Command) -> Result<(), Failure> {
+async fn ask(connected: &session::Connected, common: &Common, mut command: Command) -> Result<(), Failure> {
     let (client, format) = (&connected.client, common.output);
+    Box::pin(captured::resolve(client, &mut command)).await?;
     match command {
         Command::Get(get) => objects::get(client, format, get).await,
         Command::Put(put) => objects::put(client, format, put).await,

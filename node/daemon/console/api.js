@@ -50,6 +50,15 @@ export function url(chunks, parameters = {}) {
   return `./${path}?${new URLSearchParams(given)}`;
 }
 
+/**
+ * Returns the pattern and the parameters that select what a user typed, which may be the own name of captured keys.
+ * @type {(captures: {keys: string}[] | undefined, typed: string) => [string, {captured?: string}]}
+ */
+export function selection(captures, typed) {
+  const isOwnName = captures?.some(({ keys }) => !keys.startsWith("*") && typed.startsWith(`${keys.split("/")[0]}/`));
+  return isOwnName ? ["**", { captured: typed }] : [typed, {}];
+}
+
 /** @type {(response: Response, separator: string) => AsyncGenerator<string>} */
 async function* split(response, separator) {
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

@@ -1,8 +1,8 @@
 // The object browser: the keys of a collection that match a pattern and a filter.
 
-import { json, lines, url } from "./api.js";
+import { json, lines, selection, url } from "./api.js";
 import { card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { counted, isJson, keyOf, preview } from "./format.js";
+import { counted, isJson, keyOf, nameOf, preview } from "./format.js";
 
 const PAGE = 50;
 const HEADINGS = ["Key", "Value", "#Partition", "#Revision"];
@@ -25,16 +25,17 @@ function conditions(text) {
  * Yields the matching keys, and requests them only as they are needed.
  * @type {(context: import("./app.js").Context, pattern: string, filter: string, onProgress: (text: string) => void) => AsyncGenerator<any>}
  */
-async function* matches({ session, collection, signal }, pattern, filter, onProgress) {
+async function* matches({ session, collection, signal }, typed, filter, onProgress) {
   const parameters = { where: conditions(filter), cons: "local", end: 1, limit: PAGE };
-  const { partitions } = await json(url([session.root, "@meta", collection]), signal);
-  const isOneObject = !pattern.split("/")[0].includes("*");
+  const { partitions, capture } = await json(url([session.root, "@meta", collection]), signal);
+  const [pattern, { captured }] = selection(capture, typed);
+  const isOneObject = !(captured ?? pattern.split("/")[0]).includes("*");
   for (let partition = 0; partition < (isOneObject ? 1 : partitions); partition++) {
     onProgress(`Searching partition ${partition + 1} of ${partitions}…`);
     let cursor;
     do {
       const page = [];
-      const path = url([session.root, collection, partition, pattern], { ...parameters, cursor });
+      const path = url([session.root, collection, partition, pattern], { ...parameters, captured, cursor });
       for await (const record of lines(path, signal)) page.push(record);
       const end = page.pop();
       cursor = end.next;
@@ -66,7 +67,7 @@ function list(context, pattern, filter) {
   const found = matches(context, pattern, filter, (text) => fill(footer, empty(text)));
   const body = rows.tBodies[0];
   const add = (record) => {
-    const link = h("a", { href: route("object", { collection: context.collection, key: keyOf(record) }) }, keyOf(record));
+    const link = h("a", { href: route("object", { collection: context.collection, key: keyOf(record) }) }, nameOf(record));
     body.append(row(HEADINGS, [link, h("code", { class: "preview" }, preview(record)), record.partition, record.revision]));
     rows.hidden = false;
   };

@@ -52,6 +52,9 @@ export function timestamp(time) {
 /** @type {(record: {object: string, entry?: string}) => string} */
 export const keyOf = ({ object, entry }) => (entry === undefined ? object : `${object}/${entry}`);
 
+/** @type {(record: {object: string, entry?: string, captured_key?: string}) => string} */
+export const nameOf = (record) => record.captured_key ?? keyOf(record);
+
 /**
  * The start of the value of a listed key or an event.
  * @type {(record: {value?: string | null, base64?: string}) => string}

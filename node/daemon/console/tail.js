@@ -1,8 +1,8 @@
 // The live tail of the events of a collection.
 
-import { events, sleep, url } from "./api.js";
+import { events, json, selection, sleep, url } from "./api.js";
 import { badge, card, collectionField, empty, failure, field, fill, h, input, route, row, searchForm, table } from "./dom.js";
-import { keyOf, preview, timestamp } from "./format.js";
+import { keyOf, nameOf, preview, timestamp } from "./format.js";
 
 const KEPT = 200;
 const DRAW_MS = 100;
@@ -39,7 +39,7 @@ export function tail(context) {
 
 /** @type {(event: any) => import("./dom.js").Child[]} */
 function cells(event) {
-  const link = h("a", { href: route("object", { collection: event.collection, key: keyOf(event) }) }, keyOf(event));
+  const link = h("a", { href: route("object", { collection: event.collection, key: keyOf(event) }) }, nameOf(event));
   const kind = badge(event.kind, event.kind === "put" ? "" : "bad");
   return [timestamp(event.time), kind, link, h("code", { class: "preview" }, preview(event)), event.revision];
 }
@@ -53,7 +53,9 @@ async function follow({ session, collection, signal }, pattern, { arrived, statu
   fill(status, badge("connecting", "warn"));
   while (!signal.aborted) {
     try {
-      for await (const frame of events(url([session.root, "@ev", collection, "*", pattern]), id, signal)) {
+      const { capture } = await json(url([session.root, "@meta", collection]), signal);
+      const [keys, parameters] = selection(capture, pattern);
+      for await (const frame of events(url([session.root, "@ev", collection, "*", keys], parameters), id, signal)) {
         id = frame.id ?? id;
         if (frame.event === "busy") break;
         if (frame.retry) fill(status, badge("live", "good"));

@@ -111,6 +111,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 settings: host.member.shards.settings(&collection.spec),
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
+                    is_rewound: collection.rewound || collection.restore.is_some(),
                     mode,
                     inherited: inherited[name].clone(),
                     ..host.limits_of(&collection.spec.limits)

@@ -69,7 +69,16 @@ impl Partition {
         ];
         let share =
             if bits & 4 == 0 { Share::default() } else { Share { objects: Some(3), bytes: Some(600) } };
-        let newer = [Upkeep::CombineRows, Upkeep::Limit(share)].into_iter().filter(|_| bits & 8 == 0);
+        let newer = [
+            Upkeep::CombineRows,
+            if bits & 16 == 0 {
+                Upkeep::Upgrade { share, timed_tokens: false }
+            } else {
+                Upkeep::Limit(share)
+            },
+        ]
+        .into_iter()
+        .filter(|_| bits & 8 == 0);
         partition.upkeep(newer.chain([Upkeep::Configure(Settings { history, indexes }), Upkeep::IndexStep]));
         partition
     }

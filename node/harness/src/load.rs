@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
 pub use connection::Connection;
-pub use coordinator::COORDINATION_COLLECTIONS;
+pub use coordinator::{COORDINATION_COLLECTIONS, SAMPLES};
 pub use fill::fill;
 pub use record::Record;
 pub use worker::Shared;

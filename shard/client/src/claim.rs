@@ -1,29 +1,38 @@
 //! Work queues: claims the oldest unclaimed object of a collection's partitions.
+//!
+//! A worker waits with a peek, which claims nothing, so one that leaves or dies while it waits takes no object with it.
 
+mod held;
+
+use std::collections::BTreeSet;
 use std::future::IntoFuture;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use odgm_shard_protocol::model::{CLAIM_ENTRY, claim_key};
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
-use odgm_shard_protocol::protocol::parameters::duration_text;
-use odgm_shard_protocol::protocol::reply::decode_claimed;
+use odgm_shard_protocol::model::{ClaimEntry, Failure, Retries};
+use odgm_shard_protocol::object::{ObjectId, Partition};
+use odgm_shard_protocol::protocol::parameters::{duration_text, millis};
 use odgm_shard_protocol::protocol::{Body, Code, Plane};
+use odgm_transport::session::Call;
 
+pub use self::held::Claim;
+use self::held::{Held, Queue};
+use super::attempt::Attempt;
+use super::collection::invalid;
+use super::lock::{in_background, is_temporary};
 use super::write::Request;
-use super::{ClientError, Collection, Condition, Consistency, Edit, Found, GridClient, Result, Watch, wire};
+use super::{ClientError, Collection, Result, wire};
 
-/// Maximum time that one request waits. If its caller dies meanwhile, an object may be claimed for nobody.
+/// Maximum time that one peek waits.
 const WAIT: Duration = Duration::from_secs(5);
-/// Interval at which several partitions are polled if no event announces work.
-const POLL: Duration = Duration::from_secs(2);
+/// Interval at which partitions are polled during an outage, or if their nodes know no peek.
+const POLL: Duration = Duration::from_millis(500);
 
 impl Collection<'_> {
     /// Claims an unclaimed object when awaited, or returns `None` if there is none. Each partition gives its
-    /// oldest first. Unless the claim is finished or renewed within `ttl`, another caller gets the object.
+    /// oldest first. The claim is renewed in the background; if this program dies, it expires after `ttl`.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -37,24 +46,49 @@ impl Collection<'_> {
     /// ```
     pub fn claim(&self, ttl: Duration) -> PendingClaim {
         let queue = Queue { client: self.client.clone(), collection: self.name.clone(), ttl };
-        PendingClaim { queue, worker: Bytes::new(), wait: Duration::ZERO }
+        PendingClaim {
+            queue,
+            worker: Bytes::new(),
+            wait: Duration::ZERO,
+            retries: Retries::default(),
+            renews: true,
+        }
+    }
+
+    /// Returns the objects that were set aside after [`PendingClaim::max_attempts`].
+    ///
+    /// # Errors
+    /// As [`Lister::next_page`](super::Lister::next_page).
+    pub async fn failed(&self) -> Result<Vec<(ObjectId, Failure)>> {
+        let (mut lister, mut failed) = (self.list(&format!("*/{}", ClaimEntry::Failed.name())), Vec::new());
+        while let Some(page) = lister.next_page().await? {
+            let entries = page.objects.into_iter().filter(|listed| listed.key.entry.is_some());
+            failed.extend(entries.map(|listed| {
+                (listed.key.object, serde_json::from_slice(&listed.found.value).unwrap_or_default())
+            }));
+        }
+        Ok(failed)
+    }
+
+    /// Returns an object that was set aside to its place in the queue. Its attempts are counted from 1 again.
+    ///
+    /// # Errors
+    /// `NOT_FOUND` if the object is not set aside; otherwise as [`GridClient::put`](super::GridClient::put).
+    pub async fn put_back(&self, object: &str) -> Result<()> {
+        let key = ClaimEntry::Failed.key(&ObjectId::parse(object).map_err(invalid)?);
+        self.delete(&key.to_string()).if_present().await.map(drop)
     }
 }
 
+/// A request for a claim, which is sent when it is awaited. Dropping the future withdraws it.
 #[derive(Debug, Clone)]
-struct Queue {
-    client: Arc<GridClient>,
-    collection: CollectionName,
-    ttl: Duration,
-}
-
-/// A request for a claim, which is sent when it is awaited.
-#[derive(Debug)]
 #[must_use = "nothing is claimed unless this is awaited"]
 pub struct PendingClaim {
     queue: Queue,
     worker: Bytes,
     wait: Duration,
+    retries: Retries,
+    renews: bool,
 }
 
 impl PendingClaim {
@@ -63,65 +97,50 @@ impl PendingClaim {
         PendingClaim { worker: worker.into(), ..self }
     }
 
-    /// Waits up to this long for an object.
+    /// Waits up to this long for an object, also through outages.
     pub fn wait(self, wait: Duration) -> Self {
         PendingClaim { wait, ..self }
     }
 
-    async fn run(self) -> Result<Option<Claim>> {
-        let (Queue { client, collection, .. }, started) = (&self.queue, Instant::now());
-        let left = || self.wait.saturating_sub(started.elapsed());
-        let mut events = None;
-        loop {
-            let partitions = client.recent_partitions(collection, POLL).await?;
-            // A request can wait in one partition only, because waiting in several could claim several objects.
-            let wait = if partitions == 1 { left().min(WAIT) } else { Duration::ZERO };
-            let first = rand::random_range(0..partitions);
-            for partition in (first..partitions).chain(0..first) {
-                if let Some(claim) = self.claim_in(Partition(partition), wait).await? {
-                    return Ok(Some(claim));
-                }
-            }
-            match &mut events {
-                _ if left().is_zero() && client.meta(collection).await?.partitions == partitions => {
-                    return Ok(None);
-                }
-                _ if left().is_zero() => {}
-                _ if partitions == 1 => {}
-                // Work may have arrived before the subscription, so all partitions are tried again first.
-                None => events = Some(client.watch(collection, "**")?),
-                Some(events) => drop(tokio::time::timeout(left().min(POLL), announced_work(events)).await),
-            }
+    /// Sets the object aside once this many attempts have failed or expired. By default there is no limit.
+    pub fn max_attempts(mut self, attempts: u64) -> Self {
+        self.retries.max_attempts = Some(attempts);
+        self
+    }
+
+    /// Sets the delay after the first failed attempt, by default 1 s. It doubles with each of the next eight.
+    pub fn retry_delay(mut self, delay: Duration) -> Self {
+        self.retries.delay_ms = millis(delay);
+        self
+    }
+
+    /// Leaves renewals to [`Claim::renew`], so that the claim of a worker that hangs expires.
+    pub fn without_renewal(self) -> Self {
+        PendingClaim { renews: false, ..self }
+    }
+
+    async fn request(&self, partition: u32, rid: &str) -> Result<Option<Held>> {
+        let Queue { client, collection, ttl } = &self.queue;
+        let parameters = [("op", "claim".to_owned()), ("ttl", duration_text(*ttl))]
+            .into_iter()
+            .chain(self.retries.parameters())
+            .collect();
+        let body = Body { payload: Some(self.worker.clone()), ..Body::default() };
+        let key = client.options.keys.partition(Plane::Command, collection, Partition(partition));
+        match client.send(collection, key, Request { parameters, body, wait: Duration::ZERO }, rid).await {
+            Err(error) if error.code() == Some(Code::NotFound) || error.is_misdirected() => Ok(None),
+            reply => Held::new(self.queue.clone(), &reply?).map(Some),
         }
     }
 
-    async fn claim_in(&self, partition: Partition, wait: Duration) -> Result<Option<Claim>> {
-        let Queue { client, collection, ttl } = &self.queue;
-        loop {
-            let parameters = vec![
-                ("op", "claim".to_owned()),
-                ("ttl", duration_text(*ttl)),
-                ("wait", format!("{}ms", wait.as_millis())),
-            ];
-            let body = Body { payload: Some(self.worker.clone()), ..Body::default() };
-            let key = client.options.keys.partition(Plane::Command, collection, partition);
-            let request = Request { parameters, body, wait };
-            let reply = match client.send(collection, key, request, &wire::generated_rid()).await {
-                Err(error) if error.code() == Some(Code::NotFound) || error.is_misdirected() => {
-                    return Ok(None);
-                }
-                reply => reply?,
-            };
-            let claimed = decode_claimed(&reply);
-            let claimed =
-                claimed.ok_or_else(|| ClientError::Malformed("invalid reply to a claim".to_owned()))?;
-            let key = ObjectKey { object: claimed.object, entry: None };
-            // The object may have been deleted since.
-            if let Some(found) = client.find(collection, &key, Consistency::Strongest).await? {
-                let (revision, incarnation) = (claimed.done.revision, wire::attachment(&reply)?.incarnation);
-                return Ok(Some(Claim { queue: self.queue.clone(), key, found, revision, incarnation }));
-            }
-        }
+    /// Waits until any partition has work. Without a wait, ends the earlier peeks with this id.
+    async fn peek(&self, wait: Duration, rid: &str) -> Result<Attempt> {
+        let Queue { client, collection, .. } = &self.queue;
+        let key = client.options.keys.all_partitions(Plane::Command, collection);
+        let _pending = client.pending(&key);
+        let call =
+            client.call(key, &[("op", "peek"), ("wait", &format!("{}ms", millis(wait))), ("rid", rid)]);
+        client.attempt_on(&client.session, Call { timeout: call.timeout + wait, ..call }).await
     }
 }
 
@@ -130,79 +149,123 @@ impl IntoFuture for PendingClaim {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.run().boxed()
+        Search { wanted: self, rid: wire::generated_rid(), unsettled: BTreeSet::new(), is_peeking: false }
+            .run()
+            .boxed()
     }
 }
 
-/// Waits for an event that may make an object claimable, and discards the events that have arrived by then.
-/// Never completes if the login may not receive events.
-async fn announced_work(events: &mut Watch) {
-    loop {
-        match events.next().await {
-            Ok(Some(event)) => match &event.key.entry {
-                None if !event.deleted => break,
-                Some(entry) if event.deleted && entry.as_str() == CLAIM_ENTRY => break,
-                _ => {}
-            },
-            Err(ClientError::Lagged) => break,
-            Ok(None) | Err(_) => std::future::pending().await,
+/// A call in progress. All its requests share an id, so a claim whose reply was lost is found again.
+struct Search {
+    wanted: PendingClaim,
+    rid: String,
+    /// The partitions in which an object may be claimed for this call.
+    unsettled: BTreeSet<u32>,
+    is_peeking: bool,
+}
+
+/// The partitions to try next.
+#[derive(Clone, Copy)]
+enum Next {
+    Any,
+    One(u32),
+    All,
+}
+
+impl Search {
+    async fn run(mut self) -> Result<Option<Claim>> {
+        let (started, wait, mut next) = (Instant::now(), self.wanted.wait, Next::Any);
+        let left = || wait.saturating_sub(started.elapsed());
+        loop {
+            let is_last = left() < Duration::from_millis(1);
+            match self.claim(if is_last { Next::All } else { next }).await {
+                Ok(None) if !is_last => {}
+                Err(error) if is_temporary(&error) && !is_last && !left().is_zero() => {
+                    tracing::warn!(%error, "failed to claim; retrying");
+                    tokio::time::sleep(POLL.min(left())).await;
+                }
+                outcome => return outcome,
+            }
+            next = self.await_work(left().min(WAIT)).await?;
         }
     }
-    while let Some(Ok(Some(_))) = events.next().now_or_never() {}
+
+    async fn await_work(&mut self, wait: Duration) -> Result<Next> {
+        self.is_peeking = true;
+        let pause = tokio::time::sleep(POLL.min(wait));
+        let next = match self.wanted.peek(wait, &self.rid).await? {
+            Attempt::Answered(reply) => {
+                let Queue { client, collection, .. } = &self.wanted.queue;
+                self.is_peeking = client.known_partitions(collection) != Some(1);
+                let partition = reply.key.rsplit('/').next().and_then(|partition| partition.parse().ok());
+                return Ok(partition.map_or(Next::All, Next::One));
+            }
+            Attempt::Refused(refused) if refused.code == Code::InvalidKey => Next::All,
+            Attempt::Refused(_) | Attempt::Nothing => Next::Any,
+        };
+        self.is_peeking = false;
+        pause.await;
+        Ok(next)
+    }
+
+    async fn claim(&mut self, next: Next) -> Result<Option<Claim>> {
+        let Queue { client, collection, .. } = self.wanted.queue.clone();
+        loop {
+            let partitions = client.recent_partitions(&collection, WAIT).await?;
+            let first = rand::random_range(0..partitions);
+            match next {
+                Next::Any => return self.claim_in(first).await,
+                Next::One(partition) => return self.claim_in(partition).await,
+                Next::All => {}
+            }
+            for partition in (first..partitions).chain(0..first) {
+                if let Some(claim) = self.claim_in(partition).await? {
+                    return Ok(Some(claim));
+                }
+            }
+            // The collection may have been repartitioned.
+            if client.meta(&collection).await?.partitions == partitions {
+                return Ok(None);
+            }
+        }
+    }
+
+    async fn claim_in(&mut self, partition: u32) -> Result<Option<Claim>> {
+        loop {
+            self.unsettled.insert(partition);
+            let held = self.wanted.request(partition, &self.rid).await;
+            if matches!(held, Ok(None) | Err(ClientError::Refused(_))) {
+                self.unsettled.remove(&partition);
+            }
+            let Some(held) = held? else { return Ok(None) };
+            let claim = held.read(self.wanted.renews).await?;
+            // After a repartition, a repeat in another partition could name this very claim. Any others expire.
+            self.unsettled.clear();
+            match claim {
+                Some(claim) => return Ok(Some(claim)),
+                None => self.rid = wire::generated_rid(),
+            }
+        }
+    }
 }
 
-/// A claimed object. Its methods fail with `CONFLICT` if the claim has expired or the object was changed.
-#[derive(Debug)]
-#[must_use = "an unfinished claim expires, and its object is claimed again"]
-pub struct Claim {
-    queue: Queue,
-    key: ObjectKey,
-    found: Found,
-    revision: u64,
-    incarnation: [u8; 16],
-}
-
-impl Claim {
-    /// Returns the id of the object.
-    pub fn id(&self) -> &ObjectId {
-        &self.key.object
-    }
-
-    /// Returns the value of the object.
-    pub fn found(&self) -> &Found {
-        &self.found
-    }
-
-    /// Restarts the time to live of the claim.
-    ///
-    /// # Errors
-    /// As [`GridClient::put`].
-    pub async fn renew(&mut self) -> Result<()> {
-        self.revision = self.send(&claim_key(self.id()), Edit::Touch(duration_text(self.queue.ttl))).await?;
-        Ok(())
-    }
-
-    /// Deletes the object. Of all callers that ever claim an object, this succeeds for one.
-    ///
-    /// # Errors
-    /// As [`GridClient::put`].
-    pub async fn finish(self) -> Result<()> {
-        self.send(&self.key, Edit::Delete).await.map(drop)
-    }
-
-    /// Returns the object to its place in the queue.
-    ///
-    /// # Errors
-    /// As [`GridClient::put`].
-    pub async fn release(self) -> Result<()> {
-        self.send(&claim_key(self.id()), Edit::Delete).await.map(drop)
-    }
-
-    async fn send(&self, key: &ObjectKey, edit: Edit) -> Result<u64> {
-        let request =
-            Request::of(edit, &Condition::Revision(self.revision))?.in_incarnation(self.incarnation);
-        let Queue { client, collection, .. } = &self.queue;
-        let reply = client.command(collection, key, request, &wire::generated_rid()).await?;
-        Ok(wire::attachment(&reply)?.revision)
+impl Drop for Search {
+    fn drop(&mut self) {
+        let (unsettled, is_peeking) = (std::mem::take(&mut self.unsettled), self.is_peeking);
+        if unsettled.is_empty() && !is_peeking {
+            return;
+        }
+        let (wanted, rid) = (self.wanted.clone(), std::mem::take(&mut self.rid));
+        // After a failure, the claim expires, and the peek ends by itself.
+        in_background(async move {
+            for partition in unsettled {
+                if let Ok(Some(held)) = wanted.request(partition, &rid).await {
+                    drop(held.release().await);
+                }
+            }
+            if is_peeking {
+                drop(wanted.peek(Duration::ZERO, &rid).await);
+            }
+        });
     }
 }

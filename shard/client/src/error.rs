@@ -43,6 +43,12 @@ impl ClientError {
         matches!(self, ClientError::Refused(last) | ClientError::Unknown { last: Some(last), .. } if last.code == Code::WrongPartition)
     }
 
+    /// Returns whether no replica served the request. A caller that is willing to wait outlasts that.
+    pub(super) fn is_outage(&self) -> bool {
+        matches!(self, ClientError::Unknown { .. })
+            || matches!(self.code(), Some(Code::NotLeader | Code::Unavailable | Code::Timeout))
+    }
+
     /// Returns the error code if the grid refused the request.
     pub fn code(&self) -> Option<Code> {
         match self {

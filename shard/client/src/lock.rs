@@ -10,13 +10,13 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 pub use self::held::Lock;
-pub(super) use self::held::in_background;
+pub(super) use self::held::{RETRY_DELAY, in_background, is_temporary};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 use odgm_shard_protocol::protocol::parameters::{duration_text, millis};
 use odgm_shard_protocol::protocol::{Body, Code};
 use odgm_transport::uptime;
 
-use self::held::{Grant, RETRY_DELAY, Target, is_temporary};
+use self::held::{Grant, Target};
 use super::collection::invalid;
 use super::write::Request;
 use super::{ClientError, Collection, Result, wire};
@@ -82,8 +82,8 @@ impl PendingLock {
     /// Acquires the lock, unless `stop` completes first. Returns `None` then, after leaving the queue.
     ///
     /// # Errors
-    /// `LOCKED` after [`PendingLock::wait`]; otherwise as [`GridClient::put`](super::GridClient::put). Once the caller is queued, it
-    /// waits through outages.
+    /// `LOCKED` after [`PendingLock::wait`]; `EXISTS` if the object holds data; otherwise as
+    /// [`GridClient::put`](super::GridClient::put). The caller waits through outages.
     pub async fn unless(self, stop: impl Future<Output = ()>) -> Result<Option<Lock>> {
         let until = self.wait.and_then(|wait| uptime::now().checked_add(wait));
         let contender = Contender { target: self.target?, holder: self.holder, rid: wire::generated_rid() };
@@ -158,7 +158,10 @@ impl Contender {
                 Err(error) if error.code() == Some(Code::Conflict) => self.rid = wire::generated_rid(),
                 Err(error) if wait.is_zero() => return Err(error),
                 Err(error) if error.code() == Some(Code::Locked) => (is_queued, late_grants) = (true, 0),
-                Err(error) if is_queued && is_temporary(&error) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) if error.is_outage() && took >= left => return Err(error),
+                Err(error) if error.is_outage() || (is_queued && is_temporary(&error)) => {
+                    tokio::time::sleep(RETRY_DELAY).await
+                }
                 Err(error) => return Err(error),
             }
         }

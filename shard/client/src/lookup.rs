@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
+use odgm_transport::session::Sample;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::ask::{Question, Repeats};
 use super::{CollectionMeta, GridClient, Result, wire};
@@ -23,7 +25,21 @@ impl GridClient {
     /// # Errors
     /// `NO_COLLECTION` if the collection does not exist.
     pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
-        Ok(self.remember(collection, self.ask_meta(collection).await?))
+        Ok(self.remember(collection, wire::json(&self.ask_meta(collection).await?)?))
+    }
+
+    /// Fetches the descriptions of a collection's captures. Nodes before version 0.3 report none.
+    ///
+    /// # Errors
+    /// As [`GridClient::meta`].
+    pub async fn captures<T: DeserializeOwned>(&self, collection: &CollectionName) -> Result<Vec<T>> {
+        #[derive(Deserialize)]
+        struct Captures<T> {
+            capture: Option<Vec<T>>,
+        }
+        let answer = self.ask_meta(collection).await?;
+        self.remember(collection, wire::json(&answer)?);
+        Ok(wire::json::<Captures<T>>(&answer)?.capture.unwrap_or_default())
     }
 
     /// Returns the partition of an object. Queries `@meta` once per collection.
@@ -54,7 +70,7 @@ impl GridClient {
         Ok(meta.partitions.max(1))
     }
 
-    async fn ask_meta(&self, collection: &CollectionName) -> Result<CollectionMeta> {
+    async fn ask_meta(&self, collection: &CollectionName) -> Result<Sample> {
         let call = self.meta_call(collection, self.options.attempt);
         let repeats = Repeats::Harmless;
         let question = Question { call, collection: None, rid: None, changes: false, repeats };
@@ -62,6 +78,6 @@ impl GridClient {
         if let Some(window) = wire::json::<Remembers>(&answer)?.rid_window_ms {
             self.rid_window_ms.store(window, Ordering::Relaxed);
         }
-        wire::json(&answer)
+        Ok(answer)
     }
 }

@@ -21,7 +21,7 @@ impl RawRequest {
         let given = |name: &str| self.parameters.get(name).map(|text| parameters::duration(text));
         let wait = match self.parameters.get("op")?.as_str() {
             "lock" => given("wait").or_else(|| given("timeout")).unwrap_or(Some(command::LOCK_WAIT)),
-            "claim" => given("wait")?,
+            "claim" | "peek" => given("wait")?,
             _ => None,
         };
         wait.filter(|wait| *wait <= MAX_TIMEOUT)
@@ -53,7 +53,7 @@ impl GridClient {
         // A caller with a request id of its own can repeat the request, so it keeps its place in the queue.
         let is_anonymous = !request.parameters.contains_key("rid");
         let request = if is_anonymous { request.with("rid", wire::generated_rid()) } else { request };
-        let mut place = Place((is_lock && is_anonymous).then(|| (self.clone(), request.clone())));
+        let mut place = Place((!is_lock || is_anonymous).then(|| (self.clone(), request.clone())));
         let (mut is_waiting, pending) = (false, if is_lock { Code::Locked } else { Code::NotFound });
         loop {
             let longest = SLICE.min(self.remembered() / 2);
@@ -71,7 +71,7 @@ impl GridClient {
             is_waiting |= is_pending;
             let has_time = Instant::now() + Duration::from_millis(1) < until;
             // The last request of an anonymous caller does not wait, which gives up its place.
-            let must_leave = is_pending && place.0.is_some() && slice > 0;
+            let must_leave = is_pending && is_lock && place.0.is_some() && slice > 0;
             if !(must_leave || has_time && (is_pending || is_waiting && is_outage)) {
                 if !is_waiting && matches!(error, ClientError::Refused(_)) || is_pending {
                     place.0 = None;
@@ -83,12 +83,18 @@ impl GridClient {
 }
 
 /// Gives up a place in the queue of a lock when it is dropped, or releases the lock if it was granted meanwhile.
+/// Withdraws a waiting claim.
 struct Place(Option<(GridClient, RawRequest)>);
 
 impl Drop for Place {
     fn drop(&mut self) {
         let Some((client, request)) = self.0.take() else { return };
         in_background(async move {
+            if request.parameters.get("op").is_some_and(|op| op != "lock") {
+                let mut peek = RawRequest { body: Body::default(), ..request };
+                peek.parameters.retain(|name, _| name == "rid");
+                return drop(client.send_raw_once(peek.with("op", "peek".into())).await);
+            }
             // After a failure, the place or the lock expires.
             let Ok(granted) = client.send_raw_once(request.clone().with("wait", "0".into())).await else {
                 return;

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::catch_up::{Failed, Place, Reply};
 use super::page::{Pages, Selected};
 use super::track::{Capacity, PAGE, Phase, Ready, Seen, Start, Track};
-use super::watch::QUEUE;
+use super::watch::{QUEUE, QUEUE_BYTES};
 use super::{ClientError, Collection, CollectionMeta, Consistency, Event, GridClient, Result, Watch};
 
 /// Interval at which a watch checks each partition for missed events.
@@ -204,8 +204,11 @@ impl Resumed<'_> {
             (None, None) => (0..self.meta.partitions).map(Partition).collect(),
         };
         self.live.monitored = self.pages.client.monitor(collection, pattern, &partitions);
-        let capacity =
-            Capacity { events: QUEUE / partitions.len().max(1), bytes: self.pages.client.buffer_bytes };
+        let capacity = Capacity {
+            events: QUEUE / partitions.len().max(1),
+            bytes: self.pages.client.buffer_bytes,
+            event_bytes: QUEUE_BYTES / partitions.len().max(1),
+        };
         let now = Instant::now();
         let track = |partition| (partition, Track::new(partition, start, object.is_some(), capacity, now));
         self.tracks = partitions.into_iter().map(track).collect();
@@ -359,8 +362,9 @@ impl Resumed<'_> {
                 }
             }
             (ClientError::Refused(refused), _) if refused.code == Code::Compacted => {
-                self.live.reset(partition);
-                track.list();
+                if !track.recover(refused, &mut self.ready) {
+                    self.live.reset(partition);
+                }
                 Ok(())
             }
             // The collection has no events, until they are enabled.

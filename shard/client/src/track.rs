@@ -27,6 +27,9 @@ const CHANGE_BYTES: usize = 256;
 /// Minimum time between the replays that gaps cause. A watch of some keys sees a gap before most events.
 const GAP_PAUSE: Duration = Duration::from_millis(50);
 
+/// Delay before a list is repeated because the history has moved past it.
+const LIST_PAUSE: Duration = Duration::from_secs(1);
+
 /// The source of a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seen {
@@ -89,6 +92,8 @@ pub(super) struct Track {
     asked: Instant,
     /// The revision at which the last replay started.
     asked_from: u64,
+    /// When the first page of the last list was requested.
+    listed_at: Instant,
     /// When the next request is needed.
     pub(super) due: Instant,
     /// All changes that were acknowledged before this time are ready or returned.
@@ -102,6 +107,8 @@ pub(super) struct Capacity {
     pub(super) events: usize,
     /// The size of those events, and of a page.
     pub(super) bytes: usize,
+    /// A further limit on the size of those events.
+    pub(super) event_bytes: usize,
 }
 
 /// Proves without a replay that a gap contains no change of the only watched object.
@@ -149,6 +156,7 @@ impl Track {
             page: if capacity.bytes < PAGE_BYTES { *PAGES.start() } else { PAGE },
             asked: now,
             asked_from: 0,
+            listed_at: now,
             due: now,
             synced: None,
         }
@@ -170,7 +178,7 @@ impl Track {
 
     /// Returns when the next request is needed.
     pub(super) fn next_request(&self) -> Instant {
-        let has_gap = !self.pending.is_empty() && self.synced.is_some();
+        let has_gap = !self.pending.is_empty() && self.synced.is_some() && self.phase == Phase::Following;
         if has_gap { self.due.min(self.asked + GAP_PAUSE) } else { self.due }
     }
 
@@ -182,7 +190,9 @@ impl Track {
         self.pending_bytes += weight(&event);
         self.pending.push_back((now, event));
         self.drain(ready);
-        while self.pending.len() > self.capacity.events.max(1) || self.pending_bytes > self.capacity.bytes {
+        while self.pending.len() > self.capacity.events.max(1)
+            || self.pending_bytes > self.capacity.bytes.min(self.capacity.event_bytes)
+        {
             self.take_pending();
             self.due = self.due.min(self.asked + GAP_PAUSE);
         }
@@ -276,7 +286,10 @@ impl Track {
 
     fn take_page(&mut self, keys: Vec<Listed>, end: End, ready: &mut Ready) {
         match &self.place.incarnation {
-            None => self.place = Place { next: end.revision + 1, incarnation: Some(end.incarnation) },
+            None => {
+                (self.place, self.listed_at) =
+                    (Place { next: end.revision + 1, incarnation: Some(end.incarnation) }, self.asked)
+            }
             Some(first) if *first != end.incarnation => return self.list(),
             Some(_) => {}
         }
@@ -307,6 +320,34 @@ impl Track {
 
     pub(super) fn add_known(&mut self, key: ObjectKey, version: Version) {
         self.keys.iter_mut().for_each(|keys| keys.add(key.clone(), version));
+    }
+
+    /// Continues after `COMPACTED` with the events that have arrived. If they do not follow without a gap, starts a list
+    /// and returns `false`.
+    pub(super) fn recover(&mut self, refusal: &Refusal, ready: &mut Ready) -> bool {
+        let number = |name: &str| refusal.facts.get(name).and_then(serde_json::Value::as_u64);
+        let is_behind = number("oldest").is_some_and(|oldest| oldest > self.asked_from)
+            && refusal.facts.get("incarnation").and_then(serde_json::Value::as_str)
+                == self.place.incarnation.as_deref();
+        // A complete list has all writes from before its start.
+        let loaded = (is_behind && self.phase == Phase::Listed).then_some(self.listed_at);
+        if is_behind {
+            self.phase = Phase::Following;
+            self.drain(ready);
+            if self.place.next > self.asked_from {
+                let is_complete = number("revision").is_some_and(|last| last < self.place.next);
+                self.synced = if is_complete { Some(self.asked) } else { self.synced.max(loaded) };
+                if !is_complete {
+                    self.due = self.asked + GAP_PAUSE;
+                }
+                return true;
+            }
+        }
+        self.list();
+        if loaded.is_some() {
+            (self.synced, self.due) = (loaded, self.asked + LIST_PAUSE);
+        }
+        false
     }
 
     /// Starts again with a list.
@@ -377,7 +418,7 @@ mod tests {
     #[test]
     fn a_late_position_does_not_hide_the_events_before_it() {
         let (now, mut ready) = (Instant::now(), Ready::new());
-        let capacity = Capacity { events: 9, bytes: usize::MAX };
+        let capacity = Capacity { events: 9, event_bytes: usize::MAX, bytes: usize::MAX };
         let mut track = Track::new(Partition(0), Start::Now, false, capacity, now);
         track.began_unplaced = true;
         let collection = CollectionName::parse("a").unwrap();

@@ -18,6 +18,8 @@ use super::{ClientError, Found, GridClient, Result, wire};
 
 /// Capacity of the event queue. Further events are dropped, and the watch reports the loss.
 pub(super) const QUEUE: usize = 65_536;
+/// Maximum size of the events in that queue.
+pub(super) const QUEUE_BYTES: usize = 64 << 20;
 
 /// Number of partitions for which a watch makes the client check its node. Consecutive partitions usually have
 /// different serving nodes.
@@ -69,7 +71,8 @@ impl GridClient {
         let (sender, events) = mpsc::channel(QUEUE);
         let lost = Arc::new(AtomicBool::new(false));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let (overflow, queued, buffer_bytes) = (lost.clone(), queued_bytes.clone(), self.buffer_bytes);
+        let (overflow, queued, buffer_bytes) =
+            (lost.clone(), queued_bytes.clone(), self.buffer_bytes.min(QUEUE_BYTES));
         let subscription = self.session.subscribe(
             &key,
             Arc::new(move |sample: Sample| {
@@ -187,7 +190,7 @@ pub(super) fn unpack(keys: &Keys, plane: Plane, sample: &Sample) -> Result<impl 
     let malformed = || ClientError::Malformed(format!("invalid pack on {}", sample.key));
     let changes = sample.payload.as_ref().and_then(pack::decode).ok_or_else(malformed)?;
     Ok(changes.into_iter().map(move |change| {
-        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
+        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind, .. } = change;
         let deleted = kind == ChangeKind::Delete;
         let value = match kind {
             ChangeKind::Put(value) => value,

@@ -18,7 +18,7 @@ pub mod usage;
 
 pub use aggregate::{Accumulator, Aggregates, Evaluator, Number, Terms};
 pub use change::{Change, ChangeKind};
-pub use claim::{CLAIM_ENTRY, MAX_WAITERS, claim_key};
+pub use claim::{CLAIM_ENTRY, ClaimEntry, Ending, Failure, MAX_WAITERS, Retries, claim_key};
 pub use command::{
     Batch, Check, CheckKind, Command, Condition, Done, Due, LockRequest, Operation, Outcome, Refusal, Step,
     StepDone, TxnDone, Upkeep,
@@ -27,7 +27,7 @@ pub use fields::Pointer;
 pub use filter::{Comparison, Filter, Operator};
 pub use gate::{Gate, Mode};
 pub use handoff::Handoff;
-pub use index_query::{IndexQuery, MAX_INDEXED_BYTES, scalar};
+pub use index_query::{IndexQuery, MAX_INDEXED_BYTES, scalar, scalar_at};
 pub use record::Record;
 pub use selection::Selection;
 pub use settings::{IndexSource, IndexSpec, Retain, Settings};

@@ -5,6 +5,11 @@ pub fn unix_ms(ntp64: u64) -> u64 {
     (ntp64 >> 32) * 1000 + (((ntp64 & 0xffff_ffff) * 1000) >> 32)
 }
 
+/// Converts an NTP64 time to microseconds since the Unix epoch.
+pub(crate) fn unix_us(ntp64: u64) -> u64 {
+    (ntp64 >> 32) * 1_000_000 + (((ntp64 & 0xffff_ffff) * 1_000_000) >> 32)
+}
+
 /// Converts a duration in milliseconds to NTP64.
 pub(crate) fn ntp64_ms(ms: u64) -> u64 {
     let seconds = (ms / 1000).min(u64::from(u32::MAX));

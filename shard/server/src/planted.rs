@@ -83,11 +83,21 @@ pub enum Bug {
     RecallOnce,
     /// An `eventual` replica does not pass on the entries that it inherits.
     KeepInheritance,
+    /// A claim that expires does not count as a failed attempt.
+    ExpiryIsNoAttempt,
+    /// An item returns without a delay after a failed attempt.
+    RetryAtOnce,
+    /// The retry of a successful claim is told that the queue is empty.
+    ForgetLostClaim,
+    /// A command does not wait for the captured samples that arrived before it.
+    CommandOvertakesSample,
+    /// A captured sample is taken for an earlier command with the same value.
+    SampleMatchesCommand,
 }
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 39] = [
+    pub const ALL: [Bug; 44] = [
         Bug::AcknowledgeBeforeFsync,
         Bug::VoteBeforeFsync,
         Bug::NoVoteDelay,
@@ -127,6 +137,11 @@ impl Bug {
         Bug::EmptyListAfterStop,
         Bug::RecallOnce,
         Bug::KeepInheritance,
+        Bug::ExpiryIsNoAttempt,
+        Bug::RetryAtOnce,
+        Bug::ForgetLostClaim,
+        Bug::CommandOvertakesSample,
+        Bug::SampleMatchesCommand,
     ];
 
     /// Returns the command-line name of the bug.
@@ -171,6 +186,11 @@ impl Bug {
             Bug::EmptyListAfterStop => "empty-list-after-stop",
             Bug::RecallOnce => "recall-once",
             Bug::KeepInheritance => "keep-inheritance",
+            Bug::ExpiryIsNoAttempt => "expiry-is-no-attempt",
+            Bug::RetryAtOnce => "retry-at-once",
+            Bug::ForgetLostClaim => "forget-lost-claim",
+            Bug::CommandOvertakesSample => "command-overtakes-sample",
+            Bug::SampleMatchesCommand => "sample-matches-command",
         }
     }
 

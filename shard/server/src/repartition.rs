@@ -178,7 +178,7 @@ impl Source {
         let (all, mut bytes) = (Selection::all(), 0);
         for row in view.list(&all, after.as_ref()) {
             let (key, record) = row?;
-            let moved = present(key.clone(), record);
+            let moved = present(view, key.clone(), record)?;
             bytes += moved.size();
             keys.push(moved);
             self.scanned += 1;
@@ -247,18 +247,21 @@ fn overlapping(old: &ShardAddress, partitions: u32) -> impl Iterator<Item = Part
     (old.partition.0 % divisor..partitions).step_by(divisor as usize).map(Partition)
 }
 
-fn present(key: ObjectKey, record: Record) -> MovedKey {
+fn present(view: &ObjectView, key: ObjectKey, record: Record) -> Result<MovedKey> {
     let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
-    MovedKey {
+    let may_be_lock = key.entry.is_none() && (expires_unix_ms > 0 || value.attachment.is_some());
+    let is_lock = may_be_lock && view.head(&key.object)?.is_some_and(|head| head.is_lock);
+    let version = if is_lock { version | MovedKey::LOCK } else { version };
+    Ok(MovedKey {
         key,
         value: Some((value, expires_unix_ms, time)),
         numbers: Some((revision, created_revision, version)),
-    }
+    })
 }
 
 fn current(view: &ObjectView, key: ObjectKey) -> Result<MovedKey> {
     if let Some(record) = view.get(&key)? {
-        return Ok(present(key, record));
+        return present(view, key, record);
     }
     let numbers = view.head(&key.object)?.map(|head| (head.revision, head.created_revision, head.version));
     Ok(MovedKey { key, value: None, numbers })

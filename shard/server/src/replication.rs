@@ -106,8 +106,8 @@ pub enum MaintainedBy {
     EachReplica,
 }
 
-/// Receives the changes of each applied batch, in order, on every replica, after they become visible. It is
-/// called on the apply path and must not block.
+/// Receives the changes of each applied batch, in order, on every replica, after they become visible and before
+/// their outcomes are reported. It is called on the apply path and must not block.
 pub type ChangeSink = Arc<dyn Fn(Vec<Change>) + Send + Sync>;
 
 /// One replica of a shard, of any kind.

@@ -24,6 +24,7 @@ mod intake;
 mod list;
 pub mod metrics;
 mod near;
+mod order;
 mod packed_list;
 mod point;
 mod quota;
@@ -175,6 +176,7 @@ impl<R: Runtime> ObjectShard<R> {
             share: share.clone(),
             deadlines: events.earliest_deadline(),
             waiters: events.waiters(),
+            order: order::WriteOrder::default(),
             views: Arc::default(),
             formats: formats.clone(),
             horizon: ReadHorizon::default(),
@@ -271,6 +273,7 @@ impl<R: Runtime> ObjectShard<R> {
     /// Returns the task that stores the captured samples of `inbox` and answers gets on their keys. Cancel `stop`
     /// and wait for the task before closing the shard.
     pub fn capture(&self, inbox: Arc<CaptureInbox>, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        self.handler.order.follow(&inbox);
         let task = capture::run(self.handler.clone(), self.session.clone(), inbox, stop);
         Box::pin(async move {
             if let Err(error) = R::spawn(task).await {

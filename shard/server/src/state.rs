@@ -16,6 +16,7 @@ pub mod index;
 pub mod layout;
 mod listing;
 pub(crate) mod merge_patch;
+mod numbers;
 pub(crate) mod overlay;
 mod plan;
 pub(crate) mod recent;
@@ -27,11 +28,11 @@ pub mod view;
 mod visibility;
 
 pub use odgm_shard_protocol::model::{
-    Accumulator, Aggregates, Batch, CLAIM_ENTRY, Change, ChangeKind, Check, CheckKind, Command, Comparison,
-    Condition, Done, Due, Evaluator, Exceeded, Filter, Gate, Handoff, Held, IndexQuery, IndexSource,
-    IndexSpec, LockRequest, MAX_WAITERS, Mode, Number, Operation, Operator, Outcome, Pointer, Record,
-    Refusal, Resource, Retain, Selection, Settings, Share, Step, StepDone, Terms, TxnDone, Upkeep, Usage,
-    change, command, selection, settings,
+    Accumulator, Aggregates, Batch, CLAIM_ENTRY, Change, ChangeKind, Check, CheckKind, ClaimEntry, Command,
+    Comparison, Condition, Done, Due, Ending, Evaluator, Exceeded, Failure, Filter, Gate, Handoff, Held,
+    IndexQuery, IndexSource, IndexSpec, LockRequest, MAX_WAITERS, Mode, Number, Operation, Operator, Outcome,
+    Pointer, Record, Refusal, Resource, Retain, Retries, Selection, Settings, Share, Step, StepDone, Terms,
+    TxnDone, Upkeep, Usage, change, command, selection, settings,
 };
 pub(crate) use odgm_shard_protocol::model::{claim_key, handoff, outcome};
 

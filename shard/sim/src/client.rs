@@ -154,7 +154,7 @@ impl Client {
     }
 
     /// Returns a key of this group that no recorded operation uses.
-    fn own_key(&self, name: &str) -> ObjectKey {
+    pub(crate) fn own_key(&self, name: &str) -> ObjectKey {
         let partitions = u32::try_from(self.cluster.around.plan.shards).unwrap_or(1);
         let names = (0..).filter_map(|number| ObjectId::parse(&format!("{name}{number}")).ok());
         let mut ours = names.filter(|id| partition_of(id, partitions) == partition(self.group));
@@ -174,16 +174,35 @@ impl Client {
             )
         };
         let key = captured.and_then(|key| key.try_into().ok()).unwrap_or_else(own);
+        self.send_sample(key, Some(&value));
+        value
+    }
+
+    /// Sends a put, or without a value a delete.
+    pub(crate) fn send_sample(&self, key: odgm_transport::KeyExpr<'static>, value: Option<&str>) {
         let sample = Sample {
             key,
-            payload: Some(value.clone().into()),
+            payload: value.map(|value| value.to_owned().into()),
             encoding: String::new(),
             attachment: None,
             timestamp: None,
         };
         // The session is open for the whole run.
         let _ = self.session.publish(sample, Priority::Data, Congestion::Block);
-        value
+    }
+
+    /// Retries an unrecorded operation. Returns `None` if it stays undecided.
+    pub(crate) async fn decide(&self, object: &str, action: &Action) -> Option<Answer> {
+        let (rid, deadline) = (format!("rid-{:x}", world::random()), world::now() + RETRY_TIMEOUT);
+        while world::now() < deadline {
+            if let Attempt::Decided(answer, _) =
+                self.ask(self.call(object, action, &rid, Consistency::Linearizable)).await.1
+            {
+                return Some(answer);
+            }
+            SimulatedRuntime::sleep(Duration::from_millis(50)).await;
+        }
+        None
     }
 
     /// Returns the value of the key that plain puts write.

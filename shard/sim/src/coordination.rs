@@ -17,6 +17,17 @@ pub enum Observation {
     Produced(Write),
     /// A worker deleted an item under the condition of its claim. Refused attempts are not recorded.
     Finished(Write),
+    /// A worker claimed an item.
+    Claimed(Attempt),
+    /// A worker's report of a failure was acknowledged. The time is the earliest at which the item may return.
+    Failed(Attempt),
+    /// A command was acknowledged as the last write of a captured key, after its samples had been stored.
+    Overwritten {
+        /// The name of the object.
+        object: String,
+        /// The value; `None` after a delete.
+        value: Option<String>,
+    },
     /// The producers have stopped, and the workers have finished all that they could claim.
     Drained,
     /// A field was merged into a document. No other merge sets or removes it.
@@ -50,6 +61,17 @@ pub struct Held {
     pub granted: u64,
     /// Until when the client could rely on the lock: the end of its lease, or the start of its release.
     pub until: u64,
+}
+
+/// An attempt at an item of a queue.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt {
+    /// The name of the item.
+    pub object: String,
+    /// The number of the attempt, as the claim reported it.
+    pub number: u64,
+    /// When the client received the claim.
+    pub time: u64,
 }
 
 /// A change of an object.
@@ -87,6 +109,8 @@ pub fn count<'a>(history: impl IntoIterator<Item = &'a Observation>) -> BTreeMap
             Observation::Held(_) => "locks granted",
             Observation::Finished(write) if write.acknowledged => "items finished",
             Observation::Merged { write, .. } if write.acknowledged => "fields merged",
+            Observation::Failed(_) => "attempts failed",
+            Observation::Overwritten { .. } => "samples overwritten",
             _ => continue,
         };
         *counts.entry(name).or_default() += 1;
@@ -96,7 +120,10 @@ pub fn count<'a>(history: impl IntoIterator<Item = &'a Observation>) -> BTreeMap
 
 /// Runs all checks, and returns the violations.
 pub fn check(history: &[Observation]) -> Vec<String> {
-    [tokens, leases, finished_once, none_lost, merges].iter().flat_map(|check| check(history)).collect()
+    [tokens, leases, finished_once, none_lost, attempts, merges]
+        .iter()
+        .flat_map(|check| check(history))
+        .collect()
 }
 
 /// A lock that is requested after another grant has a greater token, and no token is granted twice.
@@ -144,6 +171,27 @@ pub(super) fn none_lost(history: &[Observation]) -> Vec<String> {
     let finished: BTreeSet<_> = finished(history).map(|write| &write.object).collect();
     let lost = produced(history).filter(|write| write.acknowledged && !finished.contains(&write.object));
     lost.map(|write| format!("{} was produced but never finished", write.object)).collect()
+}
+
+/// An attempt fails at most once, and no later one starts before its delay has passed.
+fn attempts(history: &[Observation]) -> Vec<String> {
+    let (mut failed, mut violations) = (BTreeMap::new(), Vec::new());
+    for observation in history {
+        if let Observation::Failed(attempt) = observation
+            && failed.insert((&attempt.object, attempt.number + 1), attempt.time).is_some()
+        {
+            violations.push(format!("{attempt:?} failed twice"));
+        }
+    }
+    for observation in history {
+        if let Observation::Claimed(attempt) = observation
+            && let Some(earliest) =
+                failed.get(&(&attempt.object, attempt.number)).filter(|earliest| attempt.time < **earliest)
+        {
+            violations.push(format!("{attempt:?} began before {earliest}"));
+        }
+    }
+    violations
 }
 
 /// A document has every acknowledged field, and no field that nobody merged.

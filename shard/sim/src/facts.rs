@@ -131,6 +131,18 @@ pub(crate) enum Seen {
         sent: Duration,
         until: Duration,
     },
+    /// A claim that was sent after this revision got an object, with the number of the attempt, or none.
+    ClaimAnswered {
+        worker: String,
+        attempt: Option<u64>,
+        after: u64,
+    },
+    /// A client read a captured key whose value it knew.
+    ReadCaptured {
+        object: String,
+        expected: Option<String>,
+        found: Option<String>,
+    },
     /// A client is about to give up its place.
     LockGivenUp {
         ticket: String,

@@ -1,6 +1,7 @@
 //! The invariants. Each file holds one property and names its source.
 
 mod acknowledged;
+mod attempts;
 mod availability;
 mod barrier;
 mod claims;
@@ -22,6 +23,7 @@ mod local_reads;
 mod log_matching;
 mod lossless;
 mod majority;
+mod newest_write;
 mod observed;
 mod one_holder;
 mod progress;
@@ -34,6 +36,7 @@ mod state_machine;
 mod time_to_live;
 mod votes;
 
+pub(crate) use self::attempts::VANISHES;
 pub(crate) use self::property::Invariant;
 
 /// Returns all invariants.
@@ -68,11 +71,13 @@ pub(crate) fn all() -> Vec<Box<dyn Invariant>> {
         Box::<leases::Leases>::default(),
         Box::<first_come::FirstCome>::default(),
         Box::<claims::Claims>::default(),
+        Box::<attempts::Attempts>::default(),
         Box::new(observed::FINISHED_ONCE),
         Box::new(observed::NONE_LOST),
         Box::new(observed::MERGES),
         Box::new(progress::Progress),
         Box::new(lossless::LosslessTransfer),
+        Box::new(newest_write::NewestWriteWins),
         Box::new(majority::MajorityServes),
     ]
 }

@@ -36,6 +36,7 @@ mod replica;
 mod report;
 mod restore;
 mod runtime;
+mod samples;
 mod scenarios;
 mod state;
 mod surroundings;
@@ -136,6 +137,10 @@ async fn simulate(plan: Plan, scenario: Option<Scenario>, oracle: Arc<Oracle>) -
             clients.push(SimulatedRuntime::spawn(client.run(until + AFTERWARDS)));
         }
     }
+    let captures = cluster.around.plan.workload == Workload::Values
+        && cluster.around.plan.faults.contains(&Kind::SlowTransfer);
+    let sampler =
+        captures.then(|| SimulatedRuntime::spawn(samples::Sampler::under_faults(cluster.clone(), until)));
     faults::run(cluster.clone(), until).await;
     SimulatedRuntime::sleep(until.saturating_sub(world::now())).await;
     oracle.note(|| "everything is healed".to_owned());
@@ -168,6 +173,11 @@ async fn simulate(plan: Plan, scenario: Option<Scenario>, oracle: Arc<Oracle>) -
         }
         for client in &mut back {
             client.read_all().await;
+        }
+        if let Some(sampler) = sampler
+            && let Ok(mut sampler) = sampler.await
+        {
+            sampler.through_changes_of_leader().await;
         }
         after_healing(&cluster).await;
         if let Some(scenario) = scenario {

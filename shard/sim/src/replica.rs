@@ -13,7 +13,7 @@ use odgm_shard_server::replication::{
     ChangeSink, Opened, ReplicaParts, Role, ShardFactory, ShardStatus, WriteOptions,
 };
 use odgm_shard_server::shard::{Budget, CaptureRouter, EventManager, Limits, ObjectShard, ShardParts};
-use odgm_shard_server::state::Settings;
+use odgm_shard_server::state::{Change, Settings};
 use odgm_shard_server::{Error, Result, supervision};
 use odgm_storage::log::AppendOnlyLogStorage;
 use odgm_storage::snapshot::RetainPolicy;
@@ -157,7 +157,8 @@ impl Starting {
         }
         let events = EventManager::new(true);
         let (oracle, publish) = (around.oracle.clone(), events.sink());
-        let sink: ChangeSink = Arc::new(move |changes: Vec<_>| {
+        let sink: ChangeSink = Arc::new(move |mut changes: Vec<Change>| {
+            changes.retain(|change| change.revision > 0);
             oracle.see(
                 at,
                 match kind {

@@ -34,6 +34,10 @@ pub enum Scenario {
     RebuildWithAnEarlyClock,
     /// The leader is stopped for a repair while its transfer under plain puts waits for a slow link.
     RepairDuringATransfer,
+    /// Like [`Scenario::RebuildWithAnEarlyClock`], while some messages are lost.
+    LossyRebuildWithAnEarlyClock,
+    /// The serving replica is rebuilt after a write that no other one has received.
+    RebuildAfterAnUnsentWrite,
 }
 
 pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
@@ -57,10 +61,21 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
         }
         Scenario::RepairDuringATransfer => repair_during_transfers(cluster, &client).await,
         Scenario::DiskResumes => resume_disk(cluster, &client).await,
-        Scenario::RebuildWithAnEarlyClock => {
+        Scenario::RebuildAfterAnUnsentWrite => {
+            let Some((node, _)) = cluster.serving(1) else { return };
+            client.publish(None);
+            lose_messages(cluster, LATENCY * 3).await;
+            damage::inflict(cluster, node, 1, Damage::Data);
+            SimulatedRuntime::sleep(CALM).await;
+        }
+        Scenario::RebuildWithAnEarlyClock | Scenario::LossyRebuildWithAnEarlyClock => {
             let Some((node, _)) = cluster.serving(1) else { return };
             cluster.set_clock(node, -3_600_000_000_000);
             damage::inflict(cluster, node, 1, Damage::Data);
+            if scenario == Scenario::LossyRebuildWithAnEarlyClock {
+                lose_part(cluster, 0.15, CALM).await;
+                SimulatedRuntime::sleep(CALM * 3).await;
+            }
             SimulatedRuntime::sleep(CALM).await;
             client.publish(None);
         }
@@ -69,9 +84,13 @@ pub(super) async fn run(cluster: &Arc<Cluster>, scenario: Scenario) {
 }
 
 async fn lose_messages(cluster: &Cluster, time: Duration) {
+    lose_part(cluster, 1.0, time).await;
+}
+
+async fn lose_part(cluster: &Cluster, part: f64, time: Duration) {
     let faults =
         |loss| Faults { latency: LATENCY..=LATENCY, loss, scope: Scope::Publications, ..Faults::default() };
-    cluster.around.network.set_faults(faults(1.0));
+    cluster.around.network.set_faults(faults(part));
     SimulatedRuntime::sleep(time).await;
     cluster.around.network.set_faults(faults(0.0));
 }

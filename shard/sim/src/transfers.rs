@@ -46,16 +46,11 @@ pub(super) async fn over_slow_link(cluster: &Arc<Cluster>) {
     around.network.slow_down(&name(nodes[0]), &name(nodes[1]), latency);
     around.front.slow_down(&session_name(1, PUBLISHER), &name(nodes[1]), latency);
     SimulatedRuntime::sleep(CALM).await;
-    // A replica compares its wall clock with log time to order the samples of one key.
-    let has_skew = [Kind::ClockDrift, Kind::ClockJump, Kind::ClockSet]
-        .iter()
-        .any(|kind| around.plan.faults.contains(kind));
-    let keys = if has_skew { u64::MAX } else { 6 };
+
     let mut values = BTreeSet::new();
     for _ in 0..2 {
         let mut publish = || {
-            values
-                .extend([client.publish(None), client.publish(Some(format!("fleet/{}", world::below(keys))))])
+            values.extend([client.publish(None), client.publish(Some(format!("fleet/{}", world::below(6))))])
         };
         publish();
         if transfer(cluster, 1, publish).await {

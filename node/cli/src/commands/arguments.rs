@@ -342,6 +342,7 @@ pub struct AccessTest {
     pub who: String,
     /// collection[/object[/entry]], wildcards allowed. A write to a whole collection means a transaction.
     #[arg(value_name = "KEY")]
+    #[arg(value_parser = PatternArgument::stored)]
     pub what: PatternArgument,
     /// The operation: read is get and list, events is watch, admin manages collections and nodes.
     #[arg(value_enum, value_name = "OP")]

@@ -19,13 +19,20 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
         (Some(pattern), _) => pattern.clone(),
     };
     let collection = &list.pattern.collection;
+    let is_total = list.count || list.sum.is_some() || list.min.is_some() || list.max.is_some();
+    if is_total && list.pattern.captured.is_some() {
+        let hint = "totals do not match the own names of captured keys: select their objects, such as 'fleet/robot7%2F$*'";
+        list.pattern.check_parts().map_err(|_| Failure::Usage(hint.into()))?;
+        output::say(&format!("warning: {hint}"));
+    }
+    let chunks = if is_total { chunks } else { list.pattern.requested(chunks) };
     let mut what = selected(&list.pattern, chunks, list.cons);
     if let Some(key) = list.pattern.key() {
         what.partition = Some(client.partition(collection, &key.key.object).await?);
     }
     what.values = list.values;
     what.find = list.index.map(|index| Find { index, eq: list.eq, ge: list.ge, lt: list.lt });
-    what.page = list.limit.unwrap_or(PAGE).clamp(1, PAGE);
+    what.page = list.limit.filter(|_| list.pattern.captured.is_none()).unwrap_or(PAGE).clamp(1, PAGE);
     let mut lister = list.conditions.into_iter().fold(client.list(what), Lister::matching);
     let mut columns = Vec::from_iter(list.count.then_some("count"));
     let aggregates: [(_, _, Aggregate); 3] =
@@ -42,16 +49,19 @@ pub(super) async fn list(client: &GridClient, format: Format, list: List) -> Res
     let mut left = list.limit.unwrap_or(usize::MAX);
     let mut shown = 0;
     while left > 0 {
-        let Some(page) = lister.next_page().await? else { break };
+        let Some(mut page) = lister.next_page().await? else { break };
+        page.objects.retain(|listed| list.pattern.selects(&listed.key));
         for listed in page.objects.iter().take(left) {
             match format {
-                Format::Text => output::line(output::listed_line(collection, listed, list.values))?,
+                Format::Text => output::line(
+                    list.pattern.renamed(&listed.key, output::listed_line(collection, listed, list.values)),
+                )?,
                 Format::Json => {
                     let partition = Some(page.partition);
                     let object =
                         output::found_json(collection, partition, &listed.key, &listed.found, list.values);
                     output::raw(if shown == 0 { b"[\n" } else { b",\n" })?;
-                    output::raw(object.to_string().as_bytes())?;
+                    output::raw(list.pattern.named(&listed.key, object).to_string().as_bytes())?;
                 }
             }
             shown += 1;

@@ -1,23 +1,27 @@
 //! `odgm lock`: holds a lock while a command runs, or until interrupted.
 
 mod child;
+mod guard;
+mod signals;
 
-use std::io::IsTerminal;
+use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use odgm_shard_client::{GridClient, Lock};
+use odgm_shard_protocol::protocol::parameters::millis;
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::signal::unix::{self, SignalKind};
+use tokio::io::AsyncWriteExt;
+use tokio::net::unix::pipe;
 
-pub(super) use self::child::execute;
 use self::child::{Child, exit_code_of};
+use self::guard::LOST;
+pub(super) use self::guard::execute;
+use self::signals::{FOR_THE_COMMAND, Signals};
 use super::arguments::{self, Common};
 use super::health;
 use super::session::Connected;
 use crate::output::{self, Failure, Format};
-
-/// The exit code after the lock was lost (EX_TEMPFAIL).
-const LOST: u8 = 75;
 
 pub(super) async fn run(common: &Common, arguments: arguments::Lock) -> Result<u8, Failure> {
     let connected = Connected::open(common).await?;
@@ -30,6 +34,8 @@ pub(super) async fn run(common: &Common, arguments: arguments::Lock) -> Result<u
 }
 
 async fn with_lock(client: &GridClient, format: Format, arguments: &arguments::Lock) -> Result<u8, Failure> {
+    // A wrong root must not be taken for an outage, which the request would wait through.
+    client.meta(&arguments.key.collection).await?;
     let mut signals =
         Signals::new().map_err(|error| Failure::Refused(format!("failed to handle signals: {error}")))?;
     let holder = arguments.holder.clone().unwrap_or_else(this_process);
@@ -78,21 +84,41 @@ async fn hold(
 async fn supervise(lock: &Lock, arguments: &arguments::Lock, signals: &mut Signals) -> Result<u8, Failure> {
     let environment =
         [("ODGM_LOCK_TOKEN", lock.token().to_string()), ("ODGM_LOCK_INCARNATION", incarnation(lock))];
-    let mut child = Child::spawn(&arguments.command, environment)
-        .map_err(|error| Failure::Refused(format!("failed to start the command: {error}")))?;
+    let failed = |error| Failure::Refused(format!("failed to start the command: {error}"));
+    let (mut deadlines, read_end) = pipe::pipe().map_err(failed)?;
+    let mut guard = child::step(Some(read_end.as_raw_fd()), &arguments.command);
+    let mut child = Child::spawn(guard.envs(environment)).map_err(failed)?;
+    // The lock outlasts `held_until` by a tenth of its ttl, of which a part is left for the kill.
+    let (mut held_until, grace) = (lock.held_until(), arguments.ttl / 12);
+    let mut renewals = std::pin::pin!(async {
+        loop {
+            let deadline = millis(*held_until.borrow_and_update() + grace);
+            if deadlines.write_u64(deadline).await.is_err() || held_until.changed().await.is_err() {
+                return std::future::pending::<()>().await;
+            }
+        }
+    });
     loop {
         tokio::select! {
-            code = child.exit_code() => return Ok(code),
-            signal = signals.next() => {
-                // A terminal sends its interrupt to the command too.
-                if signal != Signal::INT || !std::io::stdin().is_terminal() {
-                    child.signal_all(signal);
+            () = &mut renewals => {}
+            code = child.exit_code() => {
+                // Descendants remain only if the guard was killed.
+                child.kill_after(Duration::ZERO).await;
+                if code == LOST && !lock.is_held() {
+                    output::say(&format!("lost the lock {}; the command was killed", arguments.key));
                 }
+                return Ok(code);
             }
+            signal = signals.next() => match signal {
+                // A terminal sends these to the command too.
+                Signal::INT | Signal::QUIT if child::is_in_foreground() => {}
+                signal if FOR_THE_COMMAND.contains(&signal) => child.signal(signal),
+                signal => child.signal_all(signal),
+            },
             () = lock.lost() => {
                 child.signal_all(Signal::TERM);
                 output::say(&format!("lost the lock {}; stopping the command", arguments.key));
-                child.kill_after(arguments.ttl / 10).await;
+                child.kill_after(grace).await;
                 return Ok(LOST);
             }
         }
@@ -106,25 +132,4 @@ fn incarnation(lock: &Lock) -> String {
 fn this_process() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     format!("{}:{}", host.trim(), std::process::id())
-}
-
-/// The signals that ask the program to stop.
-struct Signals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-}
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        let (interrupt, terminate) =
-            (unix::signal(SignalKind::interrupt())?, unix::signal(SignalKind::terminate())?);
-        Ok(Signals { interrupt, terminate })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::INT,
-            _ = self.terminate.recv() => Signal::TERM,
-        }
-    }
 }

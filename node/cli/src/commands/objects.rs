@@ -15,7 +15,7 @@ use crate::output::{self, Failure, Format};
 
 pub(super) async fn get(client: &GridClient, format: Format, get: Get) -> Result<(), Failure> {
     let mut failure = None;
-    for KeyArgument { collection, key } in &get.keys {
+    for KeyArgument { collection, key, .. } in &get.keys {
         match client.get(collection, key, consistency(get.cons)).await {
             Ok(found) if get.raw => output::raw(&found.value)?,
             Ok(found) if format == Format::Text => output::line(&found.value)?,
@@ -41,14 +41,14 @@ pub(super) async fn put(client: &GridClient, format: Format, put: Put) -> Result
     let value = argument_or_file(put.value, put.file.as_deref())?;
     let condition = if put.if_absent { Condition::Absent } else { put.only.condition() };
     let change = client::Put { encoding: put.encoding, ttl: put.ttl, ..client::Put::value(value) };
-    let KeyArgument { collection, key } = &put.key;
+    let KeyArgument { collection, key, .. } = &put.key;
     let done = client.edit(collection, key, Edit::Put(change), condition, put.rid.as_deref()).await?;
     acknowledged(format, &done)
 }
 
 pub(super) async fn merge(client: &GridClient, format: Format, merge: Merge) -> Result<(), Failure> {
     let patch = argument_or_file(merge.patch, merge.file.as_deref())?;
-    let (KeyArgument { collection, key }, edit) =
+    let (KeyArgument { collection, key, .. }, edit) =
         (&merge.key, Edit::Merge { patch: patch.into(), ttl: merge.ttl });
     let done = client.edit(collection, key, edit, merge.only.condition(), merge.rid.as_deref()).await?;
     acknowledged(format, &done)
@@ -76,7 +76,7 @@ pub(super) fn check_delete(delete: &Delete) -> Result<(), Failure> {
 
 pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) -> Result<(), Failure> {
     for pattern in &delete.keys {
-        let Some(KeyArgument { collection, key }) = pattern.key() else {
+        let Some(KeyArgument { collection, key, .. }) = pattern.key() else {
             delete_all(client, format, pattern).await?;
             continue;
         };
@@ -92,10 +92,11 @@ pub(super) async fn delete(client: &GridClient, format: Format, delete: Delete) 
 /// concurrently may remain.
 async fn delete_all(client: &GridClient, format: Format, pattern: &PatternArgument) -> Result<(), Failure> {
     let chunks = pattern.pattern.clone().unwrap_or_else(|| "*".into());
-    let mut lister = client.list(Selected { values: false, ..selected(pattern, chunks, None) });
+    let mut lister =
+        client.list(Selected { values: false, ..selected(pattern, pattern.requested(chunks), None) });
     let mut deleted = 0_u64;
     while let Some(page) = lister.next_page().await? {
-        for listed in page.objects {
+        for listed in page.objects.iter().filter(|listed| pattern.selects(&listed.key)) {
             client.delete(&pattern.collection, &listed.key, None, None).await?;
             deleted += 1;
         }
@@ -112,7 +113,7 @@ pub(super) async fn increment(
     format: Format,
     increment: Increment,
 ) -> Result<(), Failure> {
-    let KeyArgument { collection, key } = &increment.key;
+    let KeyArgument { collection, key, .. } = &increment.key;
     let (edit, condition) = (Edit::Increment(increment.by), increment.only.condition());
     let done = client.edit(collection, key, edit, condition, increment.rid.as_deref()).await?;
     match format {
@@ -122,7 +123,7 @@ pub(super) async fn increment(
 }
 
 pub(super) async fn touch(client: &GridClient, format: Format, touch: Touch) -> Result<(), Failure> {
-    let KeyArgument { collection, key } = &touch.key;
+    let KeyArgument { collection, key, .. } = &touch.key;
     let done = client
         .edit(collection, key, Edit::Touch(touch.ttl), touch.only.condition(), touch.rid.as_deref())
         .await?;

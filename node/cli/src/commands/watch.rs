@@ -15,12 +15,13 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
         (Some(object), Some(key)) if key.key.entry.is_none() => format!("{object}/**"),
         (Some(pattern), _) => pattern.clone(),
     };
+    let (given, chunks) = (chunks.clone(), watch.pattern.requested(chunks));
     let mut events = match watch.from {
         Some(from) => client.resume(collection, &chunks, None, from).await?,
         None if watch.initial => client.collection(collection.as_str())?.watch_with_values(&chunks).await?,
         None => client.collection(collection.as_str())?.watch_from_now(&chunks).await?,
     };
-    output::say(&format!("watching {collection}/{chunks}"));
+    output::say(&format!("watching {collection}/{given}"));
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let (mut left, mut warned) = (watch.count.unwrap_or(u64::MAX), None);
     while left > 0 {
@@ -40,12 +41,19 @@ pub(super) async fn watch(client: &GridClient, format: Format, watch: WatchArgum
                 continue;
             }
         };
+        if !watch.pattern.selects(&event.key) {
+            continue;
+        }
         (left, warned) = (left - 1, None);
         match format {
-            Format::Text if watch.time => output::line(timed_line(collection, &event))?,
-            Format::Text => output::line(output::event_line(collection, &event))?,
+            Format::Text if watch.time => {
+                output::line(watch.pattern.renamed(&event.key, timed_line(collection, &event)))?
+            }
+            Format::Text => {
+                output::line(watch.pattern.renamed(&event.key, output::event_line(collection, &event)))?
+            }
             Format::Json => {
-                let mut shown = output::event_json(collection, &event);
+                let mut shown = watch.pattern.named(&event.key, output::event_json(collection, &event));
                 if watch.from.is_some() || watch.initial {
                     shown["seen"] = json!(match seen {
                         Seen::Live => "live",

@@ -93,6 +93,9 @@ fn sample(
 ) -> Option<Sample> {
     let mut description = describe(member, map, name, collection);
     description["node"] = member.config.node.name.as_str().into();
+    if !collection.capture.is_empty() {
+        description["capture"] = json!(collection.capture);
+    }
     let payload = serde_json::to_vec(&description).ok()?;
     Some(Sample {
         key: KeyExpr::try_from(format!("{prefix}{name}")).ok()?,

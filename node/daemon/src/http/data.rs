@@ -35,7 +35,12 @@ pub(super) async fn serve(
     let (keys, headers) = (&site.client.options().keys, &head.headers);
     planted_panic("http", head.uri.path());
     let mut parameters = parse_parameters(&head.uri)?;
-    let Some(target) = Target::parse(keys, &head.uri, &mut parameters)? else {
+    let records = site.context.member.records();
+    let target = match Target::parse(keys, &head.uri, &mut parameters)? {
+        None => Target::captured(&records, &head.uri, &mut parameters)?,
+        target => target,
+    };
+    let Some(mut target) = target else {
         let message = format!("no such path; the keys of this grid start with /{}/", keys.root());
         return Err(HttpError::new(Code::NotFound, message));
     };
@@ -46,6 +51,9 @@ pub(super) async fn serve(
     access.mark_unchanged();
     let visitor = site.admit(&caller, headers).await?;
     let conditions = Conditions::parse(headers)?;
+    if let Target::Objects(objects) = &mut target {
+        objects.select_captured(&records, &mut parameters)?;
+    }
     match target {
         Target::Meta(key) | Target::Admin(key) if is_read => {
             visitor.check_query(&key)?;

@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 use odgm_shard_client::{ClientError, Place, Resumed};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::capture::CapturedNames;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -37,6 +38,7 @@ type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 struct Events {
     collection: CollectionName,
+    captured: CapturedNames,
     watch: Resumed<'static>,
     /// The stream ends when the users or roles change, so that its caller logs in again.
     access: watch::Receiver<Option<Access>>,
@@ -62,7 +64,7 @@ pub(super) async fn stream(
     };
     // One object is watched in its own partition, whichever the path names.
     let partition = objects.partition.filter(|_| objects.object().is_none());
-    let Objects { collection, pattern, .. } = objects;
+    let Objects { collection, pattern, captured, .. } = objects;
     let opening = async {
         let seat = seat.occupy(Kind::EventStreams)?;
         Result::Ok((seat, site.watcher.watch_from(&collection, &pattern, partition, place).await?))
@@ -78,7 +80,7 @@ pub(super) async fn stream(
         let gap = Refusal::new(Code::Compacted, "Last-Event-ID has no position in some of the partitions");
         first.push_str(&refusal_frame("compacted", &gap));
     }
-    let events = Events { collection, watch, access, _seat: seat };
+    let events = Events { collection, captured, watch, access, _seat: seat };
     let rest = stream::unfold(Some(events), async |events| {
         let mut events = events?;
         let (frame, continues) = events.next_frame().await?;
@@ -98,14 +100,24 @@ fn retry_later(refusal: &Refusal, resumed: Option<&Places>) -> Response {
 impl Events {
     /// Returns the pieces of the next frame, and whether the stream continues after it.
     async fn next_frame(&mut self) -> Option<(Pieces, bool)> {
+        let selected = async {
+            loop {
+                match self.watch.next().await {
+                    Ok(Some((_, event))) if !self.captured.selects(&event.key) => {}
+                    next => return next,
+                }
+            }
+        };
         let next = tokio::select! {
             biased;
             _ = self.access.changed() => return None,
-            next = timeout(KEEP_ALIVE, self.watch.next()) => next,
+            next = timeout(KEEP_ALIVE, selected) => next,
         };
         let id = encode_id(self.watch.places());
         let (frame, continues) = match next {
-            Ok(Ok(next)) => return Some((Box::new(frame::pieces(&self.collection, &id, next?.1)), true)),
+            Ok(Ok(next)) => {
+                return Some((Box::new(frame::pieces(&self.collection, &self.captured, &id, next?.1)), true));
+            }
             Ok(Err(ClientError::Refused(gap))) if gap.code == Code::Compacted => {
                 (refusal_frame("compacted", &gap), true)
             }

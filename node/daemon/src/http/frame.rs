@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use odgm_shard_client::Event;
 use odgm_shard_protocol::object::CollectionName;
+use odgm_shard_server::cluster::capture::CapturedNames;
 use serde_json::Value;
 
 use crate::json;
@@ -18,6 +19,7 @@ const PIECE_BYTES: usize = 12 << 10;
 /// Returns the pieces of an event's frame.
 pub(super) fn pieces(
     collection: &CollectionName,
+    captured: &CapturedNames,
     id: &str,
     mut event: Event,
 ) -> impl Iterator<Item = Bytes> + use<> {
@@ -26,8 +28,10 @@ pub(super) fn pieces(
     } else {
         Bytes::new()
     };
-    let (mut data, is_text) =
-        (json::timed_event_json(collection, &event), std::str::from_utf8(&rest).is_ok());
+    let (mut data, is_text) = (
+        captured.named(&event.key, json::timed_event_json(collection, &event)),
+        std::str::from_utf8(&rest).is_ok(),
+    );
     let start = format!("id: {id}\nevent: {}\ndata: ", json::event_kind(&event));
     let (first, last) = match data.as_object_mut().filter(|_| !rest.is_empty()) {
         None => (format!("{start}{data}\n\n"), None),
@@ -75,7 +79,7 @@ mod tests {
                 timestamp: None,
             };
             let event = Event { partition: Partition(0), key: "o".parse().unwrap(), deleted: false, found };
-            let pieces: Vec<_> = pieces(&collection, "7", event.clone()).collect();
+            let pieces: Vec<_> = pieces(&collection, &CapturedNames::default(), "7", event.clone()).collect();
             assert!(pieces.iter().all(|piece| piece.len() <= 2 * PIECE_BYTES));
             let frame = String::from_utf8(pieces.concat()).unwrap();
             let data = frame.strip_prefix("id: 7\nevent: put\ndata: ").unwrap().strip_suffix("\n\n").unwrap();

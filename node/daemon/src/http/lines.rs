@@ -67,6 +67,12 @@ pub(super) async fn stream(
         (None, None) => 0..layout,
     };
     let is_one_page = OF_ONE_PAGE.iter().any(|name| parameters.contains_key(*name));
+    if is_one_page && objects.captured.is_narrowed() && objects.has_wildcard() {
+        return Err(HttpError::new(
+            Code::Unsupported,
+            "totals and packs do not match the own names of captured keys",
+        ));
+    }
     let wants_end = match parameters.remove("end").as_deref() {
         Some("1") => true,
         None | Some("0") => is_one_page,
@@ -130,6 +136,9 @@ impl Lines {
         if end.partitions != self.layout {
             return Err(former_partition(end.partitions).into());
         }
+        if self.objects.captured.is_narrowed() && self.limit.is_some() {
+            end.count = lines.len() as u64;
+        }
         end.count += listed;
         let revision = earlier.map_or(end.revision, |earlier| earlier.revision);
         let has_more = |next: &String| !is_replay || next.parse().is_ok_and(|next: u64| next <= revision);
@@ -148,18 +157,28 @@ impl Lines {
     }
 
     async fn fetch(&self, parameters: &Parameters) -> Result<(Vec<Value>, End)> {
-        let Objects { collection, pattern, plane, .. } = &self.objects;
+        let Objects { collection, pattern, plane, captured, .. } = &self.objects;
         let partition = Partition(self.partitions.start);
         if *plane == Plane::Event {
             let (events, end) =
                 self.site.client.replay_raw((collection, partition), pattern, parameters).await?;
-            return Ok((events.iter().map(|event| json::timed_event_json(collection, event)).collect(), end));
+            return Ok((
+                events
+                    .iter()
+                    .filter(|event| captured.selects(&event.key))
+                    .map(|event| captured.named(&event.key, json::timed_event_json(collection, event)))
+                    .collect(),
+                end,
+            ));
         }
         let (keys, end) = self.site.client.list_raw((collection, partition), pattern, parameters).await?;
         let with_values = parameters.get("keys").is_none_or(|keys| keys != "1");
         let line = |listed: &odgm_shard_client::Listed| {
-            json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values)
+            captured.named(
+                &listed.key,
+                json::found_json(collection, Some(partition), &listed.key, &listed.found, with_values),
+            )
         };
-        Ok((keys.iter().map(line).collect(), end))
+        Ok((keys.iter().filter(|listed| captured.selects(&listed.key)).map(line).collect(), end))
     }
 }

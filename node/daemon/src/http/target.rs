@@ -6,12 +6,17 @@ use axum::http::Uri;
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition};
 use odgm_shard_protocol::protocol::parameters::percent_decode;
 use odgm_shard_protocol::protocol::{Code, Keys, PartitionChunk, Plane, Refusal, parameters};
+use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::cluster::capture::CapturedNames;
 use odgm_transport::KeyExpr;
 
 use super::error::{HttpError, Result};
 
 /// The decoded parameters of a request.
 pub(super) type Parameters = BTreeMap<String, String>;
+
+/// The parameter that selects captured keys by their own names.
+const CAPTURED: &str = "captured";
 
 /// What a path addresses.
 #[derive(Debug)]
@@ -30,6 +35,8 @@ pub(super) struct Objects {
     pub(super) partition: Option<Partition>,
     /// The chunks after the partition; empty for a command on the partition itself.
     pub(super) pattern: String,
+    /// The captured keys of the collection. If they are narrowed, `pattern` may match others too.
+    pub(super) captured: CapturedNames,
 }
 
 impl Target {
@@ -72,7 +79,39 @@ impl Target {
             "*" => None,
             number => Some(Partition(number.parse().map_err(|_| invalid(SHAPE))?)),
         };
-        Ok(Some(Target::Objects(Objects { plane, collection, partition, pattern })))
+        Ok(Some(Target::Objects(Objects {
+            plane,
+            collection,
+            partition,
+            pattern,
+            captured: CapturedNames::default(),
+        })))
+    }
+
+    /// Parses a path that is the own name of captured keys. Returns `None` if no collection captures any of them.
+    pub(super) fn captured(
+        map: &ClusterMap,
+        uri: &Uri,
+        parameters: &mut Parameters,
+    ) -> Result<Option<Target>> {
+        let Ok(name) = chunks(uri.path().split('/').skip(1)) else { return Ok(None) };
+        let mut capturing = map
+            .collections
+            .iter()
+            .filter(|(_, it)| CapturedNames::new(&it.record.capture).matching(&name).is_some());
+        let Some((collection, _)) = capturing.next() else { return Ok(None) };
+        if capturing.next().is_some() {
+            return Err(invalid("the keys belong to several collections"));
+        }
+        let objects = Objects {
+            plane: Plane::Data,
+            collection: collection.clone(),
+            partition: None,
+            pattern: "**".to_owned(),
+            captured: CapturedNames::default(),
+        };
+        parameters.insert(CAPTURED.to_owned(), name);
+        Ok(Some(Target::Objects(objects)))
     }
 }
 
@@ -98,6 +137,23 @@ const SHAPE: &str =
     "the collection must be followed by a partition number or *, and an object: /odgm/default/*/alice";
 
 impl Objects {
+    /// Looks up the captures of the collection, and takes the parameter that selects their keys.
+    pub(super) fn select_captured(&mut self, map: &ClusterMap, parameters: &mut Parameters) -> Result<()> {
+        self.captured = map
+            .collections
+            .get(&self.collection)
+            .map(|it| CapturedNames::new(&it.record.capture))
+            .unwrap_or_default();
+        let Some(name) = parameters.remove(CAPTURED) else { return Ok(()) };
+        if self.pattern != "**" {
+            return Err(invalid("with the parameter captured, the path must end in **"));
+        }
+        self.captured =
+            self.captured.matching(&name).ok_or_else(|| invalid("the collection captures no such key"))?;
+        self.pattern = self.captured.stored().ok_or_else(|| invalid("the key is too long to be captured"))?;
+        Ok(())
+    }
+
     /// Returns the key that a zenoh client would use for the same request.
     pub(super) fn key(&self, keys: &Keys) -> Result<KeyExpr<'static>> {
         let chunk = self.partition.map_or(PartitionChunk::Any, PartitionChunk::Concrete);

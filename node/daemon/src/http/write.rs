@@ -19,7 +19,7 @@ pub(super) async fn send(
 ) -> Result<Sample> {
     let op = request.parameters.get("op").map_or("", String::as_str);
     let needs_value = matches!(op, "delete" | "touch");
-    if !conditions.is_empty() && matches!(op, "lock" | "claim" | "txn" | "batch") {
+    if !conditions.is_empty() && matches!(op, "lock" | "claim" | "peek" | "txn" | "batch") {
         return Err(invalid(&format!("op={op} takes neither If-Match nor If-None-Match")));
     }
     match &conditions.not_matching {

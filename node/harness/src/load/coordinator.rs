@@ -3,6 +3,7 @@
 mod locks;
 mod merges;
 mod queues;
+mod samples;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,15 +21,18 @@ use super::worker::Shared;
 
 /// The collections that these clients need, with their numbers of partitions. They must be of kind `raft` and
 /// empty. The client waits for a claim differently in one partition and in several.
-pub const COORDINATION_COLLECTIONS: [(&str, u32); 3] = [(LOCKS, 1), (QUEUES[0], 1), (QUEUES[1], 2)];
+pub const COORDINATION_COLLECTIONS: [(&str, u32); 4] =
+    [(LOCKS, 1), (QUEUES[0], 1), (QUEUES[1], 2), (SAMPLES, 1)];
+/// The one of them that must capture the keys below its name.
+pub const SAMPLES: &str = "samples";
 /// The collection of the locks and the documents.
 pub(super) const LOCKS: &str = "locks";
 const QUEUES: [&str; 2] = ["queue", "queues"];
 
 /// The role of each client.
-pub(super) const ROLES: [Role; 9] = {
-    use Role::{Locker, Merger, Producer, Worker};
-    [Locker, Locker, Locker, Locker, Merger, Merger, Producer, Worker, Worker]
+pub(super) const ROLES: [Role; 10] = {
+    use Role::{Locker, Merger, Producer, Sampler, Worker};
+    [Locker, Locker, Locker, Locker, Merger, Merger, Producer, Worker, Worker, Sampler]
 };
 
 /// What a client does.
@@ -38,6 +42,7 @@ pub(super) enum Role {
     Merger,
     Producer,
     Worker,
+    Sampler,
 }
 
 /// A client.
@@ -66,6 +71,7 @@ impl Coordinator {
                 Role::Merger => (self.merge().await, 50..250),
                 Role::Producer => (self.produce().await, 100..400),
                 Role::Worker => (self.work().await, 0..50),
+                Role::Sampler => (self.overwrite_samples().await, 100..400),
             };
             if let Err(error) = done {
                 self.check(&error);
@@ -81,6 +87,9 @@ impl Coordinator {
             self.check(&error);
         }
         while let Err(error) = self.drain().await {
+            self.check(&error);
+        }
+        while let Err(error) = self.read_overwritten().await {
             self.check(&error);
         }
         while let Err(error) = self.read_documents().await {

@@ -2,6 +2,8 @@
 
 mod access;
 mod failover;
+mod names;
+mod newest;
 mod refusals;
 
 use std::collections::BTreeMap;

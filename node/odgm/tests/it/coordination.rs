@@ -90,7 +90,7 @@ async fn waiting_workers_finish_each_object_once_including_an_abandoned_one() {
         let orders = node.client().await.collection(name).unwrap();
         assert!(orders.claim(LONG).await.unwrap().is_none());
         orders.put("abandoned", "abandoned").await.unwrap();
-        let abandoned = orders.claim(Duration::from_secs(1)).await.unwrap().unwrap();
+        let abandoned = orders.claim(Duration::from_secs(1)).without_renewal().await.unwrap().unwrap();
         let (report, mut finished) = tokio::sync::mpsc::unbounded_channel();
         let mut workers = tokio::task::JoinSet::new();
         for _ in 0..4 {

@@ -71,6 +71,10 @@ fn exit_code_and_token_are_passed_on_and_the_lock_is_released() {
         "{missing:?}"
     );
     node.done(&["put", "default/dock", "taken"]);
+    assert!(node.refused(&["lock", "default/dock", "--wait", "0", "--", "true"]).contains("EXISTS"));
+    node.done(&["delete", "default/dock"]);
+    let mut holder = Holder::start(&node, "1h", "echo started; sleep 600");
+    holder.line();
     assert!(node.refused(&["lock", "default/dock", "--wait", "0", "--", "true"]).contains("LOCKED"));
 }
 
@@ -99,4 +103,28 @@ async fn command_stops_with_its_lock_and_the_next_caller_takes_over() {
     polite.signal(Signal::TERM);
     assert_eq!(polite.exit_code(), Some(9));
     assert!(node.refused(&["get", "default/dock"]).contains("NOT_FOUND"));
+}
+
+#[test]
+fn no_descendant_outlives_the_lock_however_its_holder_ends() {
+    let node = Node::start();
+    for (signal, to_guard) in [
+        (Signal::TERM, false),
+        (Signal::USR1, false),
+        (Signal::KILL, false),
+        (Signal::STOP, false),
+        (Signal::KILL, true),
+    ] {
+        let worker = "trap \"sleep 0.5; exit\" TERM; echo $$; while :; do sleep 0.1; done";
+        let mut holder = Holder::start(&node, "3s", &format!("echo $PPID; setsid sh -c '{worker}' & wait"));
+        let (guard, worker) = (Pid::from_raw(holder.line().parse().unwrap()).unwrap(), holder.line());
+        if to_guard {
+            kill_process(guard, signal).unwrap()
+        } else {
+            holder.signal(signal)
+        }
+        let next =
+            node.run(&["lock", "default/dock", "--", "test", "!", "-e", &format!("/proc/{worker}/cwd")]);
+        assert!(next.status.success(), "{signal:?} {to_guard}: {next:?}");
+    }
 }

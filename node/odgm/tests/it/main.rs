@@ -59,6 +59,7 @@ mod replace;
 mod replica_moves;
 mod restore;
 mod restored_volume;
+mod scenarios;
 mod secrets;
 mod sessions;
 mod shell;

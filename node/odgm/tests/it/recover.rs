@@ -265,3 +265,34 @@ fn a_backup_of_released_data_equals_that_of_the_recovered_node() {
         assert_eq!(node.json(&["backup", &backups(node)])["collections"], stopped["collections"], "{name}");
     }
 }
+
+#[test]
+fn fencing_tokens_grow_although_a_recovery_and_a_restore_lose_grants() {
+    let mut cluster = start(1, 1, &[]);
+    let (node, mut tokens) = (&mut cluster[0], Vec::new());
+    let mut lock = |node: &Node| {
+        tokens.push(
+            node.done(&["lock", "locks/dock", "--", "printenv", "ODGM_LOCK_TOKEN"]).parse::<u64>().unwrap(),
+        )
+    };
+    let (earlier, backup) = (node.dir().join("earlier"), format!("{}/backup", backups(node)));
+    node.done(&["collection", "create", "locks", "--partitions", "1"]);
+    lock(node);
+    node.done(&["backup", &backup]);
+    node.kill();
+    copy(node.data_dir(), &earlier);
+    node.restart();
+    lock(node);
+    node.kill();
+    std::fs::remove_dir_all(node.data_dir()).unwrap();
+    copy(&earlier, node.data_dir());
+    on_data(node, &["recover", "--yes"]).unwrap();
+    node.restart();
+    lock(node);
+    node.done(&["collection", "delete", "locks", "--yes"]);
+    node.done(&["restore", &backup, "--only", "locks"]);
+    lock(node);
+    node.done(&["collection", "repartition", "locks", "2"]);
+    lock(node);
+    assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
+}

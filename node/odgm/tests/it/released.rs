@@ -1,4 +1,4 @@
-//! Data directories written by version 0.1.0 of the first release keep working: objects, events, indexes and
+//! Data directories written by released versions keep working: objects, events, indexes and
 //! descriptions match what that version returned for them (`tests/released/*/expected.json`).
 
 use std::path::Path;
@@ -19,6 +19,8 @@ use crate::zenoh_client::{Answers, ask, session, until};
 
 /// 18 December 2026, hours after the last write.
 const WRITTEN_UNIX_S: i64 = 1_797_552_000;
+/// The same for the data of version 0.2.0.
+const APPLICATION_WRITTEN_UNIX_S: i64 = 1_798_380_000;
 /// Longer values are recorded by their hash.
 const SHOWN_BYTES: usize = 100;
 
@@ -52,9 +54,28 @@ async fn data_of_a_killed_node_with_the_log_on_fjall_is_preserved() {
     is_kept("fjall-log-killed").await;
 }
 
-/// Starts a node on the data twice; the second start reads what this version has written. Then checks that
-/// writes continue after the last revision.
-async fn is_kept(name: &str) {
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_claims_and_indexes_of_format_5_keep_working() {
+    let (_node, session, expected) = reopen("application-killed", APPLICATION_WRITTEN_UNIX_S).await;
+    let command = async |rest: String| ask(&session, &format!("odgm/@cmd/{rest}"), None).await;
+    for locks in ["locks", "locks-single"] {
+        let token = expected["application"]["tokens"][locks].as_u64().unwrap();
+        command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=next")).await.refused("LOCKED");
+        command(format!("{locks}/0/dock?op=touch;ttl=1m;if_created={token}")).await.one();
+        command(format!("{locks}/0/dock?op=delete;if_created={token}")).await.one();
+        let grant = command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=next")).await.one();
+        assert!(grant.payload().try_to_string().unwrap().parse::<u64>().unwrap() > token);
+    }
+    for _ in 0..3 {
+        command("orders/0?op=claim;ttl=1m".to_owned()).await.one();
+    }
+    command("orders/0?op=claim;ttl=1m".to_owned()).await.refused("NOT_FOUND");
+    let revision = &expected["application"]["claim"]["revision"];
+    command(format!("orders/0/z/claim?op=touch;ttl=1m;if_revision={revision}")).await.one();
+}
+
+/// Starts a node on the data twice; the second start reads what this version has written.
+async fn reopen(name: &str, written_unix_s: i64) -> (Cluster, Session, Value) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name);
     let expected = std::fs::read(released.join("expected.json")).unwrap();
     let expected: Value = serde_json::from_slice(&expected).unwrap();
@@ -65,13 +86,19 @@ async fn is_kept(name: &str) {
     let mut tar = Command::new("tar");
     tar.arg("xzmf").arg(released.join("data.tar.gz")).arg("-C").arg(data);
     assert!(tar.status().unwrap().success());
-    keep_time(&mut node);
+    keep_time(&mut node, written_unix_s);
 
     node[0].launch();
     assert_kept(&mut node, &expected).await;
     assert_eq!(node[0].terminate(), Some(0), "{}", node[0].log());
     node[0].launch();
     let session = assert_kept(&mut node, &expected).await;
+    (node, session, expected)
+}
+
+/// Checks the data, and that writes continue after the last revision.
+async fn is_kept(name: &str) {
+    let (_node, session, expected) = reopen(name, WRITTEN_UNIX_S).await;
     for (collection, then) in expected["collections"].as_object().unwrap() {
         // crc32("alice") is odd.
         let last = then["partitions"][1]["revision"].as_u64().unwrap();
@@ -84,11 +111,11 @@ async fn is_kept(name: &str) {
 
 /// Sets the node's clock to the time when the data was written, regardless of the real time. A clock that was
 /// set back shifts the expiry times of keys, which counts as a change.
-fn keep_time(node: &mut Cluster) {
+fn keep_time(node: &mut Cluster, written_unix_s: i64) {
     let Ok(clocks) = WallClocks::create(node.dir()) else { return };
     // NTP64: the upper 32 bits are whole seconds.
     let now = i64::try_from(TokioRuntime::wall_clock() >> 32).unwrap();
-    clocks.set(0, WRITTEN_UNIX_S - now).unwrap();
+    clocks.set(0, written_unix_s - now).unwrap();
     node[0].set_environment(clocks.environment(0));
 }
 

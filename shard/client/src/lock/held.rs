@@ -20,7 +20,7 @@ use crate::write::Request;
 use crate::{ClientError, Condition, Edit, GridClient, Result, wire};
 
 /// Delay after a request that failed.
-pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A held lock. Dropping it releases the lock in the background.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Returns the fencing token. It is greater than that of every earlier holder in the same incarnation.
+    /// Returns the fencing token. It is greater than that of every earlier holder, also after a restore.
     pub fn token(&self) -> u64 {
         self.grant.token
     }
@@ -47,6 +47,11 @@ impl Lock {
     /// Returns whether the lock is certainly still held, unless a client has deleted it since the last renewal.
     pub fn is_held(&self) -> bool {
         self.held_until.has_changed().is_ok() && uptime::now() < *self.held_until.borrow()
+    }
+
+    /// Returns the [`uptime`] until which the lock is certainly held. It changes with each renewal.
+    pub fn held_until(&self) -> watch::Receiver<Duration> {
+        self.held_until.clone()
     }
 
     /// Completes when the lock may be lost: a renewal was refused, or none succeeded in time. In the second
@@ -123,11 +128,7 @@ impl Grant {
     /// Returns when the successful request was sent, or `None` if the lock is lost.
     async fn renew_once(&self, at: Duration) -> Option<Duration> {
         let Target { client, ttl, .. } = &self.target;
-        // A request to a stalled node must leave time for another.
-        let attempt = client.options.attempt.min(*ttl / 4);
-        let mut client = client.with_timeouts(attempt, attempt);
-        // A renewal must not wait behind large values, which the probes of the failover overtake too.
-        client.priority = Priority::InteractiveHigh;
+        let client = client.for_renewals(*ttl);
         uptime::sleep_until(at).await;
         loop {
             let sent = uptime::now();
@@ -153,7 +154,19 @@ impl Grant {
     }
 }
 
-pub(super) fn is_temporary(error: &ClientError) -> bool {
+impl GridClient {
+    /// Returns a client for the renewals of a lock or claim.
+    pub(crate) fn for_renewals(&self, ttl: Duration) -> GridClient {
+        // A request to a stalled node must leave time for another.
+        let attempt = self.options.attempt.min(ttl / 4);
+        let mut client = self.with_timeouts(attempt, attempt);
+        // A renewal must not wait behind large values, which the probes of the failover overtake too.
+        client.priority = Priority::InteractiveHigh;
+        client
+    }
+}
+
+pub(crate) fn is_temporary(error: &ClientError) -> bool {
     matches!(error, ClientError::Unknown { .. }) || error.code().is_some_and(Code::retry)
 }
 

@@ -18,7 +18,8 @@ pub enum ChangeKind {
 pub struct Change {
     /// The key that changed.
     pub key: ObjectKey,
-    /// The revision of the change.
+    /// The revision of the change. It is 0 for the delete of an absent key, which only captures need to see: it is
+    /// neither stored nor published.
     pub revision: u64,
     /// The object's first revision.
     pub created_revision: u64,
@@ -30,4 +31,7 @@ pub struct Change {
     pub time: u64,
     /// Put or delete.
     pub kind: ChangeKind,
+    /// Whether [`Operation::Capture`](super::Operation::Capture) made the change. Known only while it is applied.
+    #[serde(skip)]
+    pub is_captured: bool,
 }

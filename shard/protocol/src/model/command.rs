@@ -170,7 +170,7 @@ pub enum Operation {
     Lock(LockRequest),
     /// Sets the entry [`CLAIM_ENTRY`](crate::model::CLAIM_ENTRY) of the oldest object that has a value but no such entry.
     Claim {
-        /// The value of the entry, such as the worker's name.
+        /// The value of the entry, such as the worker's name. Its attachment holds the [`Retries`](super::Retries).
         worker: Value,
         /// The time to live of the entry, in milliseconds.
         ttl_ms: u64,
@@ -178,6 +178,19 @@ pub enum Operation {
     /// Puts and deletes of distinct keys, applied atomically, whose changes are not added to the history. A history has
     /// no gaps, so its earlier changes are discarded. The outcome has no results for the steps.
     Load(Vec<Step>),
+    /// Ends a claim as a failed attempt.
+    Fail {
+        /// The own value of the claimed object.
+        key: ObjectKey,
+        /// The required revision of the object.
+        revision: u64,
+        /// The worker's description of the failure.
+        reason: String,
+    },
+    /// Asks whether a claim would succeed. The serving replica answers it without the log.
+    Peek,
+    /// Stores captured samples of distinct keys. The outcome has a result for each one that a lock rejects.
+    Capture(Vec<Step>),
 }
 
 /// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
@@ -207,6 +220,14 @@ pub enum Upkeep {
     Gate(Gate),
     /// Stores a handoff from an old partition. No quota applies.
     Adopt(Box<Handoff>),
+    /// Like [`Upkeep::Limit`]. From now on, locks are also marked, failed attempts are counted, and indexes hold
+    /// exact numbers. Requires that all nodes read `MARKED_LOCKS`.
+    Upgrade {
+        /// The share of the quota.
+        share: Share,
+        /// Whether fencing tokens are derived from the commit time, because revisions have restarted.
+        timed_tokens: bool,
+    },
 }
 
 /// A command as submitted by a client.
@@ -279,11 +300,13 @@ impl Operation {
             | Operation::Touch { .. }
             | Operation::Lock(_)
             | Operation::Claim { .. }
+            | Operation::Fail { .. }
             | Operation::Upkeep(Upkeep::Adopt(_)) => true,
-            Operation::Delete { .. } | Operation::Upkeep(_) => false,
-            Operation::Txn { .. } | Operation::Conditional { .. } | Operation::Load(_) => {
-                self.steps().any(|step| !matches!(step, Step::Delete { .. }))
-            }
+            Operation::Delete { .. } | Operation::Peek | Operation::Upkeep(_) => false,
+            Operation::Txn { .. }
+            | Operation::Conditional { .. }
+            | Operation::Load(_)
+            | Operation::Capture(_) => self.steps().any(|step| !matches!(step, Step::Delete { .. })),
         }
     }
 
@@ -294,6 +317,9 @@ impl Operation {
             Operation::Conditional { .. }
             | Operation::Lock(_)
             | Operation::Claim { .. }
+            | Operation::Fail { .. }
+            | Operation::Peek
+            | Operation::Capture(_)
             | Operation::Load(_) => true,
             Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
             Operation::Txn { checks, .. } => {
@@ -307,12 +333,32 @@ impl Operation {
         }
     }
 
+    /// Returns the keys that the operation tests or changes by name.
+    pub fn keys(&self) -> Vec<ObjectKey> {
+        let of_steps = self.steps().map(Step::key);
+        match self {
+            Operation::Put { key, .. }
+            | Operation::Delete { key, .. }
+            | Operation::Increment { key, .. }
+            | Operation::Touch { key, .. }
+            | Operation::Fail { key, .. } => vec![key.clone()],
+            Operation::Lock(request) => vec![ObjectKey { object: request.object.clone(), entry: None }],
+            Operation::Txn { checks, .. } => {
+                checks.iter().map(|check| &check.key).chain(of_steps).cloned().collect()
+            }
+            Operation::Conditional { .. } | Operation::Load(_) | Operation::Capture(_) => {
+                of_steps.cloned().collect()
+            }
+            Operation::Claim { .. } | Operation::Peek | Operation::Upkeep(_) => Vec::new(),
+        }
+    }
+
     /// Returns the [`Step`] values in the operation: those of both branches of a transaction, or that of a
     /// conditional command.
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
         let (first, second): (&[Step], &[Step]) = match self {
             Operation::Txn { then, otherwise, .. } => (then, otherwise),
-            Operation::Load(steps) => (steps, &[]),
+            Operation::Capture(steps) | Operation::Load(steps) => (steps, &[]),
             Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
             _ => (&[], &[]),
         };

@@ -1,12 +1,21 @@
-//! Reads the fields at several JSON pointers in one pass over a value, without building its tree.
+//! Reads the fields at several JSON pointers in one pass over a value, for filters, aggregates and indexes.
 //!
-//! A field is found only if an [index](super::index_query) on the same pointer finds it too: the whole value must
-//! be valid JSON, and the last of several members with the same name counts.
+//! Only the selected fields are decoded; of the others, only the syntax matters. The last of several members with the
+//! same name counts. Index rows are derived from the results, so changing them requires a new format.
 
-use std::fmt;
+use std::borrow::Cow;
 
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::Value;
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, Value};
+
+/// A field that is present but equals nothing: an array, an object, or a number that is not finite.
+const OPAQUE: Value = Value::Array(Vec::new());
+/// Not JSON, but written by the default encoder of Python.
+const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
+/// The depth below which no field is found.
+const MAX_DEPTH: usize = 128;
 
 /// A JSON pointer (RFC 6901).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,11 +37,15 @@ impl Pointer {
         if text.len() > Self::MAX_BYTES || !has_valid_escapes || !(text.is_empty() || text.starts_with('/')) {
             return None;
         }
+        Some(Pointer::unchecked(text))
+    }
+
+    fn unchecked(text: &str) -> Self {
         let step = |step: &str| {
             let position = step.parse().ok().filter(|position: &usize| position.to_string() == step);
             (step.replace("~1", "/").replace("~0", "~"), position)
         };
-        Some(Pointer { text: text.to_owned(), steps: text.split('/').skip(1).map(step).collect() })
+        Pointer { text: text.to_owned(), steps: text.split('/').skip(1).map(step).collect() }
     }
 
     /// Returns the text of the pointer.
@@ -41,21 +54,56 @@ impl Pointer {
     }
 }
 
-/// Returns the field at each of up to 32 pointers. An array or object is returned as an empty array. A
-/// payload that is UTF-8 but not JSON is a string, as in the index of an entry.
+/// Returns the field at each of up to 32 pointers. A payload that is UTF-8 but not JSON is a string, as in the index
+/// of an entry.
 pub(super) fn read(pointers: &[&Pointer], payload: &[u8]) -> Vec<Option<Value>> {
-    assert!(pointers.len() <= 32, "a set of pointers is a 32-bit mask");
-    let mut fields = vec![None; pointers.len()];
     if pointers.is_empty() {
-        return fields;
+        return Vec::new();
     }
-    let Ok(text) = std::str::from_utf8(payload) else { return fields };
-    let mut json = serde_json::Deserializer::from_str(text);
-    let root = Node { pointers, fields: &mut fields, on_path: u32::MAX >> (32 - pointers.len()), depth: 0 };
-    if root.deserialize(&mut json).and_then(|()| json.end()).is_ok() {
-        return fields;
+    let Ok(text) = std::str::from_utf8(payload) else { return vec![None; pointers.len()] };
+    read_json(pointers, text).unwrap_or_else(|| {
+        pointers.iter().map(|pointer| pointer.steps.is_empty().then(|| text.into())).collect()
+    })
+}
+
+/// Returns the field at one pointer, or `None` if it is missing or the text is not JSON.
+pub(super) fn read_one(pointer: &str, text: &str) -> Option<Value> {
+    read_json(&[&Pointer::unchecked(pointer)], text)?.pop()?
+}
+
+fn read_json(pointers: &[&Pointer], text: &str) -> Option<Vec<Option<Value>>> {
+    assert!((1..=32).contains(&pointers.len()), "a set of pointers is a 32-bit mask");
+    let read = |rest: &str| {
+        let mut reader = Reader { pointers, fields: vec![None; pointers.len()], rest };
+        reader.value(u32::MAX >> (32 - pointers.len()), 0)?;
+        trim(reader.rest).is_empty().then_some(reader.fields)
+    };
+    read(text).or_else(|| read(&replace_not_finite(text)?))
+}
+
+/// Replaces the numbers of a document that are not finite by empty arrays. Returns `None` if it has none.
+fn replace_not_finite(text: &str) -> Option<String> {
+    if !trim(text).starts_with(['{', '[']) || !NOT_FINITE.iter().any(|word| text.contains(word)) {
+        return None;
     }
-    pointers.iter().map(|pointer| pointer.steps.is_empty().then(|| text.into())).collect()
+    let (mut replaced, mut rest) = (String::with_capacity(text.len()), text);
+    while let Some(first) = rest.chars().next() {
+        let word = NOT_FINITE.into_iter().find(|word| rest.starts_with(word));
+        let length =
+            if first == '"' { token(rest)?.len() } else { word.map_or_else(|| first.len_utf8(), str::len) };
+        replaced.push_str(if word.is_some() { "[]" } else { &rest[..length] });
+        rest = &rest[length..];
+    }
+    Some(replaced)
+}
+
+fn trim(text: &str) -> &str {
+    text.trim_start_matches([' ', '\t', '\n', '\r'])
+}
+
+/// Returns the JSON value with which a text begins.
+fn token(text: &str) -> Option<&str> {
+    <&RawValue>::deserialize(&mut Deserializer::from_str(text)).ok().map(RawValue::get)
 }
 
 /// Iterates over the positions of the set bits.
@@ -67,115 +115,89 @@ fn members(mut set: u32) -> impl Iterator<Item = usize> {
     })
 }
 
-/// The visitor of one JSON value within the payload.
-struct Node<'a> {
+/// Descends along the pointers. Its methods return `None` for invalid syntax.
+struct Reader<'a> {
     pointers: &'a [&'a Pointer],
-    fields: &'a mut [Option<Value>],
-    /// The pointers that lead to or through this value.
-    on_path: u32,
-    depth: usize,
+    fields: Vec<Option<Value>>,
+    rest: &'a str,
 }
 
-impl Node<'_> {
-    /// Sets the fields that end here, and clears those below, which an earlier duplicate may have set.
-    fn found<E>(&mut self, value: impl Fn() -> Value) -> Result<(), E> {
-        for at in members(self.on_path) {
-            self.fields[at] = (self.pointers[at].steps.len() == self.depth).then(&value);
+impl<'a> Reader<'a> {
+    /// Reads one value. `on_path` are the pointers that lead to or through it.
+    fn value(&mut self, on_path: u32, depth: usize) -> Option<()> {
+        let descends = depth < MAX_DEPTH && self.following(on_path, depth, |_| true) != 0;
+        let brackets = [('{', '}'), ('[', ']')].into_iter().find(|(open, _)| descends && self.takes(*open));
+        let text = if brackets.is_none() { Some(self.token()?) } else { None };
+        // This also clears the fields below, which an earlier member with the same name may have set.
+        for at in members(on_path) {
+            self.fields[at] =
+                (self.pointers[at].steps.len() == depth).then(|| text.and_then(scalar).unwrap_or(OPAQUE));
         }
-        Ok(())
+        let Some((open, close)) = brackets else { return Some(()) };
+        let mut position = 0;
+        while !self.takes(close) {
+            (position == 0 || self.takes(',')).then_some(())?;
+            let below = if open == '{' {
+                let name = string(self.token()?)?;
+                self.takes(':').then_some(())?;
+                self.following(on_path, depth, |step| step.0 == name)
+            } else {
+                self.following(on_path, depth, |step| step.1 == Some(position))
+            };
+            self.value(below, depth + 1)?;
+            position += 1;
+        }
+        Some(())
     }
 
     /// Returns the pointers whose next step satisfies `leads_on`.
-    fn following(&self, leads_on: impl Fn(&(String, Option<usize>)) -> bool) -> u32 {
-        let next = |at: &usize| self.pointers[*at].steps.get(self.depth).is_some_and(&leads_on);
-        members(self.on_path).filter(next).fold(0, |set, at| set | 1 << at)
+    fn following(
+        &self,
+        on_path: u32,
+        depth: usize,
+        leads_on: impl Fn(&(String, Option<usize>)) -> bool,
+    ) -> u32 {
+        let next = |at: &usize| self.pointers[*at].steps.get(depth).is_some_and(&leads_on);
+        members(on_path).filter(next).fold(0, |set, at| set | 1 << at)
     }
 
-    fn child(&mut self, on_path: u32) -> Node<'_> {
-        Node { pointers: self.pointers, fields: self.fields, on_path, depth: self.depth + 1 }
+    fn takes(&mut self, mark: char) -> bool {
+        trim(self.rest).strip_prefix(mark).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn token(&mut self) -> Option<&'a str> {
+        let rest = trim(self.rest);
+        token(rest).inspect(|token| self.rest = &rest[token.len()..])
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Node<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<(), D::Error> {
-        json.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Node<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("JSON")
-    }
-
-    fn visit_unit<E>(mut self) -> Result<(), E> {
-        self.found(|| Value::Null)
-    }
-
-    fn visit_bool<E>(mut self, value: bool) -> Result<(), E> {
-        self.found(|| value.into())
-    }
-
-    fn visit_i64<E>(mut self, value: i64) -> Result<(), E> {
-        self.found(|| value.into())
-    }
-
-    fn visit_u64<E>(mut self, value: u64) -> Result<(), E> {
-        self.found(|| value.into())
-    }
-
-    fn visit_f64<E>(mut self, value: f64) -> Result<(), E> {
-        self.found(|| value.into())
-    }
-
-    fn visit_str<E>(mut self, value: &str) -> Result<(), E> {
-        self.found(|| value.into())
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut array: A) -> Result<(), A::Error> {
-        self.found::<A::Error>(|| Value::Array(Vec::new()))?;
-        for position in 0.. {
-            let on_path = self.following(|step| step.1 == Some(position));
-            if array.next_element_seed(self.child(on_path))?.is_none() {
-                break;
-            }
+/// Decodes a valid scalar. Unlike the standard library, serde_json does not always choose the nearest float.
+fn scalar(json: &str) -> Option<Value> {
+    match json.as_bytes().first()? {
+        b'{' | b'[' => None,
+        b'"' => string(json).map(Value::from),
+        b'n' => Some(Value::Null),
+        b't' | b'f' => Some(Value::Bool(json == "true")),
+        _ => {
+            let integer =
+                json.parse::<i64>().map(Value::from).or_else(|_| json.parse::<u64>().map(Value::from));
+            integer.ok().or_else(|| serde_json::Number::from_f64(json.parse().ok()?).map(Value::Number))
         }
-        Ok(())
     }
+}
 
-    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<(), A::Error> {
-        self.found::<A::Error>(|| Value::Array(Vec::new()))?;
-        while let Some(on_path) = object.next_key_seed(Name { object: &self })? {
-            object.next_value_seed(self.child(on_path))?;
+/// Decodes a valid string. An unpaired surrogate becomes U+FFFD.
+fn string(json: &str) -> Option<Cow<'_, str>> {
+    let inner = json.strip_prefix('"')?.strip_suffix('"')?;
+    if !inner.contains('\\') {
+        return Some(inner.into());
+    }
+    // As bytes, serde_json gives such a surrogate the three bytes of WTF-8.
+    let mut bytes = Vec::from(serde_json::from_str::<Bytes>(json).ok()?);
+    for at in 0..bytes.len() {
+        if matches!(bytes[at..], [0xed, 0xa0..=0xbf, _, ..]) {
+            bytes[at..at + 3].copy_from_slice("\u{fffd}".as_bytes());
         }
-        Ok(())
     }
-}
-
-/// The visitor of a member name. Returns the pointers that lead through the member.
-struct Name<'a> {
-    object: &'a Node<'a>,
-}
-
-impl<'de> DeserializeSeed<'de> for Name<'_> {
-    type Value = u32;
-
-    fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<u32, D::Error> {
-        json.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for Name<'_> {
-    type Value = u32;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a member name")
-    }
-
-    fn visit_str<E>(self, name: &str) -> Result<u32, E> {
-        Ok(self.object.following(|step| step.0 == name))
-    }
+    String::from_utf8(bytes).ok().map(Cow::from)
 }

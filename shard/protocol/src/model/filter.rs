@@ -8,7 +8,7 @@ use odgm_storage_base::IndexValue;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::fields::Pointer;
+use super::fields::{self, Pointer};
 
 /// How a field is compared with a value. Values of different JSON types are unequal and have no order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Comparison {
     /// Returns a message that states what is allowed.
     pub fn new(pointer: &str, operator: Operator, json: &str) -> Result<Self, String> {
         let pointer = Pointer::parse(pointer).ok_or_else(|| format!("expected {}", Pointer::SYNTAX))?;
-        let parsed = odgm_storage_base::json::parse(json.as_bytes()).ok();
+        let parsed = fields::read_one("", json);
         let value = parsed.as_ref().and_then(IndexValue::of);
         let value = value.ok_or("the value must be a number, a string, true, false or null")?;
         let has_order = parsed.is_some_and(|parsed| parsed.is_number() || parsed.is_string());

@@ -42,7 +42,8 @@ pub struct MovedKey {
     pub key: ObjectKey,
     /// The value, its deadline and its commit time; `None` if the key has no value.
     pub value: Option<(Value, u64, u64)>,
-    /// The revision, first revision and version of the object; `None` if it does not exist.
+    /// The revision, first revision and version of the object; `None` if it does not exist. The version of
+    /// a lock includes [`MovedKey::LOCK`].
     pub numbers: Option<(u64, u64, u64)>,
 }
 
@@ -83,6 +84,9 @@ impl Handoff {
 }
 
 impl MovedKey {
+    /// The bit of the version that marks a lock. Locks are marked only once all nodes know it.
+    pub const LOCK: u64 = 1 << 63;
+
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {
         const OVERHEAD_BYTES: usize = 512;

@@ -4,6 +4,8 @@ use std::ops::Bound;
 
 use odgm_storage_base::IndexValue;
 
+use super::fields;
+
 /// Maximum size of an indexed value in its sortable form. Longer values are not indexed.
 pub const MAX_INDEXED_BYTES: usize = 4096;
 
@@ -20,7 +22,10 @@ pub struct IndexQuery {
 
 /// Converts text to an index value: a JSON scalar if it parses as one, otherwise the text itself.
 pub fn scalar(text: &str) -> IndexValue {
-    let is_nested = text.trim_ascii_start().starts_with(['[', '{']);
-    let json = if is_nested { None } else { odgm_storage_base::json::parse(text.as_bytes()).ok() };
-    json.and_then(|json| IndexValue::of(&json)).unwrap_or_else(|| text.into())
+    scalar_at("", text).unwrap_or_else(|| text.into())
+}
+
+/// Returns the scalar at a JSON pointer, as a filter reads it.
+pub fn scalar_at(pointer: &str, json: &str) -> Option<IndexValue> {
+    IndexValue::of(&fields::read_one(pointer, json)?)
 }

@@ -32,8 +32,15 @@ pub struct Done {
     pub expires_unix_ms: u64,
     /// The commit time, NTP64.
     pub time: u64,
-    /// The new value of an increment, or the fencing token of a lock.
+    /// The new value of an increment, the fencing token of a lock, or the attempt of a claim after the first.
     pub value: Option<Bytes>,
+}
+
+impl Done {
+    /// Returns which attempt a claim is, starting at 1.
+    pub fn attempt(&self) -> u64 {
+        self.value.as_ref().and_then(|text| std::str::from_utf8(text).ok()?.parse().ok()).unwrap_or(1)
+    }
 }
 
 /// The result of a transaction.
@@ -127,6 +134,16 @@ pub enum Refusal {
     Closed,
     /// A [`Handoff`](crate::model::Handoff) does not follow the last one from its partition.
     OutOfOrder,
+    /// The object is a held lock, whose release would delete what the command writes.
+    IsLock {
+        /// The revision of the lock.
+        revision: u64,
+    },
+    /// The object holds data, which the release of a lock would delete.
+    IsData {
+        /// The revision of the object.
+        revision: u64,
+    },
 }
 
 /// The outcome of a command that had a request id.
@@ -165,6 +182,8 @@ impl Refusal {
                 | Refusal::NothingToClaim
                 | Refusal::QueueNotReady
                 | Refusal::Closed
+                | Refusal::IsLock { .. }
+                | Refusal::IsData { .. }
         )
     }
 }

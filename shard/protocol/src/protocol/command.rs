@@ -9,18 +9,18 @@ use super::limits::{check_encoding, within};
 use super::parameters::{self, MAX_TIMEOUT, ParameterParser, hex_16, millis};
 use super::refusal::Refusal;
 use super::txn;
-use crate::model::{Command, Condition, LockRequest, Operation, Step, patch};
+use crate::model::{Command, Condition, LockRequest, Operation, Retries, Step, patch};
 use crate::object::{ObjectKey, Value};
 use crate::text;
 
 /// Maximum length of a request id.
 pub const MAX_RID_BYTES: usize = 64;
-/// Maximum size of the payload of a lock or claim.
-const MAX_HOLDER_BYTES: u64 = 4 << 10;
+/// Maximum size of the payload of a lock, a claim or a failure.
+pub const MAX_HOLDER_BYTES: u64 = 4 << 10;
 /// How long a lock request waits if it has neither `wait` nor `timeout`.
 pub const LOCK_WAIT: Duration = Duration::from_secs(5);
 
-const OPERATIONS: &str = "put, delete, increment, touch, merge, lock, txn, claim, batch";
+const OPERATIONS: &str = "put, delete, increment, touch, merge, lock, txn, claim, peek, fail, batch";
 
 /// An acknowledged command.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,7 +63,16 @@ pub fn command(
     parameters: &str,
     body: Body,
 ) -> Result<Option<CommandRequest>, Refusal> {
-    let Some(target) = keys.command_target(Plane::Command, key, shard)? else { return Ok(None) };
+    // A peek changes nothing, so all partitions may answer it.
+    let is_peek_at_all = key.ends_with("/*")
+        && parameters.split(';').any(|pair| pair == "op=peek")
+        && key == keys.all_partitions(Plane::Command, &shard.collection).as_str();
+    let target = if is_peek_at_all {
+        Some(CommandTarget::Partition)
+    } else {
+        keys.command_target(Plane::Command, key, shard)?
+    };
+    let Some(target) = target else { return Ok(None) };
     let mut parser = ParameterParser::new(parameters)?;
     let op = parser.text("op");
     let op = op.ok_or_else(|| Refusal::parameter(format!("op is missing, expected one of {OPERATIONS}")))?;
@@ -78,16 +87,27 @@ pub fn command(
             conditional(parser, &op, key.clone(), body, value_limit)?
         }
         ("lock", CommandTarget::Key(ObjectKey { object, entry: None })) => {
-            wait = waiting_time(&mut parser)?.or(timeout).unwrap_or(LOCK_WAIT);
+            wait = waiting_time(&mut parser, "wait")?.or(timeout).unwrap_or(LOCK_WAIT);
             let (Value { payload, encoding, .. }, ttl_ms) = holder(parser, &op, body, value_limit)?;
             let (object, ticket) = (object.clone(), rid.clone().unwrap_or_default());
             Operation::Lock(LockRequest { object, ticket, payload, encoding, ttl_ms, wait_ms: millis(wait) })
         }
         ("claim", CommandTarget::Partition) => {
-            wait = waiting_time(&mut parser)?.unwrap_or_default();
+            wait = waiting_time(&mut parser, "wait")?.unwrap_or_default();
+            let max_attempts = parser.positive("max_attempts")?;
+            let delay_ms =
+                waiting_time(&mut parser, "retry_delay")?.map_or_else(|| Retries::default().delay_ms, millis);
             let (worker, ttl_ms) = holder(parser, &op, body, value_limit)?;
-            Operation::Claim { worker, ttl_ms }
+            let attachment = Retries { max_attempts, delay_ms }.attachment();
+            Operation::Claim { worker: Value { attachment, ..worker }, ttl_ms }
         }
+        ("peek", CommandTarget::Partition) => {
+            wait = waiting_time(&mut parser, "wait")?.unwrap_or_default();
+            parser.finish("op=peek")?;
+            no_payload(&op, &body)?;
+            Operation::Peek
+        }
+        ("fail", CommandTarget::Key(key)) => failure(parser, key.clone(), body)?,
         ("txn", CommandTarget::Partition) => {
             let (is_packed, payload) = (parser.flag("pack")?, body.payload.unwrap_or_default());
             restoring = parser.flag("restoring")?;
@@ -104,11 +124,11 @@ pub fn command(
             }
         }
         ("lock", CommandTarget::Key(_)) => return Err(Refusal::key("a lock is an object, not an entry")),
-        ("txn" | "claim", CommandTarget::Key(_)) => {
-            let what = if op == "txn" { "transaction" } else { "claim" };
+        ("txn" | "claim" | "peek", CommandTarget::Key(_)) => {
+            let what = if op == "txn" { "transaction" } else { op.as_str() };
             return Err(Refusal::key(format!("a {what} must be sent to @cmd/{{collection}}/{{partition}}")));
         }
-        ("put" | "delete" | "increment" | "touch" | "merge" | "lock", CommandTarget::Partition) => {
+        ("put" | "delete" | "increment" | "touch" | "merge" | "lock" | "fail", CommandTarget::Partition) => {
             return Err(Refusal::key(format!(
                 "op={op} needs an object: @cmd/{{collection}}/{{partition}}/{{object}}"
             )));
@@ -192,6 +212,20 @@ fn condition(parser: &mut ParameterParser, op: &str) -> Result<Condition, Refusa
     }
 }
 
+fn failure(mut parser: ParameterParser, key: ObjectKey, body: Body) -> Result<Operation, Refusal> {
+    if key.entry.is_some() {
+        return Err(Refusal::key("op=fail needs the claimed object, not an entry"));
+    }
+    let revision = parser.number("if_revision")?;
+    parser.finish("op=fail")?;
+    no_attachment("fail", &body)?;
+    let revision = revision
+        .ok_or_else(|| Refusal::parameter("if_revision is missing, expected the revision of the claim"))?;
+    let reason = body.payload.unwrap_or_default();
+    within("the reason", reason.len(), MAX_HOLDER_BYTES)?;
+    Ok(Operation::Fail { key, revision, reason: String::from_utf8_lossy(&reason).into_owned() })
+}
+
 fn patch(body: Body, limit: u64) -> Result<Bytes, Refusal> {
     no_attachment("merge", &body)?;
     let payload = body.payload.unwrap_or_default();
@@ -201,8 +235,8 @@ fn patch(body: Body, limit: u64) -> Result<Bytes, Refusal> {
     Ok(Bytes::copy_from_slice(patch.get().as_bytes()))
 }
 
-fn waiting_time(parser: &mut ParameterParser) -> Result<Option<Duration>, Refusal> {
-    parser.parsed("wait", "0, or a duration up to 1h such as 500ms, 10s", |text| match text {
+fn waiting_time(parser: &mut ParameterParser, name: &'static str) -> Result<Option<Duration>, Refusal> {
+    parser.parsed(name, "0, or a duration up to 1h such as 500ms, 10s", |text| match text {
         "0" | "0ms" | "0s" => Some(Duration::ZERO),
         text => parameters::duration(text).filter(|wait| *wait <= MAX_TIMEOUT),
     })

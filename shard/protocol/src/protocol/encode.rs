@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::command::Body;
 use super::refusal::JSON;
 use super::{bulk, parameters, txn};
-use crate::model::{Command, Condition, LockRequest, Operation, Step};
+use crate::model::{Command, Condition, LockRequest, Operation, Retries, Step};
 use crate::object::Value;
 
 /// A command as a client sends it.
@@ -35,9 +35,20 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
             let pairs = vec![op("lock"), ttl(ttl_ms), ("wait", format!("{wait_ms}ms"))];
             (pairs, Body { payload: Some(payload), encoding, attachment: None })
         }
-        Operation::Claim { worker, ttl_ms } => (vec![op("claim"), ttl(ttl_ms)], body(worker)),
+        Operation::Claim { worker, ttl_ms } => {
+            let retries = Retries::of(worker.attachment.as_ref()).parameters();
+            (
+                [op("claim"), ttl(ttl_ms)].into_iter().chain(retries).collect(),
+                Body { attachment: None, ..body(worker) },
+            )
+        }
+        Operation::Fail { revision, reason, .. } => (
+            vec![op("fail"), ("if_revision", revision.to_string())],
+            Body { payload: Some(reason.into()), ..Body::default() },
+        ),
+        Operation::Peek => (vec![op("peek")], Body::default()),
         // Clients may not send upkeep commands: a node rejects this operation name.
-        Operation::Upkeep(_) => (vec![op("upkeep")], Body::default()),
+        Operation::Upkeep(_) | Operation::Capture(_) => (vec![op("upkeep")], Body::default()),
         Operation::Load(steps) => {
             let write = |step| match step {
                 Step::Put { key, value, ttl_ms } => {

@@ -194,6 +194,11 @@ impl Keys {
         checked(self.head(plane, collection, partition.into()))
     }
 
+    /// Returns the key that addresses every partition of a collection, but none of its objects.
+    pub fn all_partitions(&self, plane: Plane, collection: &CollectionName) -> KeyExpr<'static> {
+        checked(self.head(plane, collection, PartitionChunk::Any))
+    }
+
     /// Returns the key expression that a shard's server declares on a plane. It matches all keys of the
     /// shard, including the partition's own key.
     pub fn shard(&self, plane: Plane, collection: &CollectionName, partition: Partition) -> KeyExpr<'static> {

@@ -260,6 +260,14 @@ impl From<model::Refusal> for Refusal {
                     None => refused,
                 }
             }
+            model::Refusal::IsLock { revision } => {
+                let message = "the object is a lock, and its release would delete this value: give the lock a name of its own";
+                Refusal::new(Code::Locked, message).with("revision", revision)
+            }
+            model::Refusal::IsData { revision } => {
+                let message = "the object holds data, which the release of a lock would delete: give the lock a name of its own";
+                Refusal::new(Code::Exists, message).with("revision", revision)
+            }
             model::Refusal::TooManyWaiters => {
                 let message =
                     format!("too many callers wait for the lock, the limit is {}", model::MAX_WAITERS);

@@ -115,7 +115,7 @@ impl ReplyEncoder {
 
     /// Encodes the event for a committed change.
     pub fn event(&self, change: Change) -> Sample {
-        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind } = change;
+        let Change { key, revision, created_revision, version, expires_unix_ms, time, kind, .. } = change;
         let numbers = [revision, created_revision, version, expires_unix_ms];
         let sample = self.sample(Plane::Event, &key, time);
         match kind {
@@ -188,9 +188,18 @@ impl ReplyEncoder {
 
     /// The reply names the object but omits its value, because the caller may have no permission to read.
     fn claimed(&self, StepDone { object, done }: &StepDone) -> Sample {
-        let payload = serde_json::json!({"object": object.as_str(), "revision": done.revision});
+        let mut payload = serde_json::json!({"object": object.as_str(), "revision": done.revision});
+        if done.attempt() > 1 {
+            payload["attempt"] = done.attempt().into();
+        }
         let numbers = [done.revision, done.created_revision, done.version, done.expires_unix_ms];
         self.partition_reply(payload.to_string().into(), numbers, done.time)
+    }
+
+    /// Encodes the reply to a peek that found work.
+    pub fn has_work(&self) -> Sample {
+        let payload = serde_json::json!({"partition": self.shard.partition.0});
+        Sample { timestamp: None, ..self.partition_reply(payload.to_string().into(), [0; 4], 0) }
     }
 
     fn partition_reply(&self, json: Bytes, numbers: [u64; 4], time: u64) -> Sample {
@@ -275,5 +284,6 @@ pub fn decode_txn(sample: &Sample) -> Option<TxnDone> {
 pub fn decode_claimed(sample: &Sample) -> Option<StepDone> {
     let reply: serde_json::Value = serde_json::from_slice(sample.payload.as_deref()?).ok()?;
     let object = ObjectId::parse(reply["object"].as_str()?).ok()?;
-    Some(StepDone { object, done: Done { value: None, ..decode_done(sample)? } })
+    let value = reply["attempt"].as_u64().map(|attempt| attempt.to_string().into());
+    Some(StepDone { object, done: Done { value, ..decode_done(sample)? } })
 }

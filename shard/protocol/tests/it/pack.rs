@@ -13,7 +13,16 @@ type Row = (String, u64, u64, u64, u64, u64, bool, String, Vec<u8>, Vec<u8>);
 
 fn change(path: (&str, Option<&str>), kind: ChangeKind) -> Change {
     let key = key(path.0, path.1);
-    Change { key, revision: 5, created_revision: 2, version: 3, expires_unix_ms: 4, time: 6, kind }
+    Change {
+        is_captured: false,
+        key,
+        revision: 5,
+        created_revision: 2,
+        version: 3,
+        expires_unix_ms: 4,
+        time: 6,
+        kind,
+    }
 }
 
 fn put() -> Change {
@@ -29,7 +38,16 @@ fn any_change() -> impl Strategy<Value = Change> {
     (any::<[u64; 5]>(), "[a-zü]{1,90}", prop::option::of("[a-zü]{1,90}"), kind).prop_map(
         |([revision, created_revision, version, expires_unix_ms, time], object, entry, kind)| {
             let key = key(&object, entry.as_deref());
-            Change { key, revision, created_revision, version, expires_unix_ms, time, kind }
+            Change {
+                is_captured: false,
+                key,
+                revision,
+                created_revision,
+                version,
+                expires_unix_ms,
+                time,
+                kind,
+            }
         },
     )
 }

@@ -1,11 +1,13 @@
 //! Captures: zenoh keys outside the root whose samples a collection stores. No key belongs to two captures.
 
 mod mapping;
+mod names;
 mod spec;
 
 use odgm_transport::{intersects, keyexpr};
 
 pub use self::mapping::Capture;
+pub use self::names::CapturedNames;
 pub use self::spec::CaptureSpec;
 use super::error::SpecError;
 

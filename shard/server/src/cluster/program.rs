@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 /// | 3 | combined rows in the data of partitions |
 /// | 4 | quotas enforced by the state machine, and incremental deletes of large objects |
 /// | 5 | locks, claims, merges and further conditions in the log; captures in the records of collections |
-pub const FORMATS: u32 = APPLICATION_COMMANDS;
+/// | 6 | marked locks, failed attempts, exact numbers in indexes, and captured samples in the log |
+pub const FORMATS: u32 = MARKED_LOCKS;
 
 /// The first [`FORMATS`] with combined rows.
 pub const COMBINED_ROWS: u32 = 3;
@@ -22,6 +23,9 @@ pub const BOUNDED_COMMANDS: u32 = 4;
 
 /// The first [`FORMATS`] with locks, claims, merges, `if_created`, conditions on any command, and captures.
 pub const APPLICATION_COMMANDS: u32 = 5;
+
+/// The first [`FORMATS`] with [`Upkeep::Upgrade`](crate::state::Upkeep::Upgrade).
+pub const MARKED_LOCKS: u32 = 6;
 
 /// The program that a node runs, as reported by the node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -100,6 +100,9 @@ pub struct CollectionRecord {
     /// Present once a partition of the collection may have been closed for a repartition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repartition: Option<RepartitionRecord>,
+    /// Whether revisions have ever gone back, by a restore or a recovery.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rewound: bool,
 }
 
 /// The repartitions of a collection.
@@ -170,6 +173,7 @@ impl CollectionRecord {
     /// Replaces the incarnation, because changes may have been lost and their revisions will be used again.
     pub(super) fn renew(&mut self, incarnation: [u8; 16]) {
         self.incarnation = hexadecimal(incarnation);
+        self.rewound = true;
         self.repartition = self.repartition.take().map(|_| RepartitionRecord::default());
     }
 

@@ -69,5 +69,6 @@ pub fn finish(
     let collection = collection.ok_or_else(|| Refused::NotFound(format!("restore of collection {name}")))?;
     collection.record.restore =
         source.map(|source| RestoreRecord { source: source.to_owned(), complete: true });
+    collection.record.rewound = true;
     transaction::update_collection(&map, name, update, limits)
 }

@@ -152,7 +152,8 @@ pub(crate) fn size(command: &Command) -> usize {
     let body = match &command.operation {
         Operation::Put { value, .. } | Operation::Claim { worker: value, .. } => bytes(value),
         Operation::Conditional { step: only, .. } => step(only),
-        Operation::Load(steps) => steps.iter().map(step).sum(),
+        Operation::Fail { reason, .. } => reason.len() + PART_BYTES,
+        Operation::Load(steps) | Operation::Capture(steps) => steps.iter().map(step).sum(),
         Operation::Lock(request) => request.payload.len() + PART_BYTES,
         Operation::Txn { then, otherwise, checks } => {
             then.iter().chain(otherwise).map(step).sum::<usize>() + checks.len() * PART_BYTES

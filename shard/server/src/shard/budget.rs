@@ -36,6 +36,8 @@ pub struct Limits {
     pub list_timeout: Duration,
     /// Whether the collection is being restored, in which case only the requests of the restore are served.
     pub is_restoring: bool,
+    /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
+    pub is_rewound: bool,
     /// The mode that the collection's record prescribes. It decides whether the shard declares its keys and
     /// stores captured samples; the [`Gate`](crate::state::Gate) decides on each request.
     pub mode: Mode,
@@ -51,6 +53,7 @@ impl Default for Limits {
             timeout: Duration::from_secs(5),
             list_timeout: Duration::from_secs(60),
             is_restoring: false,
+            is_rewound: false,
             mode: Mode::Open,
             inherited: Arc::default(),
         }

@@ -2,17 +2,19 @@
 //!
 //! Every node with a replica subscribes, so each replica receives the samples of its partition. The serving
 //! replica writes them as ordinary puts and deletes. The other replicas hold each sample until they apply its
-//! change, so a replica that starts serving has exactly the samples that its predecessor did not commit.
+//! change, so a replica that starts serving has exactly the samples that its predecessor did not commit. A command
+//! waits for the earlier samples of its keys, so none of them is written after it.
 //!
 //! # Life of a sample
 //! receiving thread → [`CaptureRouter`] → [`CaptureInbox`] → backlog → command.
 
 mod backlog;
-mod inbox;
+pub(super) mod inbox;
 mod reads;
 mod router;
 mod sample;
 mod task;
+mod wildcard;
 mod writes;
 
 pub use self::inbox::CaptureInbox;

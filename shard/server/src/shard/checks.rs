@@ -11,7 +11,7 @@ use super::refusal;
 use crate::cluster::program::APPLICATION_COMMANDS;
 use crate::replication::{Role, queue};
 use crate::runtime::Runtime;
-use crate::state::Command;
+use crate::state::{Command, Operation};
 
 impl<R: Runtime> RequestHandler<R> {
     /// Rejects the request unless this replica answers on the plane.
@@ -54,6 +54,14 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Rejects a command that some node could not apply.
     pub(super) fn check_formats(&self, command: &Command) -> Result<(), Refusal> {
+        let counts_attempts = match &command.operation {
+            Operation::Claim { worker, .. } => worker.attachment.is_some(),
+            operation => matches!(operation, Operation::Fail { .. }),
+        };
+        if counts_attempts && !self.share.upgrades() {
+            let message = "a node runs a version that counts no attempts: upgrade the nodes that `odgm cluster status` names";
+            return Err(Refusal::new(Code::Unsupported, message));
+        }
         let formats = self.formats.load(Ordering::Relaxed);
         if formats >= APPLICATION_COMMANDS || !command.operation.is_application_command() {
             return Ok(());

@@ -149,6 +149,7 @@ impl EventManager {
     }
 
     fn enqueue(&self, mut changes: Vec<Change>) {
+        changes.retain(|change| change.revision > 0);
         self.changes.fetch_add(changes.len() as u64, Ordering::SeqCst);
         self.earliest_deadline.note(&changes);
         self.waiters.notify(&changes);

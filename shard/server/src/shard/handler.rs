@@ -18,6 +18,7 @@ use super::deadline::EarliestDeadline;
 use super::held_views::HeldViews;
 use super::horizon::ReadHorizon;
 use super::metrics::ShardMetrics;
+use super::order::WriteOrder;
 use super::quota::WriteRate;
 use super::share::ShareProposer;
 use super::waiters::Waiters;
@@ -53,6 +54,7 @@ pub(super) struct RequestHandler<R: Runtime> {
     pub(super) share: Arc<ShareProposer>,
     pub(super) deadlines: Arc<EarliestDeadline>,
     pub(super) waiters: Arc<Waiters>,
+    pub(super) order: WriteOrder,
     pub(super) views: Arc<HeldViews>,
     /// The formats that all nodes can read.
     pub(super) formats: Arc<AtomicU32>,

@@ -127,5 +127,14 @@ impl<R: Runtime> RequestHandler<R> {
 
 fn put_of(key: ObjectKey, record: Record) -> Change {
     let Record { value, revision, created_revision, version, expires_unix_ms, time } = record;
-    Change { key, revision, created_revision, version, expires_unix_ms, time, kind: ChangeKind::Put(value) }
+    Change {
+        key,
+        revision,
+        created_revision,
+        version,
+        expires_unix_ms,
+        time,
+        kind: ChangeKind::Put(value),
+        is_captured: false,
+    }
 }

@@ -14,7 +14,7 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use openraft_rt::Instant;
 
 use crate::state::usage::key_bytes;
-use crate::state::{Condition, Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
+use crate::state::{ClaimEntry, Condition, Exceeded, ObjectView, Operation, Resource, Share, Step, Usage};
 
 /// A put of at least this size is always checked before it is proposed.
 const LARGE_VALUE_BYTES: usize = 64 << 10;
@@ -132,10 +132,11 @@ pub(super) fn is_large_put(operation: &Operation) -> bool {
     matches!(operation, Operation::Put { value, .. } if value.size() >= LARGE_VALUE_BYTES)
 }
 
-/// Returns whether an operation renews a lock. Other writers must not be able to take a lock from its holder
+/// Returns whether an operation renews a lock or a claim. Other writers must not be able to take either from its holder
 /// by using up the write rate.
 fn is_renewal(operation: &Operation) -> bool {
-    matches!(operation, Operation::Conditional { step: Step::Touch { .. }, condition: Condition::Created(_) })
+    let Operation::Conditional { step: Step::Touch { key, .. }, condition } = operation else { return false };
+    matches!(condition, Condition::Created(_)) || ClaimEntry::of(key) == Some(ClaimEntry::Held)
 }
 
 /// Returns the maximum number of values that an operation writes.
@@ -172,11 +173,16 @@ fn puts(operation: &Operation) -> impl Iterator<Item = Vec<(&ObjectKey, Option<&
         Operation::Txn { then, otherwise, .. } => {
             [then, otherwise].map(|steps| steps.iter().filter_map(of_step).collect()).into()
         }
-        Operation::Load(steps) => vec![steps.iter().filter_map(of_step).collect()],
-        Operation::Conditional { step, .. } => vec![of_step(step).into_iter().collect()],
-        Operation::Delete { .. } | Operation::Upkeep(_) | Operation::Lock(_) | Operation::Claim { .. } => {
-            Vec::new()
+        Operation::Load(steps) | Operation::Capture(steps) => {
+            vec![steps.iter().filter_map(of_step).collect()]
         }
+        Operation::Conditional { step, .. } => vec![of_step(step).into_iter().collect()],
+        Operation::Delete { .. }
+        | Operation::Upkeep(_)
+        | Operation::Lock(_)
+        | Operation::Fail { .. }
+        | Operation::Peek
+        | Operation::Claim { .. } => Vec::new(),
     };
     branches.into_iter()
 }

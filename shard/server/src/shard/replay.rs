@@ -56,7 +56,7 @@ impl<R: Runtime> RequestHandler<R> {
         let from = replay.from.map_or(default, |from| from.max(1));
         if from < history.oldest {
             let message = format!("only changes from revision {} onward are retained", history.oldest);
-            return Err(self.compacted(message, history.oldest));
+            return Err(self.compacted(message, history.oldest).with("revision", history.last));
         }
         // The caller has seen revisions that the partition does not have, so the partition's data was rolled
         // back.

@@ -1,8 +1,8 @@
 //! Keeps the quota share in the state in sync with the collection's limits.
 //!
 //! The state machine enforces the share, so that concurrent commands cannot exceed it together. It receives
-//! the share as [`Upkeep::Limit`], before the first command of each term and before the first command after
-//! the limits change.
+//! the share as [`Upkeep::Upgrade`] or its predecessor [`Upkeep::Limit`], before the first command of each term
+//! and before the first command after the limits or the formats change.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,9 +13,9 @@ use tokio::sync::watch;
 
 use super::budget::Limits;
 use crate::Result;
-use crate::cluster::program::BOUNDED_COMMANDS;
+use crate::cluster::program::{BOUNDED_COMMANDS, MARKED_LOCKS};
 use crate::replication::{ShardState, ShardStatus};
-use crate::state::{Command, Operation, Share, Upkeep};
+use crate::state::{Command, Operation, Upkeep};
 
 /// Proposes the share of one partition.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct ShareProposer {
 }
 
 /// The last proposed share and its term. Another leader may have proposed a different share since.
-type LastProposal = Arc<Mutex<Option<(u64, Share)>>>;
+type LastProposal = Arc<Mutex<Option<(u64, Upkeep)>>>;
 
 /// Guard that causes the share to be proposed again unless its command is known to be applied.
 struct Unconfirmed(Option<LastProposal>);
@@ -58,21 +58,31 @@ impl ShareProposer {
         self.formats.load(Ordering::Relaxed) >= BOUNDED_COMMANDS
     }
 
+    /// Returns whether all nodes can apply [`Upkeep::Upgrade`].
+    pub(super) fn upgrades(&self) -> bool {
+        self.formats.load(Ordering::Relaxed) >= MARKED_LOCKS
+    }
+
     /// Proposes the share unless it was already proposed. Commands proposed after this call are checked
     /// against it.
     pub(super) fn propose(&self) -> Option<BoxFuture<'static, Result<()>>> {
         if !self.is_enforced() {
             return None;
         }
-        let share = self.limits.borrow().quota.share(self.partitions);
-        let wanted = Some((self.status.borrow().term, share));
+        let (share, timed_tokens) = {
+            let limits = self.limits.borrow();
+            (limits.quota.share(self.partitions), limits.is_rewound)
+        };
+        let upkeep =
+            if self.upgrades() { Upkeep::Upgrade { share, timed_tokens } } else { Upkeep::Limit(share) };
+        let wanted = Some((self.status.borrow().term, upkeep.clone()));
         // Hold the lock until the command is queued, so that no other command overtakes it.
         let mut proposed = self.proposed.lock().unpoisoned();
-        if std::mem::replace(&mut *proposed, wanted) == wanted {
+        if *proposed == wanted {
             return None;
         }
-        let outcome =
-            self.state.write(Command { rid: None, operation: Operation::Upkeep(Upkeep::Limit(share)) });
+        *proposed = wanted;
+        let outcome = self.state.write(Command { rid: None, operation: Operation::Upkeep(upkeep) });
         drop(proposed);
         let mut unconfirmed = Unconfirmed(Some(self.proposed.clone()));
         Some(Box::pin(async move {

@@ -62,8 +62,8 @@ pub(super) struct UpkeepTask {
     combines_rows: bool,
     share: Arc<ShareProposer>,
     views: Arc<HeldViews>,
-    /// Whether the state is known to delete large objects in steps.
-    is_limited: bool,
+    /// The formats whose rules the state is known to follow.
+    followed_formats: u32,
     /// [`EventManager::changes`] when the state was last seen empty.
     empty_at: Option<u64>,
     /// [`EventManager::changes`] when the state was last seen without unfinished deletions.
@@ -115,7 +115,7 @@ impl UpkeepTask {
             combines_rows: false,
             share,
             views,
-            is_limited: false,
+            followed_formats: 0,
             empty_at: None,
             no_deletions_at: None,
             is_removing: false,
@@ -245,15 +245,22 @@ impl UpkeepTask {
         Ok(())
     }
 
-    /// Enables stepwise deletes if no client command has done so, because objects also expire and divergent
-    /// replicas merge deletes.
+    /// Enables the rules of the newest formats if no client command has done so, because objects also expire, divergent
+    /// replicas merge deletes, and indexes must be converted.
     async fn limit<R: Runtime>(&mut self) -> Result<()> {
         let changes = Some(self.events.changes());
-        if self.is_limited || self.empty_at == changes || !self.share.is_enforced() {
+        let (formats, upgrades) = (self.formats.load(Ordering::Relaxed), self.share.upgrades());
+        if self.followed_formats >= formats || self.empty_at == changes || !self.share.is_enforced() {
             return Ok(());
         }
-        match self.replica.read::<R, _>(|view| Ok((view.is_limited()?, view.revision()))).await? {
-            (true, _) => self.is_limited = true,
+        match self
+            .replica
+            .read::<R, _>(move |view| {
+                Ok((if upgrades { view.is_upgraded()? } else { view.is_limited()? }, view.revision()))
+            })
+            .await?
+        {
+            (true, _) => (self.followed_formats, self.indexes_pending) = (formats, true),
             // An unused partition keeps hibernating.
             (false, 0) => self.empty_at = changes,
             (false, _) => {

@@ -11,7 +11,7 @@ use odgm_shard_protocol::object::ObjectId;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::oneshot;
 
-use crate::state::{CLAIM_ENTRY, Change, ChangeKind};
+use crate::state::{Change, ChangeKind, ClaimEntry, Done};
 
 /// The waiting requests of one shard.
 #[derive(Debug, Default)]
@@ -22,7 +22,22 @@ struct Registry {
     is_serving: bool,
     last_number: u64,
     /// The requests by event, and then in order of arrival.
-    waiting: BTreeMap<(Awaited, u64), oneshot::Sender<Change>>,
+    waiting: BTreeMap<(Awaited, u64), Request>,
+}
+
+#[derive(Debug)]
+struct Request {
+    rid: Option<Bytes>,
+    wake: oneshot::Sender<Wake>,
+}
+
+/// Why a request stops waiting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Wake {
+    Work,
+    Granted(Done),
+    /// The caller has repeated the request without a wait.
+    Withdrawn,
 }
 
 /// The event that a request waits for.
@@ -39,18 +54,18 @@ pub(super) enum Awaited {
 pub(super) struct Waiting {
     waiters: Arc<Waiters>,
     key: (Awaited, u64),
-    woken: oneshot::Receiver<Change>,
+    woken: oneshot::Receiver<Wake>,
 }
 
 impl Waiters {
     /// Registers a request. Call it before proposing the command, so that no change is missed.
-    pub(super) fn register(self: &Arc<Self>, awaited: Awaited) -> Waiting {
+    pub(super) fn register(self: &Arc<Self>, awaited: Awaited, rid: Option<Bytes>) -> Waiting {
         let (wake, woken) = oneshot::channel();
         let mut registry = self.0.lock().unpoisoned();
         registry.last_number += 1;
         let key = (awaited, registry.last_number);
         if registry.is_serving {
-            registry.waiting.insert(key.clone(), wake);
+            registry.waiting.insert(key.clone(), Request { rid, wake });
         }
         Waiting { waiters: self.clone(), key, woken }
     }
@@ -64,10 +79,25 @@ impl Waiters {
         }
     }
 
+    /// Ends the requests with this id.
+    pub(super) fn withdraw(&self, awaited: &Awaited, rid: &Bytes) {
+        let (mut registry, all) =
+            (self.0.lock().unpoisoned(), (awaited.clone(), 0)..=(awaited.clone(), u64::MAX));
+        for (_, request) in registry.waiting.extract_if(all, |_, request| request.rid.as_ref() == Some(rid)) {
+            // The request may just have ended.
+            let _ = request.wake.send(Wake::Withdrawn);
+        }
+    }
+
+    /// Makes one request check for work.
+    pub(super) fn offer_work(&self) {
+        self.0.lock().unpoisoned().wake_first(&Awaited::Work, || Wake::Work);
+    }
+
     /// Wakes the requests that applied changes concern.
     pub(super) fn notify(&self, changes: &[Change]) {
         let mut registry = self.0.lock().unpoisoned();
-        for (number, change) in changes.iter().enumerate() {
+        for change in changes {
             if registry.waiting.is_empty() {
                 return;
             }
@@ -76,20 +106,12 @@ impl Waiters {
                 (None, ChangeKind::Put(value)) => {
                     if let Some(ticket) = &value.attachment {
                         let grant = Awaited::Grant(object.clone(), ticket.clone());
-                        while registry.wake_first(&grant, change) {}
+                        while registry.wake_first(&grant, || Wake::Granted(granted(change))) {}
                     }
-                    registry.wake_first(&Awaited::Work, change);
+                    registry.wake_first(&Awaited::Work, || Wake::Work);
                 }
-                (Some(entry), ChangeKind::Delete) if entry.as_str() == CLAIM_ENTRY => {
-                    // Deleting a finished object deletes its claim first.
-                    let is_finished = changes.get(number + 1).is_some_and(|next| {
-                        next.key.object == *object
-                            && next.key.entry.is_none()
-                            && next.kind == ChangeKind::Delete
-                    });
-                    if !is_finished {
-                        registry.wake_first(&Awaited::Work, change);
-                    }
+                (Some(_), ChangeKind::Delete) if ClaimEntry::of(&change.key).is_some() => {
+                    registry.wake_first(&Awaited::Work, || Wake::Work);
                 }
                 _ => {}
             }
@@ -97,18 +119,24 @@ impl Waiters {
     }
 }
 
+fn granted(change: &Change) -> Done {
+    let Change { revision, created_revision, version, expires_unix_ms, time, .. } = *change;
+    let token = Bytes::from(created_revision.to_string());
+    Done { revision, created_revision, version, expires_unix_ms, time, value: Some(token) }
+}
+
 impl Registry {
     /// Wakes the earliest request that waits for an event. Returns whether there was one.
-    fn wake_first(&mut self, awaited: &Awaited, change: &Change) -> bool {
+    fn wake_first(&mut self, awaited: &Awaited, reason: impl FnOnce() -> Wake) -> bool {
         let first = self.waiting.range((awaited.clone(), 0)..).next().map(|(key, _)| key.clone());
-        let wake = first.filter(|(first, _)| first == awaited).and_then(|key| self.waiting.remove(&key));
-        wake.is_some_and(|wake| wake.send(change.clone()).is_ok())
+        let request = first.filter(|(first, _)| first == awaited).and_then(|key| self.waiting.remove(&key));
+        request.is_some_and(|request| request.wake.send(reason()).is_ok())
     }
 }
 
 impl Waiting {
     /// Waits for the change. Returns `None` if the replica stops serving. Cancel-safe.
-    pub(super) async fn woken(&mut self) -> Option<Change> {
+    pub(super) async fn woken(&mut self) -> Option<Wake> {
         (&mut self.woken).await.ok()
     }
 }
@@ -118,8 +146,8 @@ impl Drop for Waiting {
         let mut registry = self.waiters.0.lock().unpoisoned();
         registry.waiting.remove(&self.key);
         // Pass on a wake-up that this request did not use.
-        if let Ok(change) = self.woken.try_recv() {
-            registry.wake_first(&self.key.0, &change);
+        if self.woken.try_recv() == Ok(Wake::Work) {
+            registry.wake_first(&Awaited::Work, || Wake::Work);
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use odgm_shard_protocol::object::{ObjectId, ObjectKey};
+use odgm_shard_protocol::object::ObjectId;
 use odgm_shard_protocol::protocol::{CommandRequest, Plane, Refusal};
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
@@ -21,7 +21,7 @@ use super::traffic::{Kind, Phase, Stopwatch};
 use super::wait::TimeLimits;
 use super::{quota, refusal};
 use crate::runtime::Runtime;
-use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Step, Upkeep};
+use crate::state::{self, CheckKind, Command, Condition, Due, ObjectView, Operation, Outcome, Upkeep};
 use crate::{Error, Result};
 
 /// Maximum number of entries deleted ahead of a command that tests whether their objects exist.
@@ -43,17 +43,24 @@ impl<R: Runtime> RequestHandler<R> {
         let AdmittedWrite { request, query, arrived, deadline, ticket } = write;
         let CommandRequest { target, command, wait, .. } = request;
         let limits = TimeLimits { timeout: deadline - arrived, until: arrived + wait };
+        let is_peek = matches!(command.operation, Operation::Peek);
+        if wait.is_zero() || is_peek {
+            self.withdraw(&command);
+        }
         // Boxed, to keep the futures of other commands small.
         let outcome = match command.operation {
             Operation::Lock(request) => Box::pin(self.lock(request, limits)).await,
-            Operation::Claim { .. } => Box::pin(self.claim(command, limits)).await,
+            Operation::Claim { .. } | Operation::Peek => Box::pin(self.claim(command, limits)).await,
             _ => self.write_within(command, limits.timeout).await,
         };
         // The time that a caller chose to wait is no latency.
-        if wait.is_zero() {
+        if wait.is_zero() && !is_peek {
             self.record_write(&query.key, &ticket, outcome.is_ok());
         }
-        match outcome.and_then(|outcome| self.encoder.outcome(&target, outcome)) {
+        let offers_work = is_peek && matches!(outcome, Ok(Outcome::Done(_)));
+        match outcome.and_then(|outcome| {
+            if offers_work { Ok(self.encoder.has_work()) } else { self.encoder.outcome(&target, outcome) }
+        }) {
             Ok(sample) => {
                 self.metrics.commands_ok.increment(1);
                 if wait.is_zero() {
@@ -64,6 +71,9 @@ impl<R: Runtime> RequestHandler<R> {
             Err(refused) => self.refuse(Plane::Command, query, refused),
         }
         drop(ticket);
+        if offers_work && !wait.is_zero() {
+            Box::pin(self.offer_again()).await;
+        }
         Finished::default()
     }
 
@@ -107,6 +117,12 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Returns the outcome of a command, or a refusal if it failed or exceeds a quota.
     pub(super) async fn write(&self, command: Command) -> Result<Outcome, Refusal> {
+        let _in_flight = self.order.enter(&command.operation).await.map_err(refusal::of)?;
+        self.write_now(command).await
+    }
+
+    /// Like [`RequestHandler::write`], ahead of the commands that wait for captured samples.
+    pub(super) async fn write_now(&self, command: Command) -> Result<Outcome, Refusal> {
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         match self.propose(command).await.map_err(refusal::of)? {
@@ -164,36 +180,28 @@ fn pending<T>(
 }
 
 fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
-    // The keys that the operation names, and the objects whose existence it tests.
-    let lock;
-    let (keys, tested): (Vec<&ObjectKey>, Vec<&ObjectId>) = match operation {
+    let mut keys = operation.keys();
+    // The objects whose existence the operation tests. A claim skips expired objects by itself.
+    let tested: Vec<&ObjectId> = match operation {
         Operation::Put { key, condition: Condition::Revision(_) | Condition::Created(_), .. }
-        | Operation::Delete { key, if_revision: Some(_) } => (vec![key], vec![&key.object]),
+        | Operation::Delete { key, if_revision: Some(_) } => vec![&key.object],
         Operation::Conditional { step, condition: Condition::Revision(_) | Condition::Created(_) } => {
-            (vec![step.key()], vec![&step.key().object])
+            vec![&step.key().object]
         }
-        Operation::Put { key, .. }
-        | Operation::Delete { key, .. }
-        | Operation::Increment { key, .. }
-        | Operation::Touch { key, .. } => (vec![key], Vec::new()),
-        Operation::Conditional { step, .. } => (vec![step.key()], Vec::new()),
-        Operation::Lock(request) => {
-            lock = ObjectKey { object: request.object.clone(), entry: None };
-            (vec![&lock], vec![&lock.object])
-        }
+        Operation::Lock(request) => vec![&request.object],
         Operation::Txn { checks, .. } => {
             let of_objects = checks.iter().filter(|check| match check.kind {
                 CheckKind::Revision(_) | CheckKind::Created(_) => true,
                 CheckKind::Absent | CheckKind::Present => check.key.entry.is_none(),
                 CheckKind::Value(_) => false,
             });
-            let keys = checks.iter().map(|check| &check.key).chain(operation.steps().map(Step::key));
-            (keys.collect(), of_objects.map(|check| &check.key.object).collect())
+            of_objects.map(|check| &check.key.object).collect()
         }
-        Operation::Load(steps) => (steps.iter().map(Step::key).collect(), Vec::new()),
-        // A claim skips expired objects by itself.
-        Operation::Claim { .. } | Operation::Upkeep(_) => (Vec::new(), Vec::new()),
+        _ => Vec::new(),
     };
+    if let Operation::Fail { key, .. } = operation {
+        keys.push(state::claim_key(&key.object));
+    }
     let mut due = Vec::new();
     for object in tested {
         due.extend(view.expired_entries(object)?);
@@ -201,7 +209,7 @@ fn expired_keys(view: &ObjectView, operation: &Operation) -> Result<Vec<Due>> {
             return Err(Error::Busy("the expired entries of the objects are being deleted"));
         }
     }
-    for key in keys {
+    for key in &keys {
         due.extend(view.expired(key)?);
     }
     Ok(due)

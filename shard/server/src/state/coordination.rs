@@ -9,9 +9,11 @@
 //! | `cu` first revision (8, big-endian) object | empty: the object is unclaimed. After a repartition, objects may share a first revision |
 //! | `cb` | the id of the last object that was examined for its `cu` row, until all were |
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use odgm_shard_protocol::object::ObjectId;
-use odgm_storage::data::{DataView, Keyspace, WriteBatch};
+use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
 use serde::{Deserialize, Serialize};
 
 use super::command::LockRequest;
@@ -23,6 +25,8 @@ pub(super) const ALL_ROWS: (&[u8], &[u8]) = (b"c", b"d");
 pub(super) const BUILD_POSITION: Bytes = Bytes::from_static(b"cb");
 /// The first key after all rows of unclaimed objects.
 pub(super) const UNCLAIMED_END: Bytes = Bytes::from_static(b"cv");
+/// Maximum number of objects that one claim examines. Changing it requires a new format.
+pub(super) const STEP_OBJECTS: usize = 1000;
 const SUMMARY: &[u8] = b"cs";
 const UNCLAIMED: &[u8] = b"cu";
 
@@ -65,6 +69,26 @@ impl Coordination {
         let row = (*self != Self::default()).then(|| layout::encode_record(self));
         batch.operations.push((Keyspace::Index, Bytes::from_static(SUMMARY), row));
     }
+}
+
+/// Returns whether a partition has an unclaimed object that has not expired, or objects that no claim has examined.
+pub(super) fn has_unclaimed(view: &dyn DataView, now_ms: u64) -> Result<bool> {
+    let summary = Coordination::read(view)?;
+    if summary.queue != Queue::Ready {
+        return Ok(view
+            .scan(Keyspace::Data, Bound::Unbounded, Bound::Unbounded, Direction::Forward)
+            .next()
+            .is_some());
+    }
+    let (from, to) =
+        (Bound::Included(unclaimed_key(summary.oldest_unclaimed, "")), Bound::Excluded(UNCLAIMED_END));
+    for row in view.scan(Keyspace::Index, from, to, Direction::Forward).take(STEP_OBJECTS) {
+        let head = layout::read_head(view, &parse_unclaimed_key(&row?.0)?.1)?;
+        if head.is_none_or(|head| !(1..=now_ms).contains(&head.expires_unix_ms)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(super) fn lock_key(object: &ObjectId) -> Bytes {

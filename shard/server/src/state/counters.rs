@@ -16,6 +16,8 @@ use crate::{Result, codec};
 const LIMITED: u8 = 4;
 /// The first byte of the counters of a partition whose [`Gate`] has been set.
 const GATED: u8 = 5;
+/// The first byte of the counters of a partition that is [`Upgraded`].
+const UPGRADED: u8 = 6;
 
 /// The position of a batch: the log position for `raft`, or a counter for kinds without a log.
 pub type Position = odgm_storage::log::LogPosition;
@@ -42,6 +44,9 @@ pub struct Counters {
     /// Stored after `limits`, once it has been set.
     #[serde(skip)]
     pub(crate) gate: Gate,
+    /// `None` before the first [`Upkeep::Upgrade`](crate::state::Upkeep::Upgrade). Stored after `gate`.
+    #[serde(skip)]
+    pub(crate) upgraded: Option<Upgraded>,
     /// Stored in a separate row. Only the writer of a partition loads it into this field.
     #[serde(skip)]
     pub(crate) usage: Usage,
@@ -75,6 +80,13 @@ pub(crate) struct Limits {
     pub(crate) deletions: u64,
 }
 
+/// The state of a partition that marks locks and counts failed attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Upgraded {
+    /// Whether fencing tokens are commit times instead of revisions.
+    pub(crate) timed_tokens: bool,
+}
+
 /// Consecutive changes whose size and age are tracked together, and which are dropped together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Block {
@@ -100,6 +112,9 @@ pub(crate) struct Bounds {
     pub(super) open: Option<Block>,
     /// The last revision that a server reported as published.
     pub(crate) published: u64,
+    /// No change that was dropped has a later commit time. Stored and valid only in an [`Upgraded`] partition.
+    #[serde(skip)]
+    pub(super) dropped_until: u64,
 }
 
 impl Bounds {
@@ -111,7 +126,7 @@ impl Bounds {
 
 impl Default for Bounds {
     fn default() -> Self {
-        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0 }
+        Bounds { start: 1, removed: 1, end: 1, open: None, published: 0, dropped_until: 0 }
     }
 }
 
@@ -122,6 +137,14 @@ pub(crate) fn read_counters(view: &dyn DataView) -> Result<Counters> {
 
 pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
     let combines_rows = counters.format == RowFormat::Combined;
+    if let Some(upgraded) = counters.upgraded {
+        let Counters { limits, gate, history, .. } = counters;
+        return codec::encode_versioned(
+            UPGRADED,
+            &(counters, combines_rows, limits, gate, upgraded, history.dropped_until),
+        )
+        .into();
+    }
     if counters.gate != Gate::default() {
         return codec::encode_versioned(GATED, &(counters, combines_rows, counters.limits, counters.gate))
             .into();
@@ -138,6 +161,14 @@ pub(crate) fn encode_counters(counters: &Counters) -> Bytes {
 
 pub fn decode_counters(row: &[u8]) -> Result<Counters> {
     let format = |combines_rows| if combines_rows { RowFormat::Combined } else { RowFormat::Separate };
+    if let Some((counters, combines_rows, limits, gate, upgraded, dropped_until)) =
+        codec::decode_versioned(UPGRADED, row)
+    {
+        let mut counters =
+            Counters { format: format(combines_rows), limits, gate, upgraded: Some(upgraded), ..counters };
+        counters.history.dropped_until = dropped_until;
+        return Ok(counters);
+    }
     if let Some((counters, combines_rows, limits, gate)) = codec::decode_versioned(GATED, row) {
         return Ok(Counters { format: format(combines_rows), limits, gate, ..counters });
     }

@@ -72,7 +72,7 @@ impl Digester {
         };
         let mut hasher = Box::<Hasher>::default();
         hasher.record(b"counters", &encode_counters(&logical));
-        hasher.record(b"settings", &layout::encode_record(&read_settings(view.as_ref())?));
+        hasher.record(b"settings", &read_settings(view.as_ref())?.encode());
         Ok(Digester { view, counters, cursor: Cursor::Objects(Bound::Unbounded), hasher })
     }
 
@@ -109,7 +109,7 @@ impl Digester {
             let (key, row) = row?;
             if let Row::Head(object) = layout::parse_row(&key)? {
                 let HeadRow { head, value } = layout::decode_head_row(&row)?;
-                self.hasher.record(&key, &layout::encode_record(&head));
+                self.hasher.record(&key, &layout::encode_head_row(&head, None));
                 if let Some(value) = value {
                     self.hasher.record(&layout::value_key(&ObjectKey { object, entry: None }), &value);
                 }

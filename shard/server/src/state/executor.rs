@@ -52,8 +52,9 @@ impl Executor<'_, '_> {
         }
         let share = self.share();
         // A claim is exempt, or a full queue could never be drained.
-        let is_limited =
-            share != Share::default() && operation.may_add() && !matches!(operation, Operation::Claim { .. });
+        let is_limited = share != Share::default()
+            && operation.may_add()
+            && !matches!(operation, Operation::Claim { .. } | Operation::Fail { .. });
         // Other commands are rejected before their first change, so they need no rollback.
         let is_transaction = matches!(operation, Operation::Txn { .. });
         if !is_limited && !is_transaction {
@@ -107,6 +108,11 @@ impl Executor<'_, '_> {
             Operation::Load(steps) => {
                 return Ok(self.load(steps)?.map_or_else(Outcome::Refused, Outcome::Txn));
             }
+            Operation::Capture(steps) => return self.capture(steps).map(Outcome::Txn),
+            Operation::Peek => return Ok(Outcome::Refused(Refusal::NothingToClaim)),
+            Operation::Fail { key, revision, reason } => {
+                return Ok(self.fail(&key, revision, reason)?.map_or_else(Outcome::Refused, Outcome::Done));
+            }
             Operation::Lock(request) => {
                 return Ok(self.lock(request)?.map_or_else(Outcome::Refused, Outcome::Done));
             }
@@ -115,6 +121,10 @@ impl Executor<'_, '_> {
             }
         };
         if let Some(refusal) = self.refuse(step.key(), &condition)? {
+            return Ok(Outcome::Refused(refusal));
+        }
+        let token = if let Condition::Created(token) = condition { Some(token) } else { None };
+        if let Some(refusal) = self.refuse_data_in_lock(&step, token)? {
             return Ok(Outcome::Refused(refusal));
         }
         Ok(self.step(step)?.map_or_else(Outcome::Refused, Outcome::Done))

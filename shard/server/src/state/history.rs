@@ -73,7 +73,7 @@ impl History {
     ) {
         match counters.retention(retain) {
             Some(retain) => {
-                for change in changes {
+                for change in changes.iter().filter(|change| change.revision > 0) {
                     self.append(batch, counters, change, retain);
                 }
                 self.trim(batch, counters, retain);
@@ -140,6 +140,7 @@ impl History {
                 break;
             }
             start = start.max(oldest.end);
+            bounds.dropped_until = oldest.last_time;
             self.pop(batch);
         }
         if self.blocks.is_empty()
@@ -147,7 +148,10 @@ impl History {
             && open.last_time < cutoff
         {
             start = end;
-            bounds.open = None;
+            (bounds.open, bounds.dropped_until) = (None, open.last_time);
+        }
+        if let Some(cut) = self.blocks.front().or(bounds.open.as_ref()).filter(|block| block.first < start) {
+            bounds.dropped_until = cut.last_time;
         }
         bounds.start = start;
     }
@@ -166,6 +170,7 @@ impl History {
         let bounds = &mut counters.history;
         bounds.open = None;
         bounds.start = counters.revision + 1;
+        bounds.dropped_until = counters.commit_time;
     }
 }
 
@@ -268,5 +273,6 @@ fn decode(revision: u64, row: &Bytes) -> Result<Change> {
         expires_unix_ms: header.expires_unix_ms,
         time: header.time,
         kind,
+        is_captured: false,
     })
 }

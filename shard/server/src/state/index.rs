@@ -15,9 +15,10 @@ pub use odgm_shard_protocol::model::{IndexQuery, MAX_INDEXED_BYTES, scalar};
 use odgm_shard_protocol::object::{ObjectId, ObjectKey};
 
 use super::layout::{self, Stored};
+use super::numbers::Numbers;
 use super::overlay::Overlay;
-use crate::Result;
-use crate::state::{IndexSource, IndexSpec, Retain, Settings};
+use crate::state::{IndexSpec, Retain, Settings};
+use crate::{Result, codec};
 
 /// Maximum number of objects per step.
 const STEP_OBJECTS: usize = 1000;
@@ -25,6 +26,8 @@ const STEP_OBJECTS: usize = 1000;
 const STEP_BYTES: usize = 4 << 20;
 /// Number of hits read at a time.
 const PAGE: usize = 256;
+/// The first byte of settings that are followed by their [`Numbers`].
+const WITH_NUMBERS: u8 = 3;
 
 /// The settings as stored in the state, with the progress of each index.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,11 +37,18 @@ pub(crate) struct StoredSettings {
     pub(crate) indexes: Vec<Index>,
     /// The last id assigned. Ids are never reused.
     last_index: u32,
+    #[serde(skip)]
+    pub(crate) numbers: Numbers,
 }
 
 impl Default for StoredSettings {
     fn default() -> Self {
-        StoredSettings { history: Settings::default().history, indexes: Vec::new(), last_index: 0 }
+        StoredSettings {
+            history: Settings::default().history,
+            indexes: Vec::new(),
+            last_index: 0,
+            numbers: Numbers::default(),
+        }
     }
 }
 
@@ -72,48 +82,76 @@ impl StoredSettings {
         }
     }
 
-    /// Adds the next objects to the first index that is being built, or removes them from one that is being dropped.
+    pub(crate) fn encode(&self) -> Bytes {
+        match &self.numbers {
+            Numbers::Approximate => layout::encode_record(self),
+            numbers => codec::encode_versioned(WITH_NUMBERS, &(self, numbers)).into(),
+        }
+    }
+
+    /// Converts the rows of the next objects. Otherwise adds them to the first index that is being built, or removes them
+    /// from one that is being dropped.
     pub(crate) fn step(&mut self, overlay: &mut Overlay<'_>) -> Result<()> {
+        if let Numbers::Converting(after) = &self.numbers {
+            let last = self.visit(overlay, &self.indexes, after.as_ref())?;
+            self.numbers = if last.is_some() { Numbers::Converting(last) } else { Numbers::Exact };
+            return Ok(());
+        }
         let unsettled = self.indexes.iter().position(|index| index.progress != Progress::Ready);
         let Some(at) = unsettled else { return Ok(()) };
-        let index = &mut self.indexes[at];
+        let index = &self.indexes[at];
         let (Progress::Building(after) | Progress::Dropping(after)) = &index.progress else { return Ok(()) };
-        let objects = overlay.objects_after(after.as_ref(), STEP_OBJECTS)?;
-        let mut is_last = objects.len() < STEP_OBJECTS;
-        let (mut bytes, mut last, count) = (0, after.clone(), objects.len());
-        for (number, object) in objects.into_iter().enumerate() {
-            let key = index.spec.source.key(&object);
-            let stored = overlay.value(&key)?;
-            bytes += stored.map_or(0, |stored| stored.value.payload.len());
-            let value = stored.and_then(|stored| indexed_value(&index.spec.source, stored));
-            let (before, after) = match index.progress {
-                Progress::Dropping(_) => (value.as_ref(), None),
-                _ => (None, value.as_ref()),
-            };
-            change(overlay.derived(), index.id, &object, before, after)?;
-            last = Some(object);
-            if bytes >= STEP_BYTES && number + 1 < count {
-                is_last = false;
-                break;
-            }
-        }
-        match (&index.progress, is_last) {
-            (Progress::Dropping(_), true) => drop(self.indexes.remove(at)),
-            (Progress::Dropping(_), false) => index.progress = Progress::Dropping(last),
-            (_, true) => index.progress = Progress::Ready,
-            (_, false) => index.progress = Progress::Building(last),
+        match (index.is_dropping(), self.visit(overlay, std::slice::from_ref(index), after.as_ref())?) {
+            (true, None) => drop(self.indexes.remove(at)),
+            (true, last) => self.indexes[at].progress = Progress::Dropping(last),
+            (false, None) => self.indexes[at].progress = Progress::Ready,
+            (false, last) => self.indexes[at].progress = Progress::Building(last),
         }
         Ok(())
     }
 
-    /// Returns whether no index is being built or dropped.
+    /// Updates the rows of the next objects. Returns the last of them, unless none follows.
+    fn visit(
+        &self,
+        overlay: &mut Overlay<'_>,
+        indexes: &[Index],
+        after: Option<&ObjectId>,
+    ) -> Result<Option<ObjectId>> {
+        let (mut objects, mut bytes) = (overlay.objects_after(after, STEP_OBJECTS)?, 0);
+        for (number, object) in objects.iter().enumerate() {
+            for index in indexes {
+                let key = index.spec.source.key(object);
+                let stored = overlay.value(&key)?.cloned();
+                bytes += stored.as_ref().map_or(0, |stored| stored.value.payload.len());
+                let has_row = index.is_dropping() || matches!(self.numbers, Numbers::Converting(_));
+                index.update(
+                    overlay.derived(),
+                    &self.numbers,
+                    &key,
+                    stored.as_ref().filter(|_| has_row),
+                    stored.as_ref(),
+                )?;
+            }
+            if bytes >= STEP_BYTES && number + 1 < objects.len() {
+                return Ok(Some(object.clone()));
+            }
+        }
+        Ok(if objects.len() < STEP_OBJECTS { None } else { objects.pop() })
+    }
+
+    /// Returns whether no index is being built, converted or dropped.
     pub(crate) fn is_settled(&self) -> bool {
-        self.indexes.iter().all(|index| index.progress == Progress::Ready)
+        !matches!(self.numbers, Numbers::Converting(_))
+            && self.indexes.iter().all(|index| index.progress == Progress::Ready)
     }
 }
 
 pub(crate) fn read_settings(view: &dyn DataView) -> Result<StoredSettings> {
     let row = view.get(Keyspace::Meta, layout::SETTINGS)?;
+    if let Some((settings, numbers)) = row.as_ref().and_then(|row| codec::decode_versioned(WITH_NUMBERS, row))
+    {
+        return Ok(StoredSettings { numbers, ..settings });
+    }
     row.map_or_else(|| Ok(StoredSettings::default()), |row| layout::decode_record("settings", &row))
 }
 
@@ -140,15 +178,27 @@ impl Index {
     pub(crate) fn update(
         &self,
         batch: &mut WriteBatch,
+        numbers: &Numbers,
         key: &ObjectKey,
         before: Option<&Stored>,
         after: Option<&Stored>,
     ) -> Result<()> {
-        let value =
-            |stored: Option<&Stored>| stored.and_then(|stored| indexed_value(&self.spec.source, stored));
+        let value = |numbers: &Numbers, stored: Option<&Stored>| {
+            numbers.indexed(&self.spec.source, &stored?.value.payload)
+        };
         // Nothing is added to an index that is being dropped, and the row to remove may already be gone.
-        let after = if self.is_dropping() { None } else { value(after) };
-        change(batch, self.id, &key.object, value(before).as_ref(), after.as_ref())
+        let after = if self.is_dropping() { None } else { value(numbers, after) };
+        let mut former = value(numbers, before);
+        if let Numbers::Converting(_) = numbers
+            && let approximate = value(&Numbers::Approximate, before)
+            && approximate != former
+        {
+            // The object has one of the two rows.
+            for row in [approximate, former.take()].into_iter().filter(|row| *row != after) {
+                change(batch, self.id, &key.object, row.as_ref(), None)?;
+            }
+        }
+        change(batch, self.id, &key.object, former.as_ref(), after.as_ref())
     }
 }
 
@@ -158,15 +208,6 @@ pub(crate) enum Progress {
     Building(Option<ObjectId>),
     Ready,
     Dropping(Option<ObjectId>),
-}
-
-fn indexed_value(source: &IndexSource, stored: &Stored) -> Option<IndexValue> {
-    let payload = &stored.value.payload;
-    let value = match source {
-        IndexSource::Path(pointer) => index::extract(pointer, payload),
-        IndexSource::Entry(_) => std::str::from_utf8(payload).ok().map(scalar),
-    };
-    value.filter(|value| value.as_bytes().len() <= MAX_INDEXED_BYTES)
 }
 
 fn change(

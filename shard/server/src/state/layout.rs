@@ -6,6 +6,7 @@
 //! | `Data` | object `00 01` | own value: version byte 2, bincode of the record's header, then the payload |
 //! | `Data` | object `00 02` entry | an entry's value, with the same layout |
 //! | `Index` | `71` position (8, big-endian) | remembered outcome: version byte 2, then bincode of the outcome, in order of age |
+//! | `Index` | `70` … | the request ids of remembered claims, see `requests` |
 //! | `Index` | `01` …, `02` … | deadlines, see [`odgm_storage::data::expiry`] |
 //! | `Index` | `63` … | locks and work queues, see `coordination` |
 //! | `Index` | `72` … | the last [handoff](super::handoff) from each old partition |
@@ -17,7 +18,8 @@
 //! | `Meta` | `membership` | the log's last membership, opaque |
 //!
 //! With `RowFormat::Combined`, some records share a row that starts with the byte 3: a head with a small
-//! own value, and the records of a sequence. Rows of both formats can coexist.
+//! own value, and the records of a sequence. Rows of both formats can coexist. The head row of a lock is preceded
+//! by the byte 4.
 //!
 //! Order: an id has no control characters, so none of its bytes is 0, and `00` sorts below every byte that
 //! can follow a shorter id. Objects therefore sort by the bytes of their ids, and the rows of one object are
@@ -39,6 +41,8 @@ use crate::{Error, Result, codec};
 pub(super) const VERSION: u8 = 2;
 /// The first byte of a row with several records, and of the counters of a partition that may have such rows.
 pub(super) const COMBINED: u8 = 3;
+/// The byte before the head row of a lock.
+const LOCK: u8 = 4;
 /// Maximum size of a value in a head row. A larger value gets its own row, because each write reads its
 /// object's head.
 const COMBINED_VALUE_BYTES: usize = 2 << 10;
@@ -82,6 +86,9 @@ pub struct Head {
     pub expires_unix_ms: u64,
     /// The number of entries with a deadline. If 0, no entry needs to be read for its deadline.
     pub expiring_entries: u64,
+    /// Whether the object is a held lock.
+    #[serde(skip)]
+    pub is_lock: bool,
 }
 
 impl Head {
@@ -225,15 +232,24 @@ fn parse_row_checked(key: &[u8]) -> Option<Row> {
 }
 
 pub(crate) fn encode_head_row(head: &Head, value: Option<&Stored>) -> Bytes {
-    let Some(stored) = value else { return encode_record(head) };
-    codec::encode_versioned_before(COMBINED, &(head, VERSION, stored.header()), &stored.value.payload).into()
+    let row = match value {
+        Some(stored) => {
+            codec::encode_versioned_before(COMBINED, &(head, VERSION, stored.header()), &stored.value.payload)
+                .into()
+        }
+        None => encode_record(head),
+    };
+    if head.is_lock { [&[LOCK][..], &row[..]].concat().into() } else { row }
 }
 
 pub(crate) fn decode_head_row(row: &Bytes) -> Result<HeadRow> {
-    match row.strip_prefix(&[COMBINED]).and_then(codec::decode_prefix) {
-        Some((head, used)) => Ok(HeadRow { head, value: Some(row.slice(1 + used..)) }),
-        None => Ok(HeadRow { head: decode_record("object head", row)?, value: None }),
-    }
+    let is_lock = row.first() == Some(&LOCK);
+    let start = usize::from(is_lock);
+    let (head, value) = match row[start..].strip_prefix(&[COMBINED]).and_then(codec::decode_prefix) {
+        Some((head, used)) => (head, Some(row.slice(start + 1 + used..))),
+        None => (decode_record("object head", &row[start..])?, None),
+    };
+    Ok(HeadRow { head: Head { is_lock, ..head }, value })
 }
 
 pub(crate) fn encode_record<T: Serialize>(record: &T) -> Bytes {

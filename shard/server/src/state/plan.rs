@@ -34,8 +34,11 @@ pub(super) fn candidates<'a>(
     if filter.is_empty() || selection.object().is_some() {
         return Ok(None);
     }
-    let indexes = index::read_settings(view)?.indexes;
-    let ranges: Vec<_> = indexes.iter().filter_map(|index| Range::of(index, selection, filter)).collect();
+    let settings = index::read_settings(view)?;
+    let ranges = settings.indexes.iter().filter_map(|index| Range::of(index, selection, filter));
+    let ranges: Vec<_> = ranges
+        .filter_map(|range| Some(Range { query: settings.numbers.query(&range.query)?, ..range }))
+        .collect();
     // The hits of one value are in key order already. With an id prefix, most of them may be unselected.
     let ordered = ranges.iter().find(|range| range.value().is_some() && selection.object_head() == Some(""));
     let mut most =

@@ -6,10 +6,11 @@
 //! window counts as forgotten even while its row exists.
 //!
 //! The queue position of each id is kept in memory (about 60 bytes each) and loaded from the rows at startup,
-//! so a new id, the common case, costs no read.
+//! so a new id, the common case, costs no read. The id of a successful claim also has an empty row, `p` and its
+//! xxh3-128 (16, big-endian), by which a reader tells its retry from a claim that would find nothing.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
@@ -37,6 +38,8 @@ pub(crate) struct Requests {
     places: HashMap<u128, u64>,
     /// Log time and hashed id of every position from `Counters::requests_start` on.
     queue: VecDeque<(u64, u128)>,
+    /// The hashed ids that belong to claims.
+    claims: HashSet<u128>,
     /// The latest outcomes, which are not yet in any view.
     unwritten: Vec<Remembered>,
     rows: SequenceWriter,
@@ -46,12 +49,17 @@ impl Requests {
     /// Loads the positions of the outcomes from a view.
     pub(crate) fn load(view: &dyn DataView, counters: &Counters) -> Result<Self> {
         let rows = SequenceWriter::new(ANSWERS);
-        let mut loaded =
-            Requests { places: HashMap::new(), queue: VecDeque::new(), unwritten: Vec::new(), rows };
+        let mut loaded = Requests {
+            places: HashMap::new(),
+            queue: VecDeque::new(),
+            claims: HashSet::new(),
+            unwritten: Vec::new(),
+            rows,
+        };
         for found in ANSWERS.read(view, counters.requests_start..=counters.requests_end, Direction::Forward) {
             let (place, record) = found?;
             let remembered = decode(&record)?;
-            loaded.push(place, remembered.time, xxh3_128(&remembered.rid));
+            loaded.push(place, &remembered);
         }
         let (found, wanted) = (loaded.queue.len() as u64, counters.requests_end - counters.requests_start);
         if found != wanted {
@@ -124,8 +132,11 @@ impl Requests {
     fn remember(&mut self, executor: &mut Executor<'_, '_>, rid: Bytes, operation: u128, outcome: Outcome) {
         let (time, place) = (executor.counters.log_time, executor.counters.requests_end);
         executor.counters.requests_end += 1;
-        self.push(place, time, xxh3_128(&rid));
+        if matches!(outcome, Outcome::Claimed(_)) && !planted(Bug::ForgetLostClaim) {
+            executor.overlay.set_index_row(claim_row(xxh3_128(&rid)), Some(Bytes::new()));
+        }
         let remembered = Remembered { rid, operation, time, outcome };
+        self.push(place, &remembered);
         let record = layout::encode_record(&remembered);
         self.rows.push(executor.overlay.derived(), executor.counters.format, place, record);
         self.unwritten.push(remembered);
@@ -150,7 +161,11 @@ impl Requests {
         found.map(|found| decode(&found?.1)).transpose()
     }
 
-    fn push(&mut self, place: u64, time: u64, hashed: u128) {
+    fn push(&mut self, place: u64, remembered: &Remembered) {
+        let (time, hashed) = (remembered.time, xxh3_128(&remembered.rid));
+        if let Outcome::Claimed(_) = remembered.outcome {
+            self.claims.insert(hashed);
+        }
         self.places.insert(hashed, place);
         self.queue.push_back((time, hashed));
     }
@@ -167,6 +182,9 @@ impl Requests {
             // A later outcome may have reused the id.
             if self.places.get(&hashed) == Some(&place) {
                 self.places.remove(&hashed);
+                if self.claims.remove(&hashed) {
+                    executor.overlay.set_index_row(claim_row(hashed), None);
+                }
             }
         }
     }
@@ -181,6 +199,15 @@ pub(crate) fn outcomes<'a>(
     let places = from.max(counters.requests_start)..=counters.requests_end;
     let found = ANSWERS.read(view, places, Direction::Forward);
     found.map(|found| found.and_then(|(place, record)| Ok((place, decode(&record)?))))
+}
+
+/// Returns whether a claim with this request id may be remembered.
+pub(super) fn has_claimed(view: &dyn DataView, rid: &[u8]) -> Result<bool> {
+    Ok(view.exists(Keyspace::Index, &claim_row(xxh3_128(rid)))?)
+}
+
+fn claim_row(hashed: u128) -> Bytes {
+    [&b"p"[..], &hashed.to_be_bytes()].concat().into()
 }
 
 fn decode(record: &[u8]) -> Result<Remembered> {

@@ -13,7 +13,7 @@ use super::index::{self, Found, IndexQuery, Progress, read_settings};
 use super::layout::{RowFormat, read_head, read_head_row, read_value_beside, read_value_row};
 use super::listing::Listing;
 use super::visibility::{Remaining, Visibility};
-use super::{expiry, plan, usage};
+use super::{coordination, expiry, plan, requests, usage};
 use crate::state::{Change, Due, Filter, Gate, Held, Horizon, IndexSource, Selection, Settings, Usage};
 use crate::{Error, Result};
 
@@ -96,6 +96,28 @@ impl ObjectView {
     /// See [`ObjectView::get`].
     pub fn is_limited(&self) -> Result<bool> {
         Ok(read_counters(self.healthy()?)?.limits.is_some())
+    }
+
+    /// Returns whether [`Upkeep::Upgrade`](crate::state::Upkeep::Upgrade) was applied.
+    pub(crate) fn is_upgraded(&self) -> Result<bool> {
+        Ok(read_counters(self.healthy()?)?.upgraded.is_some())
+    }
+
+    /// Returns a commit time after which all changes are retained, or `None` if none was ever dropped.
+    pub(crate) fn dropped_until(&self) -> Result<Option<u64>> {
+        let Counters { history, upgraded, commit_time, .. } = read_counters(self.healthy()?)?;
+        Ok((history.start > 1).then_some(if upgraded.is_some() {
+            history.dropped_until
+        } else {
+            commit_time
+        }))
+    }
+
+    /// Returns `false` if a claim with this request id would certainly find nothing at the given log time.
+    pub(crate) fn has_work(&self, rid: Option<&[u8]>, now_ms: u64) -> Result<bool> {
+        let view = self.healthy()?;
+        Ok(coordination::has_unclaimed(view, now_ms)?
+            || rid.map_or(Ok(false), |rid| requests::has_claimed(view, rid))?)
     }
 
     /// Returns the last revision in this view. Returns 0 if nothing was ever changed, or if the data layer
@@ -249,12 +271,13 @@ impl ObjectView {
         if index.progress != Progress::Ready {
             return Err(Error::Busy("the index is being built"));
         }
+        let query = settings.numbers.query(query).ok_or(Error::Busy("the index is being converted"))?;
         let found =
             after.as_ref().map(|(value, key)| Found { value: value.clone(), object: key.object.clone() });
         // Resume with the object in which the previous page ended, in case it has more keys.
         let first = found.clone().map(Ok);
         let (source, visibility) = (index.spec.source.clone(), &self.visibility);
-        let hits = first.into_iter().chain(index::find(view, index.id, query.clone(), found));
+        let hits = first.into_iter().chain(index::find(view, index.id, query, found));
         // An expired entry stays in the index until it is deleted, but must not match its object.
         let hits = hits.filter_map(move |hit| match hit {
             Ok(hit) if visibility.horizon.is_some() && matches!(source, IndexSource::Entry(_)) => {

@@ -89,6 +89,10 @@ fn lock_request(object: &str, ticket: &str) -> LockRequest {
     }
 }
 
+fn upgrade(timed_tokens: bool) -> Operation {
+    Operation::Upkeep(Upkeep::Upgrade { share: Default::default(), timed_tokens })
+}
+
 fn batch(time: u64, commands: Vec<Command>) -> Input {
     Input::Batch(Batch { time, rid_window_ms: 60_000, commands })
 }

@@ -1,15 +1,18 @@
-//! The clients of a work queue. A worker waits, renews, returns and finishes, and sometimes stalls or vanishes.
+//! The clients of a work queue. A worker waits, renews, returns, fails and finishes, and sometimes stalls or vanishes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odgm_shard_protocol::protocol::Plane;
 use odgm_shard_protocol::protocol::reply::{decode_claimed, decode_done};
-use odgm_shard_server::state::CLAIM_ENTRY;
+use odgm_shard_server::state::{CLAIM_ENTRY, ClaimEntry};
 use openraft_rt::AsyncRuntime;
 
 use super::{AUDIT_TIMEOUT, Coordinator, Reply, Request, millis, random_ttl};
+use crate::client::RETRY_TIMEOUT;
 use crate::coordination::Observation;
 use crate::facts::Seen;
+use crate::invariant::VANISHES;
 use crate::runtime::SimulatedRuntime;
 use crate::world;
 
@@ -25,7 +28,8 @@ impl Coordinator {
 
     pub(super) async fn work(&mut self) {
         let (ttl, wait) = (random_ttl(), if world::one_in(3) { Duration::ZERO } else { millis(10, 500) });
-        let Reply::Done(sample) = self.claim(ttl, wait).await else { return };
+        let vanishes = world::one_in(10);
+        let Reply::Done(sample) = self.claim(ttl, wait, vanishes).await else { return };
         let Some(claimed) = decode_claimed(&sample) else { return };
         let (item, mut revision) = (claimed.object.as_str(), claimed.done.revision);
         let claim = format!("{item}/{CLAIM_ENTRY}");
@@ -38,8 +42,8 @@ impl Coordinator {
             }
         }
         match world::below(10) {
-            // The worker vanishes.
-            0 => {}
+            _ if vanishes => {}
+            0 | 2 => drop(self.command(item, &format!("op=fail;if_revision={revision}"), None).await),
             1 => drop(self.command(&claim, &format!("op=delete;if_revision={revision}"), None).await),
             _ => self.finish(item, revision).await,
         }
@@ -47,9 +51,11 @@ impl Coordinator {
 
     /// Finishes items until a request has waited in vain.
     pub(super) async fn drain(&mut self) {
+        SimulatedRuntime::sleep(LAST_WAIT).await;
+        self.put_back().await;
         let deadline = world::now() + AUDIT_TIMEOUT;
         while world::now() < deadline {
-            match self.claim(Duration::from_secs(3), LAST_WAIT).await {
+            match self.claim(Duration::from_secs(3), LAST_WAIT, false).await {
                 Reply::Done(sample) => {
                     let Some(claimed) = decode_claimed(&sample) else { continue };
                     self.finish(claimed.object.as_str(), claimed.done.revision).await;
@@ -61,10 +67,56 @@ impl Coordinator {
         self.see(Seen::Stuck { what: "the queue was not drained".to_owned() });
     }
 
-    async fn claim(&mut self, ttl: Duration, wait: Duration) -> Reply {
+    /// Returns the items that were set aside to the queue.
+    async fn put_back(&mut self) {
+        let mut open = BTreeSet::new();
+        self.cluster.around.oracle.with_facts(|facts| {
+            for observation in facts.observations.get(&self.group).into_iter().flatten() {
+                match observation {
+                    Observation::Produced(write) => open.insert(write.object.clone()),
+                    Observation::Finished(write) => write.acknowledged && open.remove(&write.object),
+                    _ => continue,
+                };
+            }
+        });
+        for item in open {
+            self.command(&format!("{item}/{}", ClaimEntry::Failed.name()), "op=delete", None).await;
+        }
+    }
+
+    /// Waits in the claim or, like the shipped clients, in a peek.
+    async fn claim(&mut self, ttl: Duration, mut wait: Duration, vanishes: bool) -> Reply {
         let rid = self.next_rid();
-        let parameters = format!("op=claim;ttl={}ms;wait={}ms;rid={rid}", ttl.as_millis(), wait.as_millis());
-        self.retry(&Request { plane: Plane::Command, key: None, parameters, payload: Some(rid), wait }).await
+        let request = |op: &str, payload, wait: Duration| Request {
+            plane: Plane::Command,
+            key: None,
+            parameters: format!("{op};wait={}ms;rid={rid}", wait.as_millis()),
+            payload,
+            wait,
+        };
+        if wait < LAST_WAIT && world::one_in(2) {
+            self.attempt(&request("op=peek", None, std::mem::take(&mut wait))).await;
+        }
+        let claim = format!("op=claim;ttl={}ms;retry_delay=100ms;max_attempts=4", ttl.as_millis());
+        let worker = format!("{rid}{}", if vanishes { VANISHES } else { "" });
+        let (request, deadline) = (request(&claim, Some(worker.clone()), wait), world::now() + RETRY_TIMEOUT);
+        loop {
+            let ledger_at_start = self.cluster.around.oracle.with_facts(|facts| {
+                facts.ledger.get(&self.group).and_then(|ledger| ledger.keys().next_back().copied())
+            });
+            let reply = self.attempt(&request).await;
+            let attempt = match &reply {
+                Reply::Unknown if world::now() < deadline => {
+                    SimulatedRuntime::sleep(millis(5, 150)).await;
+                    continue;
+                }
+                Reply::Unknown => return reply,
+                Reply::Done(sample) => decode_claimed(sample).map(|claimed| claimed.done.attempt()),
+                Reply::Refused(_) => None,
+            };
+            self.see(Seen::ClaimAnswered { worker, attempt, after: ledger_at_start.unwrap_or(0) });
+            return reply;
+        }
     }
 
     async fn finish(&mut self, item: &str, revision: u64) {

@@ -1,5 +1,5 @@
 //! In the partition's order, a lock is deleted before it passes to another request, and no request is granted
-//! twice. Only locks have attachments in the simulation.
+//! twice. Of own values, only locks have attachments in the simulation.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ impl Invariant for OneHolder {
         if follows_gap {
             self.holders.clear();
         }
-        for change in changes {
+        for change in changes.iter().filter(|change| change.key.entry.is_none()) {
             let (lock, token) = (&change.key.object, change.created_revision);
             let ChangeKind::Put(Value { attachment: Some(ticket), .. }) = &change.kind else {
                 self.holders.remove(lock);

@@ -82,12 +82,12 @@ fn a_dropped_truncation_is_detected() {
 
 #[test]
 fn an_ignored_fsync_failure_is_detected() {
-    finds(Bug::IgnoreFailedFsync, 37, "durable stays");
+    finds(Bug::IgnoreFailedFsync, 47, "no failure without a fault");
 }
 
 #[test]
 fn a_reused_replica_id_is_detected() {
-    finds(Bug::ReuseReplicaId, 157, "election safety");
+    finds(Bug::ReuseReplicaId, 169, "state machine safety");
 }
 
 #[test]
@@ -107,12 +107,12 @@ fn a_stalled_log_time_is_detected() {
 
 #[test]
 fn trusting_a_restored_volume_is_detected() {
-    finds(Bug::TrustRestoredVolume, 66, "leader completeness");
+    finds(Bug::TrustRestoredVolume, 74, "election safety");
 }
 
 #[test]
 fn a_voter_that_forgets_the_lease_it_granted_is_detected() {
-    finds(Bug::NoVoteDelay, 303, "read barrier");
+    finds(Bug::NoVoteDelay, 375, "read barrier");
 }
 
 #[test]
@@ -137,12 +137,12 @@ fn a_voter_that_forgets_the_longer_promise_of_its_earlier_setting_is_detected() 
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_detected() {
-    finds_by(Kind::Suspend, Bug::LeaseClockStops, 281);
+    finds_by(Kind::Suspend, Bug::LeaseClockStops, 332);
 }
 
 #[test]
 fn a_lock_that_is_taken_from_its_holder_is_detected() {
-    finds_in_coordination(Bug::RegrantEndedLock, 5, "one holder");
+    finds_in_coordination(Bug::RegrantEndedLock, 9, "one holder");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn an_item_that_is_claimed_twice_at_once_is_detected() {
 
 #[test]
 fn an_item_that_is_finished_twice_is_detected() {
-    finds_in_coordination(Bug::FinishAbsentItem, 10, "finished once");
+    finds_in_coordination(Bug::FinishAbsentItem, 20, "finished once");
 }
 
 #[test]
@@ -178,4 +178,19 @@ fn an_item_that_is_never_offered_again_is_detected() {
 #[test]
 fn a_merge_that_loses_a_field_is_detected() {
     finds_in_coordination(Bug::ShallowMerge, 1, "no merged field lost");
+}
+
+#[test]
+fn an_expiry_that_is_not_counted_is_detected() {
+    finds_in_coordination(Bug::ExpiryIsNoAttempt, 10, "attempts");
+}
+
+#[test]
+fn a_retry_without_a_delay_is_detected() {
+    finds_in_coordination(Bug::RetryAtOnce, 3, "attempts");
+}
+
+#[test]
+fn a_claim_that_its_retry_does_not_find_is_detected() {
+    finds_in_coordination(Bug::ForgetLostClaim, 41, "attempts");
 }

@@ -50,13 +50,13 @@ fn a_leader_that_stops_during_a_transfer_has_no_request_run_twice() {
 
 #[test]
 fn a_transfer_loses_no_put_on_a_slow_link() {
-    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 3, "lossless transfer");
+    finds(Bug::CloseBeforeRoundTrip, Raft, &[Kind::SlowTransfer], 4, "lossless transfer");
 }
 
 #[test]
 fn a_node_with_a_hung_disk_loses_its_partitions() {
-    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 9, "a majority serves");
-    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 11, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Raft, &[Kind::Lasting], 21, "a majority serves");
+    finds(Bug::IgnoreHungDisk, Mst, &[Kind::Lasting], 12, "a majority serves");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_step_of_log_time_does_not_let_a_command_run_twice() {
         Bug::RidWindowInLogTime,
         Raft,
         &[Kind::ClockJump, Kind::Latency, Kind::Kill, Kind::Partition],
-        25,
+        53,
         "exactly once",
     );
 }
@@ -91,7 +91,7 @@ fn a_restored_follower_catches_up_after_its_snapshot() {
         Bug::AppendAcrossPurge,
         Raft,
         &[Kind::Snapshot, Kind::Snapshot, Kind::Latency, Kind::RestoredVolume],
-        7,
+        31,
         // openraft asserts that the entries are consecutive.
         if cfg!(debug_assertions) { "no failure without a fault" } else { "convergence" },
     );
@@ -124,15 +124,26 @@ fn the_writes_of_a_rebuilt_replica_reach_the_others_although_its_clock_is_behind
 
 #[test]
 fn a_rebuilt_replica_asks_again_for_its_promise() {
-    finds_among(Bug::RecallOnce, (8545..8845).map(|seed| Plan::of_kind(Mst, seed)), None, "convergence");
+    let plans = (43..=300).map(|seed| Plan {
+        faults: vec![Kind::Latency],
+        nodes: 2,
+        shards: 1,
+        ..Plan::of_kind(Mst, seed)
+    });
+    finds_among(Bug::RecallOnce, plans, Some(Scenario::LossyRebuildWithAnEarlyClock), "convergence");
 }
 
 #[test]
 fn inherited_entries_reach_all_replicas() {
-    finds_among(
-        Bug::KeepInheritance,
-        (6955..7255).map(|seed| Plan::of_kind(Eventual, seed)),
-        None,
-        "convergence",
-    );
+    scripted(Bug::KeepInheritance, Eventual, Scenario::RebuildAfterAnUnsentWrite, "convergence");
+}
+
+#[test]
+fn a_sample_undoes_no_later_command() {
+    finds(Bug::CommandOvertakesSample, Raft, &[Kind::SlowTransfer], 2, "the newest write wins");
+}
+
+#[test]
+fn a_sample_with_the_value_of_an_earlier_command_survives_an_election() {
+    finds(Bug::SampleMatchesCommand, Raft, &[Kind::SlowTransfer], 7, "the newest write wins");
 }

@@ -1,6 +1,7 @@
 //! Argument types for keys, patterns and shards.
 
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_server::cluster::capture::CapturedNames;
 
 /// A key on the command line: `collection/object[/entry]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,6 +10,8 @@ pub struct KeyArgument {
     pub collection: CollectionName,
     /// The key within the collection.
     pub key: ObjectKey,
+    /// The text after the collection. If it has more parts than `key`, it must be the name of a captured key.
+    pub path: String,
 }
 
 impl std::str::FromStr for KeyArgument {
@@ -18,13 +21,15 @@ impl std::str::FromStr for KeyArgument {
         let Some((collection, key)) = text.split_once('/') else {
             return Err("expected collection/object or collection/object/entry".into());
         };
-        if key.matches('/').count() > 1 {
-            return Err("a key has at most three parts: collection/object/entry".into());
+        let (path, key) = (key.to_owned(), Vec::from_iter(key.split('/').take(2)).join("/"));
+        if path != key && path.contains('*') {
+            return Err("a key must not contain wildcards".into());
         }
         let refused = |error: odgm_shard_protocol::object::id::NameError| error.to_string();
         Ok(KeyArgument {
             collection: CollectionName::parse(collection).map_err(refused)?,
             key: key.parse().map_err(refused)?,
+            path,
         })
     }
 }
@@ -42,6 +47,8 @@ pub struct PatternArgument {
     pub collection: CollectionName,
     /// The object and entry segments as a zenoh key expression. `None` selects the whole collection.
     pub pattern: Option<String>,
+    /// The captured keys whose own names match the pattern, once the collection is known.
+    pub captured: Option<CapturedNames>,
 }
 
 impl std::str::FromStr for PatternArgument {
@@ -58,15 +65,26 @@ impl std::str::FromStr for PatternArgument {
         {
             return Err("the parts of a pattern must not be empty or begin with @".into());
         }
-        let parts = pattern.iter().flat_map(|pattern| pattern.split('/'));
-        if parts.filter(|part| *part != "**").count() > 2 {
-            return Err("a pattern has at most three parts: collection/object/entry".into());
-        }
-        Ok(PatternArgument { collection, pattern: pattern.map(str::to_owned) })
+
+        Ok(PatternArgument { collection, pattern: pattern.map(str::to_owned), captured: None })
     }
 }
 
 impl PatternArgument {
+    /// Checks that the pattern can match stored keys.
+    pub fn check_parts(&self) -> Result<(), String> {
+        let parts = self.pattern.iter().flat_map(|pattern| pattern.split('/'));
+        if parts.filter(|part| *part != "**").count() > 2 {
+            return Err("a pattern has at most three parts: collection/object/entry".into());
+        }
+        Ok(())
+    }
+
+    /// Parses a pattern of stored keys.
+    pub fn stored(text: &str) -> Result<Self, String> {
+        text.parse().and_then(|pattern: Self| pattern.check_parts().map(|()| pattern))
+    }
+
     /// Returns the key if the pattern has no wildcards.
     pub fn key(&self) -> Option<KeyArgument> {
         format!("{}/{}", self.collection, self.pattern.as_ref()?).parse().ok()

@@ -32,15 +32,19 @@ pub struct Lock {
 /// The step between `odgm lock` and its command.
 #[derive(Debug, Args)]
 pub struct LockedCommand {
-    /// The process id of `odgm lock`.
+    /// The process id of the parent.
     pub parent: i32,
+    /// The descriptor of the pipe on which the parent reports renewals.
+    #[arg(long)]
+    pub pipe: Option<i32>,
     /// The command to run.
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
 }
 
 const NOTES: &str = "The command gets the fencing token in ODGM_LOCK_TOKEN, and its exit code is passed on. If the lock is \
- lost, the command and its descendants get SIGTERM, then SIGKILL a tenth of the ttl later, and the exit code is 75.";
+ lost, the command and its descendants get SIGTERM, then SIGKILL before the lock expires, and the exit code is 75. \
+                     Descendants that outlive the command by 1 s get SIGTERM, and SIGKILL 10 s later, before the lock is released.";
 
 fn lock_key(text: &str) -> Result<KeyArgument, String> {
     let key = text.parse::<KeyArgument>()?;

@@ -1,6 +1,6 @@
-//! The command that runs under a lock, with its descendants.
+//! A child process with its descendants.
 //!
-//! The command stays in this process group, so that it can use the terminal. This process adopts orphaned
+//! The child stays in this process group, so that a command can use the terminal. This process adopts orphaned
 //! descendants (`PR_SET_CHILD_SUBREAPER`), so all of them can be found by their parents in `/proc`.
 
 use std::ffi::OsString;
@@ -31,14 +31,11 @@ pub(super) struct Child {
 }
 
 impl Child {
-    /// Starts the command through [`execute`]. Call it on the main thread: the kernel kills the command when
-    /// the thread that started it exits.
-    pub(super) fn spawn(command: &[OsString], environment: [(&str, String); 2]) -> io::Result<Self> {
+    /// Starts a step. Call it on the main thread, whose exit counts as the death of the parent.
+    pub(super) fn spawn(step: &mut Command) -> io::Result<Self> {
         process::set_child_subreaper(Some(process::getpid()))?;
         let exited = unix::signal(SignalKind::child())?;
-        let mut step = Command::new("/proc/self/exe");
-        step.arg0("odgm").args(["locked-command", &std::process::id().to_string(), "--"]).args(command);
-        Ok(Child { pid: Pid::from_child(&step.envs(environment).spawn()?), exited, exit_code: None })
+        Ok(Child { pid: Pid::from_child(&step.spawn()?), exited, exit_code: None })
     }
 
     /// Waits for the command to exit. Cancel-safe.
@@ -52,6 +49,11 @@ impl Child {
         }
     }
 
+    /// Sends a signal to the child, which must not have been collected.
+    pub(super) fn signal(&self, signal: Signal) {
+        let _ = process::kill_process(self.pid, signal);
+    }
+
     /// Sends a signal to the command and to all its descendants.
     pub(super) fn signal_all(&self, signal: Signal) {
         for pid in descendants() {
@@ -60,14 +62,16 @@ impl Child {
         }
     }
 
+    /// Waits for all descendants to exit. Cancel-safe.
+    pub(super) async fn all_exited(&mut self) {
+        while self.reap() {
+            self.exited.recv().await;
+        }
+    }
+
     /// Waits for all descendants to exit, and kills those that remain after `grace`.
     pub(super) async fn kill_after(&mut self, grace: Duration) {
-        let all_exited = async {
-            while self.reap() {
-                self.exited.recv().await;
-            }
-        };
-        let _ = tokio::time::timeout(grace, all_exited).await;
+        let _ = tokio::time::timeout(grace, self.all_exited()).await;
         for _ in 0..KILLS {
             if !self.reap() {
                 return;
@@ -93,14 +97,22 @@ impl Child {
     }
 }
 
+/// Returns the step of this program that guards a command, given the descriptor of its pipe, or else executes it.
+pub(super) fn step(pipe: Option<i32>, command: &[OsString]) -> Command {
+    let mut step = Command::new("/proc/self/exe");
+    step.arg0("odgm").args(["locked-command", &std::process::id().to_string()]);
+    step.args(pipe.map(|pipe| format!("--pipe={pipe}"))).arg("--").args(command);
+    step
+}
+
 /// Returns the exit code by which a shell reports that a signal ended a command.
 pub(super) fn exit_code_of(signal: Signal) -> u8 {
     (128 + signal.as_raw()) as u8
 }
 
-/// Replaces this process with the command, which is killed if `odgm lock` dies and so no longer renews the
-/// lock. Returns an exit code if the command cannot be run.
-pub(in crate::commands) fn execute(locked: &LockedCommand) -> u8 {
+/// Replaces this process with the command, which is killed if its guard dies.
+/// Returns an exit code if the command cannot be run.
+pub(super) fn execute(locked: &LockedCommand) -> u8 {
     let Some((program, arguments)) = locked.command.split_first() else { return output::USAGE };
     let error = match process::set_parent_process_death_signal(Some(Signal::KILL)) {
         Ok(()) if process::getppid() != Pid::from_raw(locked.parent.max(0)) => return output::REFUSED,
@@ -109,6 +121,14 @@ pub(in crate::commands) fn execute(locked: &LockedCommand) -> u8 {
     };
     output::say(&format!("{}: {error}", program.display()));
     if error.kind() == ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE }
+}
+
+/// Returns whether this process is in the foreground group of a terminal.
+pub(super) fn is_in_foreground() -> bool {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    // After the name, the third field is the process group, and the sixth is the foreground group.
+    let fields = Vec::from_iter(stat.rsplit_once(") ").map_or("", |(_, fields)| fields).split(' '));
+    fields.get(5).is_some_and(|foreground| fields.get(2) == Some(foreground))
 }
 
 /// Returns the descendants of this process, parents first.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use odgm_harness::clock::WallClocks;
-use odgm_harness::load::{COORDINATION_COLLECTIONS, Connection};
+use odgm_harness::load::{COORDINATION_COLLECTIONS, Connection, SAMPLES};
 use odgm_harness::{Cluster, Plane, Setup, Wires, key};
 use odgm_shard_client::{GridClient, Put, PutCondition};
 use odgm_shard_protocol::object::{CollectionName, ObjectKey};
@@ -61,8 +61,11 @@ impl Grid {
         clocks: Option<WallClocks>,
     ) -> anyhow::Result<Self> {
         let own = [(collection.as_str(), PARTITIONS)].into_iter().chain(COORDINATION_COLLECTIONS);
-        let own =
-            own.map(|(name, count)| format!("{{name: {name}, partitions: {count}, replicas: {NODES}}}"));
+        let capture =
+            |name: &str| if name == SAMPLES { format!("{{keys: {name}/**}}") } else { String::new() };
+        let own = own.map(|(name, count)| {
+            format!("{{name: {name}, partitions: {count}, replicas: {NODES}, capture: [{}]}}", capture(name))
+        });
         let kinds = EXPIRING
             .map(|kind| format!("{{name: {kind}, partitions: 1, replicas: {NODES}, replication: {kind}}}"));
         let collections: Vec<_> = if clocks.is_some() { own.chain(kinds).collect() } else { own.collect() };

@@ -27,8 +27,10 @@ impl Nemesis {
         let round = (self.fired[&Kind::Repartition] - 1) as usize;
         let (other, first) = COORDINATION_COLLECTIONS[round % COORDINATION_COLLECTIONS.len()];
         let own = self.shared.workload.collection.to_string();
-        let wanted =
-            [(own.as_str(), COUNTS[round % COUNTS.len()]), (other, first + (round / 3 + 1) as u32 % 3)];
+        let wanted = [
+            (own.as_str(), COUNTS[round % COUNTS.len()]),
+            (other, first + (round / COORDINATION_COLLECTIONS.len() + 1) as u32 % 3),
+        ];
         let start = Instant::now();
         for (collection, partitions) in wanted {
             while !self.request_partitions(collection, partitions).await.0 && start.elapsed() < RECOVERY {

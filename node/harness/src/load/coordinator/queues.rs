@@ -1,15 +1,16 @@
-//! The clients of work queues. A worker waits, renews, returns and finishes, and sometimes stalls or vanishes.
+//! The clients of work queues. A worker waits, renews, returns, fails and finishes, and sometimes stalls or vanishes.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use odgm_shard_client::{self as client, Claim};
-use odgm_shard_sim::coordination::Observation;
+use odgm_shard_sim::coordination::{Attempt, Observation};
 use rand::Rng;
 
 use super::{Coordinator, QUEUES};
 
 /// Bounds of the time to live of a claim, in milliseconds.
 const TTL_MS: std::ops::Range<u64> = 500..2_000;
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Coordinator {
     pub(super) async fn produce(&mut self) -> client::Result<()> {
@@ -21,7 +22,14 @@ impl Coordinator {
     pub(super) async fn work(&mut self) -> client::Result<()> {
         let (queue, ttl, wait) = (self.any_queue(), self.millis(TTL_MS), self.millis(0..400));
         let pending = self.collection(queue).await?.claim(ttl).worker(self.number.to_string()).wait(wait);
-        let Some(mut claim) = pending.await? else { return Ok(()) };
+        let pending = if self.random.random_bool(0.5) { pending.without_renewal() } else { pending };
+        let Some(mut claim) = pending.retry_delay(RETRY_DELAY).await? else { return Ok(()) };
+        let attempt = Attempt {
+            object: claim.id().to_string(),
+            number: claim.attempt(),
+            time: self.shared.workload.nanos(Instant::now()),
+        };
+        self.shared.record.observe(Observation::Claimed(attempt.clone()));
         if self.random.random_ratio(1, 20) {
             // A worker that stalls tries to finish an item that another has claimed since.
             tokio::time::sleep(ttl + self.millis(0..1_000)).await;
@@ -32,6 +40,16 @@ impl Coordinator {
             // The worker vanishes.
             0 => Ok(()),
             1 => claim.release().await,
+            2 | 3 => {
+                // As for a lock, a tenth is left for the clocks.
+                let time = self
+                    .shared
+                    .workload
+                    .nanos(Instant::now() + RETRY_DELAY * 9 / 10 * (1 << (attempt.number - 1).min(8)));
+                claim.fail("torture").await?;
+                self.shared.record.observe(Observation::Failed(Attempt { time, ..attempt }));
+                Ok(())
+            }
             _ => self.finish(claim).await,
         }
     }

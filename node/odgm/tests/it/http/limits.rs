@@ -18,7 +18,7 @@ fn each_kind_is_refused_at_its_own_limit_and_the_others_are_served() {
     let limits = "http.limits={connections: 2, event_streams: 1, lists: 1, waits: 1}";
     let node = Node::start_with(None, &[WRITABLE, limits]);
     node.run_with(&["put", "default/large", "-"], &"x".repeat(4 << 20));
-    node.done(&["put", "default/dock", "held"]);
+    assert_eq!(curl(&node, "odgm/default/*/dock?op=lock&ttl=1h", &["-XPOST"]).status, 200);
     let (list, lock) = ("odgm/default/*/large?end=1", "odgm/default/*/dock?op=lock&ttl=1m&wait=1h");
     // An upload keeps its connection for a minute, and an idle client only for ten seconds.
     let upload = || Connection::open(&node).send("PUT /odgm/default/*/b HTTP/1.1\r\nContent-Length: 9", b"x");

@@ -82,11 +82,16 @@ impl Capture {
 
     /// Returns a selection that includes all stored keys that match `keys`, and possibly others.
     pub fn selection(&self, keys: &keyexpr) -> Selection {
+        Selection::new([self.pattern(keys).split('/').collect()])
+    }
+
+    /// Like [`Capture::selection`], as the pattern of a list.
+    pub fn pattern(&self, keys: &keyexpr) -> String {
         let fixed: Vec<&str> = keys.split('/').take_while(|chunk| !chunk.contains('*')).collect();
         let fixed = fixed.join("/");
         let mut head = escape(&self.id_prefix, self.split(self.path(&fixed).unwrap_or_default()).0);
         head.truncate(head.floor_char_boundary(MAX_ID_BYTES));
-        Selection::new([vec![format!("{head}$*").as_str(), "**"]])
+        if head.is_empty() { "**".to_owned() } else { format!("{head}$*/**") }
     }
 
     /// Returns a key expression for captured keys whose object ids begin with `head`, or `None` if these keys

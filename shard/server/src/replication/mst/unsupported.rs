@@ -29,8 +29,12 @@ pub fn unsupported(command: &Command) -> Option<&'static str> {
         Operation::Touch { .. } | Operation::Upkeep(_) => None,
         Operation::Conditional { step: Step::Merge { .. }, .. } => Some(MERGE),
         Operation::Conditional { .. } => Some(CONDITION),
-        Operation::Lock(_) | Operation::Claim { .. } => Some(EXCLUSIVE),
+        Operation::Lock(_) | Operation::Claim { .. } | Operation::Fail { .. } | Operation::Peek => {
+            Some(EXCLUSIVE)
+        }
         Operation::Txn { checks, .. } if !checks.is_empty() => Some(IF),
-        Operation::Txn { .. } | Operation::Load(_) => command.operation.steps().find_map(of_step),
+        Operation::Txn { .. } | Operation::Load(_) | Operation::Capture(_) => {
+            command.operation.steps().find_map(of_step)
+        }
     }
 }

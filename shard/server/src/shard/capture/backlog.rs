@@ -1,129 +1,288 @@
 //! The samples that a replica has received but does not know to be stored. Uses no clock and no I/O.
 //!
 //! Samples carry no id, so a change confirms the oldest held sample of its key that has the same value, and
-//! supersedes the samples before it. A change without such a sample was written by a command, or its sample
-//! has not arrived here. It supersedes the samples that arrived before its commit time, and is remembered for
-//! a short time in case its sample follows.
+//! supersedes the samples before it. Any other change supersedes the samples that arrived before its commit time.
+//! Unless a command made it, it is remembered for a short time in case its sample follows.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+mod wildcards;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use odgm_shard_protocol::object::ObjectKey;
 
-use super::sample::{AppliedChange, HeldSample, fingerprint};
+use super::sample::{AppliedChange, HeldSample};
+use super::wildcard::Wildcard;
 use crate::ntp::ntp64_ms;
+use crate::planted::{Bug, planted};
+use crate::state::Step;
 
 /// How long a change waits for its sample.
 const EARLY: Duration = Duration::from_secs(5);
-/// Maximum number of changes that wait for their samples.
+/// Maximum number of fingerprints that the keys remember.
 const MAX_EARLY: usize = 1 << 16;
 /// Maximum number of keys whose `every` interval is tracked. The samples of further keys are not delayed.
 const MAX_KEYS: usize = 1 << 18;
 /// With `every`, only the newest sample is held, so a change that commits this soon after its arrival may be
 /// that of an older sample.
 const COMMIT_DELAY_MS: u64 = 1000;
+/// The delay of a sample that equals a change other than the last one. If it is only late, the next sample follows.
+const DOUBT: Duration = Duration::from_secs(1);
+/// When the keys of a page are due, and then the samples that a command waits for: before all others.
+const PAGED: Duration = Duration::ZERO;
+const URGENT: Duration = Duration::from_nanos(1);
 
-/// When a sample may be written, and its number in the order of arrival.
-pub(super) type Place = (Duration, u64);
+/// The position of a sample in the order of arrival, starting at 1.
+pub(super) type Number = u64;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    samples: BTreeMap<Place, HeldSample>,
-    keys: HashMap<ObjectKey, KeyState>,
-    arrivals: u64,
-    /// An upper bound on the number of changes that wait for their samples.
+    samples: Samples,
+    keys: BTreeMap<ObjectKey, KeyState>,
+    wildcards: VecDeque<(Number, Wildcard)>,
+    /// An upper bound on the number of fingerprints that the keys remember.
     early: usize,
+}
+
+#[derive(Debug, Default)]
+struct Samples {
+    /// Each sample, and when it may be written. Within a key, that time never decreases.
+    all: BTreeMap<Number, (Duration, HeldSample)>,
+    /// The samples that are not in flight.
+    waiting: BTreeSet<(Duration, Number)>,
+    last: Number,
 }
 
 #[derive(Debug, Default)]
 struct KeyState {
     /// The held samples, oldest first.
-    held: VecDeque<Place>,
+    held: VecDeque<Number>,
+    /// The sample that arrived last, which supersedes all earlier wildcards.
+    newest: Number,
     /// The fingerprints of the changes that wait for their samples, oldest first.
     early: VecDeque<u64>,
+    /// The fingerprints of the samples that commands superseded. Their changes follow if the clock misled.
+    superseded: VecDeque<u64>,
+    /// When both lists are forgotten.
     early_until: Duration,
+    /// The last sample that was held although it equals an early change.
+    doubted: Number,
     /// The commit time of the last change seen.
     changed: u64,
     /// The end of the current `every` interval.
     quiet_until: Duration,
 }
 
-impl KeyState {
-    fn is_needed(&self, now: Duration) -> bool {
-        !self.held.is_empty() || !self.early.is_empty() || self.quiet_until > now
+impl Samples {
+    fn insert(&mut self, due: Duration, sample: HeldSample) -> Number {
+        self.last += 1;
+        self.waiting.insert((due, self.last));
+        self.all.insert(self.last, (due, sample));
+        self.last
     }
+
+    fn get(&self, number: Number) -> Option<&HeldSample> {
+        self.all.get(&number).map(|(_, sample)| sample)
+    }
+
+    /// Returns when a sample is due, unless it is in flight.
+    fn due(&self, number: Number) -> Option<Duration> {
+        self.all.get(&number).map(|(due, _)| *due).filter(|due| self.waiting.contains(&(*due, number)))
+    }
+
+    /// Makes a sample due at `latest` or earlier.
+    fn advance(&mut self, number: Number, latest: Duration) {
+        if let Some((due, _)) = self.all.get_mut(&number).filter(|(due, _)| *due > latest)
+            && self.waiting.remove(&(std::mem::replace(due, latest), number))
+        {
+            self.waiting.insert((latest, number));
+        }
+    }
+
+    fn remove(&mut self, number: Number) -> Option<HeldSample> {
+        let (due, sample) = self.all.remove(&number)?;
+        self.waiting.remove(&(due, number));
+        Some(sample)
+    }
+}
+
+impl KeyState {
+    fn expire(&mut self, now: Duration) {
+        if now > self.early_until {
+            self.early.clear();
+            self.superseded.clear();
+        }
+    }
+
+    fn is_needed(&self, now: Duration, first_wildcard: Number) -> bool {
+        !self.held.is_empty()
+            || !self.early.is_empty()
+            || !self.superseded.is_empty()
+            || self.quiet_until > now
+            || self.newest > first_wildcard
+    }
+}
+
+/// Returns the states that a command on `keys` concerns. A command on an object's own value concerns its entries too.
+fn concerned<'a>(
+    states: &'a BTreeMap<ObjectKey, KeyState>,
+    keys: &'a [ObjectKey],
+) -> impl Iterator<Item = &'a KeyState> {
+    let of_key = |key: &'a ObjectKey| {
+        states.range(key..).take_while(move |(other, _)| {
+            *other == key || (key.entry.is_none() && other.object == key.object)
+        })
+    };
+    keys.iter().flat_map(of_key).map(|(_, state)| state)
 }
 
 impl Backlog {
     /// Returns whether nothing is held or remembered.
     pub(super) fn is_idle(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && self.wildcards.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.samples.len()
+        self.samples.all.len() + self.wildcards.len()
+    }
+
+    pub(super) fn last_number(&self) -> Number {
+        self.samples.last
     }
 
     /// Returns when the next sample may be written.
     pub(super) fn next_due(&self) -> Option<Duration> {
-        self.samples.first_key_value().map(|((due, _), _)| *due)
+        self.wildcards.front().map(|_| PAGED).or_else(|| self.samples.waiting.first().map(|(due, _)| *due))
     }
 
-    /// Returns the keys that have held samples.
-    pub(super) fn held_keys(&self) -> Vec<ObjectKey> {
-        self.keys.iter().filter(|(_, state)| !state.held.is_empty()).map(|(key, _)| key.clone()).collect()
-    }
-
-    /// Returns the keys whose newest held sample is a delete.
-    pub(super) fn deleted_keys(&self) -> HashSet<ObjectKey> {
-        let newest = self.keys.values().filter_map(|state| self.samples.get(state.held.back()?));
-        newest.filter(|sample| sample.value.is_none()).map(|sample| sample.key.clone()).collect()
+    /// Returns the keys that have held samples, and the log time at which the oldest arrived.
+    pub(super) fn held_keys(&self) -> (Vec<ObjectKey>, u64) {
+        let keys = self.keys.iter().filter(|(_, state)| !state.held.is_empty()).map(|(key, _)| key.clone());
+        (keys.collect(), self.samples.all.values().next().map_or(u64::MAX, |(_, oldest)| oldest.arrival.wall))
     }
 
     /// Holds a sample, unless its change was already applied. Samples must be added in the order of arrival.
     pub(super) fn add(&mut self, sample: HeldSample) {
-        let now = sample.arrival.uptime;
+        let (now, samples) = (sample.arrival.uptime.max(URGENT), &mut self.samples);
         let state = self.keys.entry(sample.key.clone()).or_default();
-        if !state.early.is_empty() {
-            let own = fingerprint(sample.value.as_ref());
-            match state.early.iter().position(|early| *early == own).filter(|_| now <= state.early_until) {
-                Some(at) => {
-                    state.early.drain(..=at);
-                    return state.held.drain(..).for_each(|place| drop(self.samples.remove(&place)));
+        let mut due =
+            if sample.every.is_some() && sample.value.is_some() { now.max(state.quiet_until) } else { now };
+        state.newest = samples.last + 1;
+        state.expire(now);
+        match state.early.iter().position(|early| *early == sample.fingerprint) {
+            Some(at) => {
+                state.early.drain(..=at);
+                state.held.drain(..).for_each(|older| drop(samples.remove(older)));
+                if state.early.is_empty() || planted(Bug::SampleMatchesCommand) {
+                    return;
                 }
-                None => state.early.clear(),
+                (due, state.doubted) = (due.max(now + DOUBT), state.newest);
             }
+            None => state.early.clear(),
         }
-        let is_delayed = sample.every.is_some() && sample.value.is_some();
-        let due = if is_delayed { now.max(state.quiet_until) } else { now };
-        let kept = state.held.partition_point(|older| sample.every.is_none() && older.0 <= due);
-        state.held.drain(kept..).for_each(|place| drop(self.samples.remove(&place)));
-        self.arrivals += 1;
-        state.held.push_back((due, self.arrivals));
-        self.samples.insert((due, self.arrivals), sample);
+        let is_thinned = sample.every.is_some();
+        let is_replaced = move |older: Duration| is_thinned || older > due;
+        while let Some(&older) =
+            state.held.back().filter(|older| samples.due(**older).is_some_and(is_replaced))
+        {
+            // A key that is published faster than the backlog is written must not lose its place each time.
+            due = due.min(samples.due(older).unwrap_or(due));
+            state.held.pop_back();
+            samples.remove(older);
+        }
+        state.held.push_back(samples.insert(due, sample));
+    }
+
+    /// Drops the oldest sample of a key that is not in flight, in favor of a newer one. Returns when it was due.
+    pub(super) fn drop_oldest(&mut self, key: &ObjectKey) -> Option<Duration> {
+        let held = &mut self.keys.get_mut(key)?.held;
+        let at = held.partition_point(|number| self.samples.due(*number).is_none());
+        let number = held.remove(at)?;
+        let due = self.samples.due(number);
+        self.samples.remove(number).and(due)
+    }
+
+    /// Gives the place of a dropped sample to the next one of its key.
+    pub(super) fn keep_place(&mut self, key: &ObjectKey, due: Duration) {
+        let Some(KeyState { held, .. }) = self.keys.get(key) else { return };
+        if let Some(&next) = held.get(held.partition_point(|number| self.samples.due(*number).is_none())) {
+            self.samples.advance(next, due);
+        }
+    }
+
+    /// Makes the samples that a command concerns due at once, except those in doubt.
+    pub(super) fn expedite(&mut self, keys: &[ObjectKey]) {
+        for state in concerned(&self.keys, keys).filter(|state| state.early.is_empty()) {
+            state.held.iter().for_each(|number| self.samples.advance(*number, URGENT));
+        }
+    }
+
+    /// Returns whether a command that arrived after sample `last` must wait.
+    pub(super) fn delays(&self, keys: &[ObjectKey], last: Number) -> bool {
+        let is_earlier = |number: &Number| {
+            *number <= last || self.samples.all.get(number).is_some_and(|(due, _)| *due == PAGED)
+        };
+        concerned(&self.keys, keys).any(|state| state.held.front().is_some_and(is_earlier))
+            || self.wildcards.iter().any(|(number, wildcard)| *number <= last && wildcard.concerns(keys))
     }
 
     /// Releases the samples that a change confirms or supersedes.
     pub(super) fn confirm(&mut self, change: AppliedChange, now: Duration) {
+        let first_wildcard = self.first_wildcard();
         let state = self.keys.entry(change.key.clone()).or_default();
         state.changed = change.time;
-        let mut held = state.held.iter().filter_map(|place| self.samples.get(place));
-        let own = held.clone().position(|sample| fingerprint(sample.value.as_ref()) == change.fingerprint);
+        state.expire(now);
+        let is_superseded = change.fingerprint.is_some_and(|fingerprint| {
+            std::iter::from_fn(|| state.superseded.pop_front()).any(|older| older == fingerprint)
+        });
+        let mut held = state.held.iter().filter_map(|number| self.samples.get(*number));
+        let own = held
+            .clone()
+            .position(|sample| Some(sample.fingerprint) == change.fingerprint)
+            .filter(|_| !is_superseded);
+        // A sample in doubt may belong to an earlier change, and then the sample of this one is still on its way.
+        let is_received = is_superseded || own.is_some_and(|at| state.held[at] != state.doubted);
+        let may_be_delayed = change.fingerprint.is_some() && !change.is_delete;
         let is_newer = |sample: &HeldSample| {
-            let delay = sample.every.map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
+            let delay = sample.every.filter(|_| may_be_delayed).map_or(0, |_| ntp64_ms(COMMIT_DELAY_MS));
             sample.arrival.wall.saturating_add(delay) >= change.time
         };
-        let released = own.map(|at| at + 1).or_else(|| held.position(is_newer)).unwrap_or(state.held.len());
-        state.held.drain(..released).for_each(|place| drop(self.samples.remove(&place)));
-        if own.is_some() || now > state.early_until {
+        let released = own
+            .map(|at| at + 1)
+            .or(is_superseded.then_some(0))
+            .or_else(|| held.position(is_newer))
+            .unwrap_or(state.held.len());
+        for number in state.held.drain(..released) {
+            let is_remembered =
+                change.fingerprint.is_none() && number != state.doubted && self.early < MAX_EARLY;
+            if let Some(sample) = self.samples.remove(number).filter(|_| is_remembered) {
+                self.early += 1;
+                state.superseded.push_back(sample.fingerprint);
+                state.early_until = now + EARLY;
+            }
+        }
+        // A put with wildcards was expanded for a value that no longer exists.
+        while change.is_delete
+            && let Some(&next) = state.held.front()
+            && self.samples.due(next).is_some()
+            && self.samples.get(next).is_some_and(HeldSample::is_expanded)
+        {
+            state.held.pop_front();
+            self.samples.remove(next);
+        }
+        let explains = |(_, wildcard): &(Number, Wildcard)| {
+            Some(wildcard.fingerprint) == change.fingerprint && wildcard.matches(&change.key)
+        };
+        let has_arrived = is_received || self.wildcards.iter().any(explains);
+        if has_arrived {
             state.early.clear();
         }
-        if own.is_none() && self.early < MAX_EARLY {
+        if let Some(fingerprint) = change.fingerprint.filter(|_| !has_arrived && self.early < MAX_EARLY) {
             self.early += 1;
-            state.early.push_back(change.fingerprint);
+            state.early.push_back(fingerprint);
             state.early_until = now + EARLY;
         }
-        if !state.is_needed(now) {
+        if !state.is_needed(now, first_wildcard) {
             self.keys.remove(&change.key);
         }
     }
@@ -131,79 +290,87 @@ impl Backlog {
     /// Like [`Backlog::confirm`], for a stored value, whose change may have been seen already.
     pub(super) fn confirm_stored(&mut self, stored: AppliedChange, now: Duration) {
         let Some(state) = self.keys.get(&stored.key) else { return };
-        let oldest = state.held.front().and_then(|place| self.samples.get(place));
+        let oldest = state.held.front().and_then(|number| self.samples.get(*number));
         if stored.time > state.changed && oldest.is_some_and(|sample| stored.time > sample.arrival.wall) {
             self.confirm(stored, now);
         }
     }
 
-    /// Removes and returns the first samples that are due at `until`, in order, while `fits` accepts them.
+    /// Returns the first samples that are due at `until`, in order, while `fits` accepts them. They are in flight until
+    /// [`Backlog::settle`] or [`Backlog::retry`].
     pub(super) fn take_due(
         &mut self,
         until: Duration,
         now: Duration,
         mut fits: impl FnMut(&HeldSample) -> bool,
-    ) -> Vec<(Place, HeldSample)> {
-        let mut places = Vec::new();
-        for (place, sample) in self.samples.range(..=(until, u64::MAX)) {
-            if !fits(sample) {
-                break;
-            }
-            places.push(*place);
-        }
+    ) -> Vec<(Number, Step)> {
+        let due = self.samples.waiting.range(..=(until, Number::MAX)).copied();
+        let places = due.take_while(|(_, number)| self.samples.get(*number).is_some_and(&mut fits)).collect();
         self.take(places, now)
     }
 
-    /// Removes and returns the samples of keys whose newest sample should have been proposed
-    /// before `cutoff`, in order.
-    pub(super) fn take_overdue(&mut self, cutoff: Duration, now: Duration) -> Vec<(Place, HeldSample)> {
-        let is_overdue = |key: &ObjectKey| {
-            let newest = self.keys.get(key).and_then(|state| self.samples.get(state.held.back()?));
-            newest.is_some_and(|sample| sample.due_by() <= cutoff)
-        };
-        let overdue = self.samples.range(..=(cutoff, u64::MAX)).filter(|(_, sample)| is_overdue(&sample.key));
-        self.take(overdue.map(|(place, _)| *place).collect(), now)
+    /// Like [`Backlog::take_due`], for the keys whose newest sample should have been proposed before `cutoff`.
+    pub(super) fn take_overdue(&mut self, cutoff: Duration, now: Duration) -> Vec<(Number, Step)> {
+        let newest = |number| self.samples.get(*self.keys.get(&self.samples.get(number)?.key)?.held.back()?);
+        let due = self.samples.waiting.range(..=(cutoff, Number::MAX)).copied();
+        let places = due
+            .filter(|(_, number)| newest(*number).is_some_and(|sample| sample.due_by() <= cutoff))
+            .collect();
+        self.take(places, now)
     }
 
-    /// Each place must be the oldest of its key when its turn comes.
-    fn take(&mut self, places: Vec<Place>, now: Duration) -> Vec<(Place, HeldSample)> {
-        let mut taken = Vec::with_capacity(places.len());
-        for place in places {
-            let Some(sample) = self.samples.remove(&place) else { continue };
-            let is_tracked = self.keys.len() <= MAX_KEYS;
-            if let Some(state) = self.keys.get_mut(&sample.key) {
-                state.held.pop_front();
-                if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
-                    state.quiet_until = now + every;
-                }
-                if !state.is_needed(now) {
-                    self.keys.remove(&sample.key);
-                }
+    fn take(&mut self, places: Vec<(Duration, Number)>, now: Duration) -> Vec<(Number, Step)> {
+        let is_tracked = self.keys.len() <= MAX_KEYS;
+        let take = |(due, number)| {
+            self.samples.waiting.remove(&(due, number));
+            let sample = self.samples.get(number)?;
+            let state = self.keys.get_mut(&sample.key)?;
+            state.early.clear();
+            if let Some(every) = sample.every.filter(|_| is_tracked && sample.value.is_some()) {
+                state.quiet_until = now + every;
             }
-            taken.push((place, sample));
-        }
-        taken
+            Some((number, sample.step()))
+        };
+        places.into_iter().filter_map(take).collect()
     }
 
-    /// Holds a taken sample again. Call it for the newest sample first, and before anything is added.
-    pub(super) fn put_back(&mut self, place: Place, sample: HeldSample) {
-        self.keys.entry(sample.key.clone()).or_default().held.push_front(place);
-        self.samples.insert(place, sample);
+    /// Releases a sample that was stored or rejected.
+    pub(super) fn settle(&mut self, number: Number, now: Duration) {
+        let (Some(sample), first_wildcard) = (self.samples.remove(number), self.first_wildcard()) else {
+            return;
+        };
+        let Some(state) = self.keys.get_mut(&sample.key) else { return };
+        if let Ok(at) = state.held.binary_search(&number) {
+            state.held.remove(at);
+        }
+        if !state.is_needed(now, first_wildcard) {
+            self.keys.remove(&sample.key);
+        }
+    }
+
+    /// Lets a sample be taken again.
+    pub(super) fn retry(&mut self, number: Number) {
+        self.samples.waiting.extend(self.samples.all.get(&number).map(|(due, _)| (*due, number)));
     }
 
     /// Forgets what is too old. Returns the number of samples that were given up, `hold` after they were due.
     pub(super) fn sweep(&mut self, now: Duration, hold: Duration) -> usize {
-        let before = self.samples.len();
-        self.samples.retain(|_, sample| sample.due_by() + hold > now);
+        let before = self.len();
+        let is_recent = |since: Duration| now.saturating_sub(since) < hold;
+        self.wildcards.retain(|(_, wildcard)| is_recent(wildcard.arrival.uptime));
+        let (first_wildcard, Samples { all, waiting, .. }) = (self.first_wildcard(), &mut self.samples);
+        all.retain(|number, (due, sample)| is_recent(sample.due_by()) || !waiting.remove(&(*due, *number)));
         self.early = 0;
         self.keys.retain(|_, state| {
-            state.held.retain(|place| self.samples.contains_key(place));
-            if now > state.early_until {
-                state.early.clear();
-            }
-            self.early += state.early.len();
-            state.is_needed(now)
+            state.held.retain(|number| all.contains_key(number));
+            state.expire(now);
+            self.early += state.early.len() + state.superseded.len();
+            state.is_needed(now, first_wildcard)
         });
-        before - self.samples.len()
+        before - self.len()
+    }
+
+    fn first_wildcard(&self) -> Number {
+        self.wildcards.front().map_or(Number::MAX, |(number, _)| *number)
     }
 }

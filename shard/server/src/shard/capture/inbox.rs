@@ -1,34 +1,37 @@
-//! The queue of one replica's capture task: samples, gets and applied changes, in the order of their arrival.
-//! Called by zenoh's receiving threads and by the apply path, so it never waits.
+//! What one replica's capture task works on: the backlog, the gets, and the commands that wait for samples. Called by
+//! zenoh's receiving threads and by the apply path, so it never waits for I/O.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
 use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::KeyExpr;
 use odgm_transport::session::Query;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
+use super::backlog::{Backlog, Number};
 use super::sample::{AppliedChange, Arrival, DropReason, HOLD, HeldSample, fingerprint};
+use super::wildcard::Wildcard;
 use crate::cluster::capture::Capture;
+use crate::cluster::program::MARKED_LOCKS;
+use crate::planted::{Bug, planted};
 use crate::replication::{ChangeSink, Role, ShardStatus};
-
+use crate::runtime::ntp64;
 use crate::shard::budget::{Budget, Limits, Reservation};
 use crate::state::{Change, ChangeKind, Mode};
 
 /// Budget used by a sample in addition to its value.
 const SAMPLE_OVERHEAD_BYTES: usize = 512;
-/// Length of the queue beyond which changes are not added. Everything else is bounded by its reservation.
-const MAX_CHANGES: usize = 1 << 18;
+pub(super) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budget of
-/// those that serve.
+/// The memory for a node's captured samples. Replicas that only hold samples cannot exhaust the budgets of those that
+/// serve. The second of each pair takes only a key's sole waiting sample, so that busy keys cannot exhaust it.
 #[derive(Debug, Clone)]
 pub(super) struct Budgets {
-    pub(super) serving: Arc<Budget>,
-    pub(super) holding: Arc<Budget>,
+    pub(super) serving: [Arc<Budget>; 2],
+    pub(super) holding: [Arc<Budget>; 2],
 }
 
 /// A get on captured keys.
@@ -41,22 +44,26 @@ pub(super) struct Get {
     pub(super) _reservation: Reservation,
 }
 
-/// A put or delete on a key with wildcards, which applies to all matching keys that have a value.
+/// A running replica.
 #[derive(Debug)]
-pub(super) struct WildcardSample {
-    pub(super) capture: Arc<Capture>,
-    pub(super) keys: KeyExpr<'static>,
-    pub(super) value: Option<Value>,
-    pub(super) arrival: Arrival,
-    _reservation: Reservation,
+pub(super) struct Attached {
+    pub(super) status: watch::Receiver<ShardStatus>,
+    pub(super) limits: watch::Receiver<Limits>,
+    /// The formats that all nodes read, if all replicas apply the same commands.
+    pub(super) formats: Option<Arc<AtomicU32>>,
 }
 
-#[derive(Debug)]
-pub(super) enum Item {
-    Sample(HeldSample),
-    Wildcard(Box<WildcardSample>),
-    Change(AppliedChange),
-    Get(Box<Get>),
+#[derive(Debug, Default)]
+pub(super) struct Received {
+    pub(super) backlog: Backlog,
+    /// The gets and the waiting commands, each with the last sample that arrived before it.
+    pub(super) gets: Vec<(Number, Get)>,
+    commands: Vec<(Number, Vec<ObjectKey>, oneshot::Sender<()>)>,
+    /// The latest commit time seen, and when it was seen.
+    committed: (u64, Duration),
+    swept: Duration,
+    /// The uptime at which capturing began.
+    began: Duration,
 }
 
 /// Receives the captured samples of one replica. It exists before the replica starts, so that no sample is
@@ -65,16 +72,13 @@ pub(super) enum Item {
 pub struct CaptureInbox {
     pub(super) collection: CollectionName,
     pub(super) captures: watch::Sender<Vec<Arc<Capture>>>,
-    /// Notified when the queue is no longer empty.
+    /// Notified when there is new work.
     pub(super) filled: Notify,
     budgets: Budgets,
     now: fn() -> Arrival,
-    items: Mutex<VecDeque<Item>>,
-    /// The status and the mode of the replica, while its task runs.
-    status: RwLock<Option<(watch::Receiver<ShardStatus>, watch::Receiver<Limits>)>>,
-    /// When capturing began, NTP64; `u64::MAX` without captures. Earlier changes, such as those of a replayed
-    /// log, belong to no sample that this replica receives.
-    since: AtomicU64,
+    received: Mutex<Received>,
+    attached: RwLock<Option<Attached>>,
+    is_capturing: AtomicBool,
     /// Samples that did not fit since the serving replica last committed a change.
     overflowed: AtomicUsize,
 }
@@ -87,9 +91,9 @@ impl CaptureInbox {
             filled: Notify::new(),
             budgets,
             now,
-            items: Mutex::default(),
-            status: RwLock::default(),
-            since: AtomicU64::new(u64::MAX),
+            received: Mutex::default(),
+            attached: RwLock::default(),
+            is_capturing: AtomicBool::new(false),
             overflowed: AtomicUsize::new(0),
         })
     }
@@ -104,40 +108,54 @@ impl CaptureInbox {
     }
 
     /// Connects the inbox to a running replica, or disconnects it.
-    pub(super) fn attach(&self, status: Option<(watch::Receiver<ShardStatus>, watch::Receiver<Limits>)>) {
-        *self.status.write().unpoisoned() = status;
+    pub(super) fn attach(&self, attached: Option<Attached>) {
+        *self.attached.write().unpoisoned() = attached;
+        self.release_commands();
     }
 
     pub(super) fn set_captures(&self, captures: &[Arc<Capture>]) {
         if *self.captures.borrow() == captures {
             return;
         }
-        if captures.is_empty() {
-            self.since.store(u64::MAX, Ordering::Relaxed);
-        } else {
-            self.since.fetch_min((self.now)().wall, Ordering::Relaxed);
+        if !self.is_capturing() {
+            self.lock().began = (self.now)().uptime;
         }
+        self.is_capturing.store(!captures.is_empty(), Ordering::Relaxed);
         self.captures.send_replace(captures.to_vec());
     }
 
+    pub(in crate::shard) fn is_capturing(&self) -> bool {
+        self.is_capturing.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, Received> {
+        self.received.lock().unpoisoned()
+    }
+
     pub(super) fn role(&self) -> Role {
-        let attached = self.status.read().unpoisoned();
-        let Some((status, limits)) = &*attached else { return Role::Leaderless };
+        let attached = self.attached.read().unpoisoned();
+        let Some(Attached { status, limits, .. }) = &*attached else { return Role::Leaderless };
         let role = status.borrow().role;
         writing_role(role, limits.borrow().mode)
     }
 
-    /// Reserves memory for a sample. One that does not fit is lost only if no other replica stores it.
-    fn reserve(&self, value: Option<&Value>) -> Option<Reservation> {
-        let role = self.role();
-        let budget = if role == Role::Serving { &self.budgets.serving } else { &self.budgets.holding };
-        let reservation = budget.reserve(value.map_or(0, Value::size) + SAMPLE_OVERHEAD_BYTES);
-        match (&reservation, role) {
-            (Some(_), _) => {}
-            (None, Role::Following) => drop(self.overflowed.fetch_add(1, Ordering::Relaxed)),
-            (None, _) => DropReason::Overload.count(&self.collection, 1),
+    /// Returns whether the changes of samples are marked, so that all others are those of commands.
+    pub(super) fn marks_samples(&self) -> bool {
+        let attached = self.attached.read().unpoisoned();
+        let Some(Attached { limits, formats: Some(formats), .. }) = &*attached else { return false };
+        formats.load(Ordering::Relaxed) >= MARKED_LOCKS && limits.borrow().mode != Mode::Filling
+    }
+
+    fn budgets(&self, role: Role) -> &[Arc<Budget>; 2] {
+        if role == Role::Serving { &self.budgets.serving } else { &self.budgets.holding }
+    }
+
+    /// Counts a sample that did not fit. It is lost only if no other replica stores it.
+    fn count_overload(&self, role: Role) {
+        match role {
+            Role::Following => drop(self.overflowed.fetch_add(1, Ordering::Relaxed)),
+            _ => DropReason::Overload.count(&self.collection, 1),
         }
-        reservation
     }
 
     /// Counts the samples that did not fit while this replica followed one that has since failed.
@@ -145,78 +163,151 @@ impl CaptureInbox {
         DropReason::Overload.count(&self.collection, self.overflowed.swap(0, Ordering::Relaxed));
     }
 
-    /// Returns a sample with its part of the budget, or `None` if it does not fit.
-    pub(super) fn hold(
-        &self,
-        capture: &Capture,
-        key: ObjectKey,
-        value: Option<Value>,
-        arrival: Arrival,
-    ) -> Option<HeldSample> {
-        let _reservation = self.reserve(value.as_ref())?;
-        Some(HeldSample { key, value, ttl: capture.ttl, every: capture.every, arrival, _reservation })
+    /// Locks the backlog for a sample, and returns its time of arrival.
+    fn arrive(&self) -> (MutexGuard<'_, Received>, Arrival) {
+        let has_task = self.attached.read().unpoisoned().is_some();
+        let mut received = self.lock();
+        let Arrival { uptime, wall } = (self.now)();
+        if !has_task && uptime >= received.swept + SWEEP_INTERVAL {
+            received.swept = uptime;
+            DropReason::Unavailable.count(&self.collection, received.backlog.sweep(uptime, HOLD));
+        }
+        // Log time is ahead of a wall clock that is slow or was set back.
+        let (time, seen) = received.committed;
+        (
+            received,
+            Arrival { uptime, wall: wall.max(time.saturating_add(ntp64(uptime.saturating_sub(seen)))) },
+        )
     }
 
     pub(super) fn offer_sample(&self, capture: &Capture, key: ObjectKey, value: Option<Value>) {
-        let arrival = (self.now)();
-        // Without a task, nothing else releases the budget.
-        if self.status.read().unpoisoned().is_none() {
-            let is_old = |item: &Item| match item {
-                Item::Sample(sample) => sample.due_by() + HOLD < arrival.uptime,
-                Item::Wildcard(sample) => sample.arrival.uptime + HOLD < arrival.uptime,
-                Item::Change(_) | Item::Get(_) => true,
-            };
-            let mut items = self.items.lock().unpoisoned();
-            while items.front().is_some_and(is_old) {
-                let is_sample = matches!(items.pop_front(), Some(Item::Sample(_) | Item::Wildcard(_)));
-                DropReason::Unavailable.count(&self.collection, usize::from(is_sample));
+        let (role, bytes) = (self.role(), weight(value.as_ref()));
+        let ([shared, spare], (mut received, arrival)) = (self.budgets(role), self.arrive());
+        let (mut sample, mut place) = (HeldSample::new(capture, key.clone(), value, arrival), None);
+        sample.reservation = loop {
+            if let Some(reservation) = shared.reserve(bytes) {
+                break Some(reservation);
             }
+            let Some(due) = received.backlog.drop_oldest(&key) else { break spare.reserve(bytes) };
+            place.get_or_insert(due);
+            self.count_overload(role);
+        };
+        if sample.reservation.is_none() {
+            return self.count_overload(role);
         }
-        self.push(self.hold(capture, key, value, arrival).map(Item::Sample));
+        received.backlog.add(sample);
+        place.into_iter().for_each(|due| received.backlog.keep_place(&key, due));
+        drop(received);
+        self.filled.notify_one();
     }
 
     pub(super) fn offer_wildcard(&self, capture: Arc<Capture>, keys: KeyExpr<'static>, value: Option<Value>) {
-        let Some(_reservation) = self.reserve(value.as_ref()) else { return };
-        let sample = WildcardSample { capture, keys, value, arrival: (self.now)(), _reservation };
-        self.push([Item::Wildcard(Box::new(sample))]);
+        let (role, bytes, fingerprint) =
+            (self.role(), weight(value.as_ref()) + keys.len(), fingerprint(value.as_ref()));
+        let (mut received, arrival) = self.arrive();
+
+        let reserved = self.budgets(role).iter().find_map(|budget| budget.reserve(bytes));
+        let Some(_reservation) = reserved.map(Arc::new) else { return self.count_overload(role) };
+        let until = (role != Role::Serving).then_some(arrival.wall);
+        received.backlog.add_wildcard(Wildcard {
+            capture,
+            keys,
+            value,
+            fingerprint,
+            arrival,
+            until,
+            after: None,
+            _reservation,
+        });
+        self.filled.notify_one();
     }
 
     pub(super) fn offer_get(&self, get: Get) {
-        self.push([Item::Get(Box::new(get))]);
+        let received = &mut *self.lock();
+        received.gets.push((received.backlog.last_number(), get));
+        self.filled.notify_one();
     }
 
-    /// A serving replica learns the fate of its samples from their outcomes, and ignores changes.
+    /// Has the held samples of a command's keys written at once. Returns `None` if there are none. The receiver fails
+    /// if the replica stops serving first.
+    pub(in crate::shard) fn flush(&self, keys: Vec<ObjectKey>) -> Option<oneshot::Receiver<()>> {
+        let mut received = self.lock();
+        let last = received.backlog.last_number();
+        if !received.backlog.delays(&keys, last) {
+            return None;
+        }
+        received.backlog.expedite(&keys);
+        let (stored, receiver) = oneshot::channel();
+        received.commands.push((last, keys, stored));
+        drop(received);
+        if self.role() == Role::Serving {
+            self.filled.notify_one()
+        } else {
+            self.release_commands()
+        }
+        Some(receiver)
+    }
+
+    /// Ends the wait of the commands whose samples are stored, and of all if the replica is not serving.
+    pub(super) fn release_commands(&self) {
+        let is_serving = self.role() == Role::Serving;
+        let Received { backlog, commands, .. } = &mut *self.lock();
+        commands.retain(|(.., stored)| is_serving && !stored.is_closed());
+        for (.., stored) in commands.extract_if(.., |(last, keys, _)| !backlog.delays(keys, *last)) {
+            // The command may just have timed out.
+            let _ = stored.send(());
+        }
+    }
+
+    /// A serving replica orders commands itself. It still takes the changes of samples, because it may be deposed
+    /// without knowing it.
     fn offer_changes(&self, changes: &[Change]) {
-        let since = self.since.load(Ordering::Relaxed);
-        if since == u64::MAX || self.role() == Role::Serving {
+        if !self.is_capturing() {
             return;
         }
-        self.overflowed.store(0, Ordering::Relaxed);
-        let room = MAX_CHANGES.saturating_sub(self.items.lock().unpoisoned().len());
-        let applied = changes.iter().filter(|change| change.time >= since).take(room).map(|change| {
-            let value = match &change.kind {
-                ChangeKind::Put(value) => Some(value),
-                ChangeKind::Delete => None,
-            };
-            let (key, revision, time) = (change.key.clone(), change.revision, change.time);
-            Item::Change(AppliedChange { key, fingerprint: fingerprint(value), revision, time })
-        });
-        self.push(applied.collect::<Vec<_>>());
-    }
-
-    fn push(&self, added: impl IntoIterator<Item = Item>) {
-        let mut items = self.items.lock().unpoisoned();
-        let was_empty = items.is_empty();
-        items.extend(added);
-        if was_empty && !items.is_empty() {
-            drop(items);
+        let (role, Arrival { uptime: now, wall }) = (self.role(), (self.now)());
+        let is_serving = role == Role::Serving;
+        let is_marked = self.marks_samples() && !planted(Bug::SampleMatchesCommand);
+        let mut received = self.lock();
+        // Changes from before the capture began, such as those of a replayed log, belong to no sample of this replica.
+        // A clock that is ahead makes new changes look old, so a follower takes all for the keys whose samples it holds.
+        let since = wall.saturating_sub(ntp64(now.saturating_sub(received.began)));
+        let follows_leader = is_marked && role == Role::Following;
+        let recent = changes
+            .iter()
+            .filter(|change| !is_serving || change.is_captured)
+            .filter(|change| {
+                change.time >= since
+                    || (follows_leader
+                        && received.backlog.delays(std::slice::from_ref(&change.key), Number::MAX))
+            })
+            .collect::<Vec<_>>();
+        if let Some(first) = recent.first().filter(|_| !is_serving) {
+            let before = received.committed.0.max(first.time.saturating_sub(1));
+            received.backlog.limit_wildcards(before);
+            self.overflowed.store(0, Ordering::Relaxed);
             self.filled.notify_one();
         }
+        for change in recent {
+            let value = if let ChangeKind::Put(value) = &change.kind { Some(value) } else { None };
+            let fingerprint = (change.is_captured || !is_marked).then(|| fingerprint(value));
+            received.backlog.confirm(
+                AppliedChange {
+                    key: change.key.clone(),
+                    is_delete: value.is_none(),
+                    fingerprint,
+                    time: change.time,
+                },
+                now,
+            );
+        }
+        received.committed =
+            changes.iter().map(|change| (change.time, now)).fold(received.committed, Ord::max);
     }
+}
 
-    pub(super) fn take(&self) -> VecDeque<Item> {
-        std::mem::take(&mut *self.items.lock().unpoisoned())
-    }
+fn weight(value: Option<&Value>) -> usize {
+    value.map_or(0, Value::size) + SAMPLE_OVERHEAD_BYTES
 }
 
 /// During a repartition, the replicas that may not write hold their samples as followers do. Those of the layout

@@ -20,6 +20,7 @@ use super::inbox::{CaptureInbox, Get};
 use crate::Error;
 use crate::cluster::capture::Capture;
 use crate::containment::contain;
+use crate::ntp::unix_ms;
 use crate::replication::MaintainedBy;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
@@ -178,7 +179,11 @@ impl<R: Runtime> RequestHandler<R> {
             }
             self.metrics.listed.increment(1);
         }
-        Ok(())
+        let dropped = view.dropped_until().map_err(refusal::of)?;
+        let dropped = dropped.map(|until| retained_since.map_or(until, |since| until.min(since)));
+        match dropped.filter(|until| window.is_some_and(|window| !window.is_after(*until))) {
+Some(until) => Err(self.compacted("the range begins before the retained history, so samples may be missing: see events.retain", history.oldest).with("complete_since_unix_ms", unix_ms(until) + 1)),
+None => Ok(()), }
     }
 
     /// Returns retained changes, oldest first, that include all those in `window`.

@@ -58,8 +58,8 @@ struct Route {
 }
 
 impl CaptureRouter {
-    /// Creates a router whose serving replicas queue at most `bytes` of samples, and whose other replicas
-    /// hold at most as much.
+    /// Creates a router whose serving replicas queue `bytes` of samples, and as much again of the last values of keys.
+    /// The other replicas hold the same amounts.
     pub fn new(session: Arc<dyn Session>, bytes: u64) -> Self {
         CaptureRouter::on::<CoreRuntime>(session, bytes)
     }
@@ -67,7 +67,8 @@ impl CaptureRouter {
     /// Like [`CaptureRouter::new`], with the clocks of another runtime.
     pub fn on<R: Runtime>(session: Arc<dyn Session>, bytes: u64) -> Self {
         let now = || Arrival { uptime: R::uptime(), wall: R::wall_clock() };
-        let budgets = Budgets { serving: Budget::new(bytes), holding: Budget::new(bytes) };
+        let pair = || [bytes; 2].map(Budget::new);
+        let budgets = Budgets { serving: pair(), holding: pair() };
         CaptureRouter { session, budgets, now, inboxes: Mutex::default(), subscriptions: Mutex::default() }
     }
 

@@ -1,22 +1,30 @@
 //! Captured samples that are not stored yet, and the applied changes that confirm them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metrics::counter;
 use odgm_shard_protocol::object::{CollectionName, ObjectKey, Value};
+use odgm_shard_protocol::protocol::parameters::millis;
+use odgm_storage::data::Direction;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::cluster::capture::Capture;
 use crate::shard::budget::Reservation;
 use crate::shard::metrics::CAPTURE_DROPPED;
+use crate::state::{ObjectView, Step};
 
 /// How long a sample is held after it is due. Much longer than an election.
 pub(super) const HOLD: Duration = Duration::from_secs(30);
+
+/// Maximum number of changes that [`last_changes`] searches for deletes.
+const SEARCHED_CHANGES: usize = 1 << 16;
 
 /// The moment at which a sample arrived.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Arrival {
     pub(super) uptime: Duration,
-    /// NTP64, for comparisons with commit times.
+    /// An estimate of log time, NTP64, for comparisons with commit times.
     pub(super) wall: u64,
 }
 
@@ -29,10 +37,38 @@ pub(super) struct HeldSample {
     pub(super) ttl: Option<Duration>,
     pub(super) every: Option<Duration>,
     pub(super) arrival: Arrival,
-    pub(super) _reservation: Reservation,
+    pub(super) fingerprint: u64,
+    /// `None` if the sample shares the value of one with wildcards.
+    pub(super) reservation: Option<Reservation>,
 }
 
 impl HeldSample {
+    pub(super) fn new(capture: &Capture, key: ObjectKey, value: Option<Value>, arrival: Arrival) -> Self {
+        let fingerprint = fingerprint(value.as_ref());
+        HeldSample {
+            key,
+            value,
+            ttl: capture.ttl,
+            every: capture.every,
+            arrival,
+            fingerprint,
+            reservation: None,
+        }
+    }
+
+    /// Returns whether this is the part of a sample with wildcards for one key.
+    pub(super) fn is_expanded(&self) -> bool {
+        self.reservation.is_none()
+    }
+
+    pub(super) fn step(&self) -> Step {
+        let (key, ttl_ms) = (self.key.clone(), self.ttl.map(millis));
+        match self.value.clone() {
+            Some(value) => Step::Put { key, value, ttl_ms },
+            None => Step::Delete { key },
+        }
+    }
+
     /// Returns the time by which a serving replica that received this sample has proposed it.
     pub(super) fn due_by(&self) -> Duration {
         self.arrival.uptime + self.every.unwrap_or_default()
@@ -43,10 +79,37 @@ impl HeldSample {
 #[derive(Debug)]
 pub(super) struct AppliedChange {
     pub(super) key: ObjectKey,
-    pub(super) fingerprint: u64,
-    pub(super) revision: u64,
+    /// `None` if a command is known to have made the change.
+    pub(super) fingerprint: Option<u64>,
+    pub(super) is_delete: bool,
     /// The commit time, NTP64.
     pub(super) time: u64,
+}
+
+/// Returns the last changes of keys: their values, and their retained deletes after a commit time. Blocks on disk I/O.
+pub(super) fn last_changes(view: &ObjectView, keys: Vec<ObjectKey>, since: u64) -> Vec<AppliedChange> {
+    let (mut changes, mut absent) = (Vec::new(), BTreeSet::new());
+    for key in keys {
+        match view.get(&key) {
+            Ok(Some(record)) => changes.push(AppliedChange {
+                key,
+                fingerprint: Some(fingerprint(Some(&record.value))),
+                is_delete: false,
+                time: record.time,
+            }),
+            _ => absent.extend([key]),
+        }
+    }
+    let searched = if absent.is_empty() { 0 } else { SEARCHED_CHANGES };
+    let recent = view.changes(1, view.revision(), Direction::Backward).take(searched).map_while(Result::ok);
+    let deletes = recent.take_while(|change| change.time > since).filter(|change| absent.remove(&change.key));
+    changes.extend(deletes.map(|change| AppliedChange {
+        key: change.key,
+        fingerprint: None,
+        is_delete: true,
+        time: change.time,
+    }));
+    changes
 }
 
 /// Returns a hash that identifies a value, or a delete.

@@ -1,38 +1,35 @@
-//! The capture task of one replica. Each round empties the inbox into the backlog, writes the samples that are
-//! due, and then answers the gets, which therefore see the samples that arrived before them. Only one round is
-//! in flight, so samples that fail can be written again in their original order.
+//! The capture task of one replica. Each round writes the samples that are due, and then releases the commands
+//! and answers the gets that waited for them. Only one round is in flight, so samples that fail can be written again
+//! in their original order.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use metrics::{Counter, counter};
-use odgm_shard_protocol::object::{ObjectKey, Value};
+use odgm_shard_protocol::object::Value;
 use odgm_transport::Session;
 use odgm_transport::session::Declaration;
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::{Backlog, Place};
-use super::inbox::{CaptureInbox, Get, Item, WildcardSample, writing_role};
-use super::sample::{AppliedChange, DropReason, HOLD, HeldSample, fingerprint};
+use super::backlog::Number;
+use super::inbox::{Attached, CaptureInbox, Get, Received, SWEEP_INTERVAL, writing_role};
+use super::sample::{DropReason, HOLD, last_changes};
 use crate::cluster::capture::Capture;
 use crate::replication::{MaintainedBy, Role};
 use crate::runtime::Runtime;
 use crate::shard::budget::mode_changed;
 use crate::shard::handler::RequestHandler;
 use crate::shard::metrics::CAPTURED;
+use crate::state::{Mode, Step};
 
 /// Maximum number of samples in one round.
 const ROUND_SAMPLES: usize = 4096;
 /// Size in bytes at which a round takes no further samples.
 const ROUND_BYTES: usize = 4 << 20;
-/// Maximum number of stored keys of a partition that one sample with wildcards changes.
-const WILDCARD_KEYS: usize = 1 << 16;
 /// Delay between the rounds of a replica that is not serving, or whose writes failed.
 const PAUSE: Duration = Duration::from_millis(20);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long outcomes are awaited after the replica has stopped serving or was told to close.
 const LAST_OUTCOMES: Duration = Duration::from_secs(2);
 /// How long a sample is held while another replica is serving. Much longer than it takes to notice a failure,
@@ -48,7 +45,9 @@ pub(in crate::shard) async fn run<R: Runtime>(
     inbox: Arc<CaptureInbox>,
     stop: CancellationToken,
 ) {
-    inbox.attach(Some((handler.state.status(), handler.limits.clone())));
+    let is_ordered = handler.state.capabilities().maintained_by == MaintainedBy::ServingReplica;
+    let formats = is_ordered.then(|| handler.formats.clone());
+    inbox.attach(Some(Attached { status: handler.state.status(), limits: handler.limits.clone(), formats }));
     let mut captures = inbox.captures.subscribe();
     let has_captures = async move { captures.wait_for(|captures| !captures.is_empty()).await.is_ok() };
     if stop.run_until_cancelled(has_captures).await == Some(true) {
@@ -58,10 +57,10 @@ pub(in crate::shard) async fn run<R: Runtime>(
             session,
             inbox: inbox.clone(),
             stop,
-            backlog: Backlog::default(),
+
             queryables: (Vec::new(), Vec::new()),
             reads: FuturesUnordered::new(),
-            own_revisions: Vec::new(),
+            last_stored: None,
             last_served: None,
         };
         Box::pin(task.run()).await;
@@ -75,12 +74,12 @@ struct CaptureTask<R: Runtime> {
     inbox: Arc<CaptureInbox>,
     stop: CancellationToken,
     stored: Counter,
-    backlog: Backlog,
+
     /// The captures whose gets are answered, and their declarations.
     queryables: (Vec<Arc<Capture>>, Vec<Box<dyn Declaration>>),
     reads: FuturesUnordered<R::JoinHandle<()>>,
-    /// The revisions written in the last round. Their changes confirm no further samples.
-    own_revisions: Vec<u64>,
+    /// When a round last made progress.
+    last_stored: Option<Duration>,
     /// When this replica last stopped serving.
     last_served: Option<Duration>,
 }
@@ -98,12 +97,12 @@ impl<R: Runtime> CaptureTask<R> {
                 (role == Role::Serving, replica_role == Role::Serving && mode.is_visible());
             let served = Some(captures.borrow_and_update().clone()).filter(|_| answers);
             let is_declared = self.declare(served.unwrap_or_default()).await;
-            let gets = self.receive().await;
+            let arrived = self.inbox.lock().gets.len();
             let now = R::uptime();
             let is_sweep = now >= next_sweep || (is_serving && !was_serving);
             if is_sweep {
                 next_sweep = now + SWEEP_INTERVAL;
-                self.sweep(role, now);
+                self.sweep(role, mode, now);
             }
             match (std::mem::replace(&mut was_serving, is_serving), is_serving) {
                 (false, true) => self.confirm_stored().await,
@@ -111,22 +110,27 @@ impl<R: Runtime> CaptureTask<R> {
                 _ => {}
             }
             let samples = match role {
-                Role::Serving => self.take_due(now),
+                Role::Serving => self.take_due(now).await,
                 Role::Following if is_sweep && self.covers_for_successor(now) => {
-                    self.backlog.take_overdue(now.saturating_sub(OVERDUE), now)
+                    self.read_page(now.saturating_sub(OVERDUE)).await;
+                    self.inbox.lock().backlog.take_overdue(now.saturating_sub(OVERDUE), now)
                 }
                 _ => Vec::new(),
             };
             let is_written = self.write(samples).await;
+            self.inbox.release_commands();
+            let gets = self.take_gets(arrived, is_serving);
             if answers && !gets.is_empty() {
                 let answering = self.handler.clone().answer_captured(gets, self.stop.clone());
                 self.reads.push(R::spawn(answering));
             }
             while let Some(Some(_)) = self.reads.next().now_or_never() {}
             let is_prompt = is_serving && is_written;
-            let due = self.backlog.next_due().filter(|_| is_serving);
-            let wake =
-                due.into_iter().chain((!self.backlog.is_idle() || !is_declared).then_some(next_sweep)).min();
+            let (due, is_idle) = {
+                let backlog = &self.inbox.lock().backlog;
+                (backlog.next_due().filter(|_| is_serving), backlog.is_idle())
+            };
+            let wake = due.into_iter().chain((!is_idle || !is_declared).then_some(next_sweep)).min();
             let work = async {
                 if !is_prompt {
                     R::sleep(PAUSE).await;
@@ -153,16 +157,17 @@ impl<R: Runtime> CaptureTask<R> {
 
     async fn finish(mut self) {
         self.declare(Vec::new()).await;
-        drop(self.receive().await);
+        self.inbox.lock().gets.clear();
         let deadline = R::uptime() + LAST_OUTCOMES;
         while self.inbox.role() == Role::Serving && R::uptime() < deadline {
-            let samples = self.take_due(Duration::MAX);
-            if samples.is_empty() || !self.write(samples).await {
+            let samples = self.take_due(Duration::MAX).await;
+            if self.inbox.lock().backlog.len() == 0 || !self.write(samples).await {
                 break;
             }
         }
+        let left = self.inbox.lock().backlog.sweep(Duration::MAX, Duration::ZERO);
         if self.inbox.role() != Role::Following {
-            DropReason::Unavailable.count(&self.inbox.collection, self.backlog.len());
+            DropReason::Unavailable.count(&self.inbox.collection, left);
         }
         while self.reads.next().await.is_some() {}
     }
@@ -192,85 +197,54 @@ impl<R: Runtime> CaptureTask<R> {
             .is_ok()
     }
 
-    /// Empties the inbox into the backlog, and returns the gets.
-    async fn receive(&mut self) -> Vec<Get> {
-        let (mut gets, now) = (Vec::new(), R::uptime());
-        for item in self.inbox.take() {
-            match item {
-                Item::Sample(sample) => self.backlog.add(sample),
-                Item::Wildcard(sample) => self.expand(*sample).await,
-                Item::Change(change) if self.own_revisions.binary_search(&change.revision).is_ok() => {}
-                Item::Change(change) => self.backlog.confirm(change, now),
-                Item::Get(get) => gets.push(*get),
-            }
-        }
-        gets
+    /// Returns those of the first `arrived` gets that wait for no sample with wildcards.
+    fn take_gets(&self, arrived: usize, is_serving: bool) -> Vec<Get> {
+        let Received { backlog, gets, .. } = &mut *self.inbox.lock();
+        gets.extract_if(..arrived, |(last, _)| !(is_serving && backlog.is_paging(*last)))
+            .map(|(_, get)| get)
+            .collect()
     }
 
-    /// Replaces a sample with wildcards by one sample for each matching key that has a value or will get one.
-    async fn expand(&mut self, sample: WildcardSample) {
-        let (state, held) = (self.handler.state.clone(), self.backlog.held_keys());
-        let (capture, keys, is_delete) =
-            (sample.capture.clone(), sample.keys.clone(), sample.value.is_none());
-        let deleted = self.backlog.deleted_keys();
-        let matching = R::blocking(move || {
-            let (view, selection) = (state.view(), capture.selection(&keys));
-            let matches = |key: &ObjectKey| {
-                (is_delete || !deleted.contains(key))
-                    && capture.original_key(key).is_some_and(|key| odgm_transport::intersects(&keys, &key))
-            };
-            let mut matching: BTreeSet<ObjectKey> = held.into_iter().filter(matches).collect();
-            let mut excess = 0_usize;
-            for row in view.list(&selection, None) {
-                let (key, record) = row?;
-                if record.value.encoding == Value::NONE_ENCODING || !matches(&key) {
-                    continue;
-                }
-                if matching.len() < WILDCARD_KEYS {
-                    matching.insert(key);
-                } else {
-                    excess += 1;
-                }
-            }
-            Ok::<_, crate::Error>((matching, excess))
-        });
-        let (matching, reason, dropped) = match matching.await {
-            Ok((matching, excess)) => (matching, DropReason::Overload, excess),
-            Err(_) => (BTreeSet::new(), DropReason::Unavailable, 1),
-        };
-        if self.inbox.role() != Role::Following {
-            reason.count(&self.inbox.collection, dropped);
+    /// Adds the next keys of the oldest sample with wildcards to the backlog, if it arrived by `cutoff`.
+    async fn read_page(&mut self, cutoff: Duration) {
+        let Some(wildcard) = self.inbox.lock().backlog.next_wildcard(cutoff) else { return };
+        let state = self.handler.state.clone();
+        let page = R::blocking(move || wildcard.next_page(&state.view())).await;
+        if page.is_err() {
+            DropReason::Unavailable.count(&self.inbox.collection, 1);
         }
-        let hold = |key| self.inbox.hold(&sample.capture, key, sample.value.clone(), sample.arrival);
-        matching.into_iter().filter_map(hold).for_each(|sample| self.backlog.add(sample));
+        self.inbox.lock().backlog.add_page(page.unwrap_or_default());
+        self.last_stored = Some(R::uptime());
     }
 
     /// A follower's samples also expire if the serving replica dropped them, which that replica has counted.
-    fn sweep(&mut self, role: Role, now: Duration) {
-        let expired = self.backlog.sweep(now, if role == Role::Following { FOLLOWER_HOLD } else { HOLD });
+    fn sweep(&mut self, role: Role, mode: Mode, now: Duration) {
+        let hold = match role {
+            Role::Following if mode == Mode::Open => FOLLOWER_HOLD,
+            // A backlog that is being written is only long, not stuck.
+            Role::Serving if self.last_stored.is_some_and(|stored| now < stored + FOLLOWER_HOLD) => {
+                Duration::MAX
+            }
+            _ => HOLD,
+        };
+        let expired = self.inbox.lock().backlog.sweep(now, hold);
         if role != Role::Following {
             DropReason::Unavailable.count(&self.inbox.collection, expired);
             self.inbox.count_overflowed();
         }
     }
 
-    /// Compares the held samples with the stored values, because installing a snapshot reports no changes.
+    /// Compares the held samples with the stored keys, because installing a snapshot reports no changes.
     async fn confirm_stored(&mut self) {
-        let (state, keys) = (self.handler.state.clone(), self.backlog.held_keys());
+        let (keys, since) = self.inbox.lock().backlog.held_keys();
         if keys.is_empty() {
             return;
         }
-        let stored = R::blocking(move || {
-            let view = state.view();
-            let stored = |key: ObjectKey| {
-                let record = view.get(&key).ok()??;
-                let fingerprint = fingerprint(Some(&record.value));
-                Some(AppliedChange { key, fingerprint, revision: record.revision, time: record.time })
-            };
-            keys.into_iter().filter_map(stored).collect::<Vec<_>>()
-        });
-        for stored in stored.await {
-            self.backlog.confirm_stored(stored, R::uptime());
+        let (state, is_marked) = (self.handler.state.clone(), self.inbox.marks_samples());
+        for mut change in R::blocking(move || last_changes(&state.view(), keys, since)).await {
+            // A command may have written the value of a sample.
+            change.fingerprint.take_if(|_| is_marked);
+            self.inbox.lock().backlog.confirm_stored(change, R::uptime());
         }
     }
 
@@ -283,9 +257,10 @@ impl<R: Runtime> CaptureTask<R> {
             && self.handler.limits.borrow().quota.writes_per_second.is_none()
     }
 
-    fn take_due(&mut self, until: Duration) -> Vec<(Place, HeldSample)> {
+    async fn take_due(&mut self, until: Duration) -> Vec<(Number, Step)> {
+        self.read_page(Duration::MAX).await;
         let (mut count, mut bytes) = (0, 0);
-        self.backlog.take_due(until, R::uptime(), |sample| {
+        self.inbox.lock().backlog.take_due(until, R::uptime(), |sample| {
             let fits = count < ROUND_SAMPLES && bytes < ROUND_BYTES;
             count += 1;
             bytes += sample.value.as_ref().map_or(0, Value::size);
@@ -294,7 +269,7 @@ impl<R: Runtime> CaptureTask<R> {
     }
 
     /// Writes one round. Returns `false` if some samples have to be written again.
-    async fn write(&mut self, samples: Vec<(Place, HeldSample)>) -> bool {
+    async fn write(&mut self, samples: Vec<(Number, Step)>) -> bool {
         if samples.is_empty() {
             return true;
         }
@@ -304,14 +279,17 @@ impl<R: Runtime> CaptureTask<R> {
             stop.run_until_cancelled_owned(deposed).await;
             R::sleep(LAST_OUTCOMES).await;
         };
-        let written = self.handler.write_captured(samples, give_up).await;
+        let written = self.handler.write_captured(samples, self.inbox.marks_samples(), give_up).await;
         self.stored.increment(written.stored as u64);
-        self.own_revisions = written.revisions;
+        if written.stored > 0 {
+            self.last_stored = Some(R::uptime());
+        }
         for reasons in written.dropped.chunk_by(PartialEq::eq) {
             reasons[0].count(&self.inbox.collection, reasons.len());
         }
-        let is_complete = written.failed.is_empty();
-        written.failed.into_iter().for_each(|(place, sample)| self.backlog.put_back(place, sample));
-        is_complete
+        let (backlog, now) = (&mut self.inbox.lock().backlog, R::uptime());
+        written.settled.iter().for_each(|number| backlog.settle(*number, now));
+        written.failed.iter().for_each(|number| backlog.retry(*number));
+        written.failed.is_empty()
     }
 }

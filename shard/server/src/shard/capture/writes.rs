@@ -9,8 +9,8 @@ use odgm_shard_protocol::object::{ObjectKey, Value};
 use odgm_shard_protocol::protocol::limits::{check_encoding, within};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 
-use super::backlog::Place;
-use super::sample::{DropReason, HeldSample};
+use super::backlog::Number;
+use super::sample::DropReason;
 use crate::runtime::Runtime;
 use crate::shard::handler::RequestHandler;
 use crate::shard::quota::Quota;
@@ -25,68 +25,75 @@ const GROUP_BYTES: usize = 256 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Written {
     pub(super) stored: usize,
-    /// The revisions of the resulting changes, ascending.
-    pub(super) revisions: Vec<u64>,
-    /// The samples to write again, newest first. None is older than a stored sample of its key.
-    pub(super) failed: Vec<(Place, HeldSample)>,
+    /// The samples that were stored or dropped.
+    pub(super) settled: Vec<Number>,
+    /// The samples to write again. None is older than a stored sample of its key.
+    pub(super) failed: Vec<Number>,
     pub(super) dropped: Vec<DropReason>,
 }
 
 /// Samples of distinct keys that share a command.
-type Group = Vec<(Place, HeldSample)>;
+type Group = Vec<(Number, Step)>;
 
 impl<R: Runtime> RequestHandler<R> {
     /// Writes samples in order, and waits for their outcomes until `give_up` completes.
     pub(super) async fn write_captured(
         &self,
-        mut samples: Vec<(Place, HeldSample)>,
+        mut samples: Vec<(Number, Step)>,
+        is_marked: bool,
         give_up: impl Future<Output = ()>,
     ) -> Written {
         let mut written = Written::default();
-        samples.retain(|(_, sample)| {
-            self.admit_captured(sample).map_err(|why| written.dropped.push(why)).is_ok()
+        samples.retain(|(number, sample)| {
+            let Err(reason) = self.admit_captured(sample) else { return true };
+            written.dropped.push(reason);
+            written.settled.push(*number);
+            false
         });
         // A quota refuses a command as a whole.
         let has_quota = self.limits.borrow().quota != Quota::default();
         let groups = group(samples, if has_quota { 1 } else { GROUP_SAMPLES });
-        let writes: FuturesOrdered<_> = groups.iter().map(|group| self.write(command(group))).collect();
+        let writes: FuturesOrdered<_> =
+            groups.iter().map(|group| self.write_now(command(group, is_marked))).collect();
         let mut outcomes: Vec<Result<Outcome, Refusal>> = writes.take_until(give_up).collect().await;
         outcomes.resize_with(groups.len(), || Err(Refusal::new(Code::Timeout, "the outcome is unknown")));
         let has_failures = outcomes.iter().any(Result::is_err);
         let mut stored_later: HashSet<ObjectKey> = HashSet::new();
         for (group, outcome) in groups.into_iter().zip(outcomes).rev() {
             let reason = match outcome {
-                Ok(Outcome::Done(done)) => Ok(vec![done.revision]),
-                Ok(Outcome::Txn(done)) => Ok(done.results.iter().map(|step| step.done.revision).collect()),
+                Ok(Outcome::Txn(done)) if is_marked => Ok(done.results.len()),
+                Ok(Outcome::Done(_) | Outcome::Txn(_)) => Ok(0),
                 Err(Refusal { code: Code::Quota, .. }) => Err(DropReason::Quota),
                 Ok(_) => Err(DropReason::InvalidValue),
                 Err(_) => Err(DropReason::Unavailable),
             };
             match reason {
-                Ok(revisions) => {
-                    written.stored += group.len();
-                    written.revisions.extend(revisions);
+                Ok(rejected) => {
+                    written.stored += group.len() - rejected;
+                    written.dropped.extend(std::iter::repeat_n(DropReason::InvalidValue, rejected));
+                    written.settled.extend(group.iter().map(|(number, _)| *number));
                     if has_failures {
-                        stored_later.extend(group.into_iter().map(|(_, sample)| sample.key));
+                        stored_later.extend(group.into_iter().map(|(_, sample)| sample.key().clone()));
                     }
                 }
                 Err(reason) => {
-                    for (place, sample) in group.into_iter().rev() {
-                        if reason == DropReason::Unavailable && !stored_later.contains(&sample.key) {
-                            written.failed.push((place, sample));
+                    for (number, sample) in group.into_iter().rev() {
+                        if reason == DropReason::Unavailable && !stored_later.contains(sample.key()) {
+                            written.failed.push(number);
                         } else {
+                            written.settled.push(number);
                             written.dropped.push(reason);
                         }
                     }
                 }
             }
         }
-        written.revisions.sort_unstable();
+        written.settled.sort_unstable();
         written
     }
 
-    fn admit_captured(&self, sample: &HeldSample) -> Result<(), DropReason> {
-        let Some(Value { payload, encoding, attachment }) = &sample.value else { return Ok(()) };
+    fn admit_captured(&self, sample: &Step) -> Result<(), DropReason> {
+        let Step::Put { value: Value { payload, encoding, attachment }, .. } = sample else { return Ok(()) };
         let limit = self.limits.borrow().value_bytes;
         within("the value", payload.len().max(attachment.as_ref().map_or(0, |bytes| bytes.len())), limit)
             .and_then(|()| check_encoding(encoding))
@@ -98,43 +105,33 @@ impl<R: Runtime> RequestHandler<R> {
 }
 
 /// Splits samples into consecutive groups. One transaction costs much less than a command for each sample.
-fn group(samples: Vec<(Place, HeldSample)>, most: usize) -> Vec<Group> {
+fn group(samples: Vec<(Number, Step)>, most: usize) -> Vec<Group> {
     let (mut groups, mut keys, mut bytes) = (Vec::<Group>::new(), HashSet::new(), 0);
-    for (place, sample) in samples {
-        if keys.len() >= most || bytes >= GROUP_BYTES || keys.contains(&sample.key) {
+    for (number, sample) in samples {
+        if keys.len() >= most || bytes >= GROUP_BYTES || keys.contains(sample.key()) {
             keys.clear();
         }
         if keys.is_empty() {
             groups.push(Vec::new());
             bytes = 0;
         }
-        keys.insert(sample.key.clone());
-        bytes += sample.value.as_ref().map_or(0, Value::size);
-        groups.last_mut().expect("a group was pushed for the first key").push((place, sample));
+        keys.insert(sample.key().clone());
+        bytes += if let Step::Put { value, .. } = &sample { value.size() } else { 0 };
+        groups.last_mut().expect("a group was pushed for the first key").push((number, sample));
     }
     groups
 }
 
-fn command(group: &Group) -> Command {
-    let step = |(_, sample): &(Place, HeldSample)| match sample.value.clone() {
-        Some(value) => Step::Put { key: sample.key.clone(), value, ttl_ms: ttl_ms(sample) },
-        None => Step::Delete { key: sample.key.clone() },
-    };
+fn command(group: &Group, is_marked: bool) -> Command {
+    let steps = || group.iter().map(|(_, sample)| sample.clone()).collect();
     let operation = match group.as_slice() {
+        _ if is_marked => Operation::Capture(steps()),
         [(_, sample)] => operation(sample),
-        _ => Operation::Txn { checks: vec![], then: group.iter().map(step).collect(), otherwise: vec![] },
+        _ => Operation::Txn { checks: vec![], then: steps(), otherwise: vec![] },
     };
     Command { rid: None, operation }
 }
 
-fn operation(sample: &HeldSample) -> Operation {
-    let key = sample.key.clone();
-    match sample.value.clone() {
-        Some(value) => Operation::Put { key, value, ttl_ms: ttl_ms(sample), condition: Condition::None },
-        None => Operation::Delete { key, if_revision: None },
-    }
-}
-
-fn ttl_ms(sample: &HeldSample) -> Option<u64> {
-    sample.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX))
+fn operation(sample: &Step) -> Operation {
+    Operation::conditional(sample.clone(), Condition::None)
 }

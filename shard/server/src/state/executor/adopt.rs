@@ -42,12 +42,13 @@ impl Executor<'_, '_> {
             counters.commit_time = counters.commit_time.max(commit_time);
         }
         for moved in handoff.keys {
-            self.adopt_key(moved, handoff.clock.is_some())?;
+            self.adopt_key(moved, handoff.clock.map(|(_, commit_time)| commit_time))?;
         }
         Ok(Ok(done))
     }
 
-    fn adopt_key(&mut self, MovedKey { key, value, numbers }: MovedKey, is_exact: bool) -> Result<()> {
+    fn adopt_key(&mut self, MovedKey { key, value, numbers }: MovedKey, as_of: Option<u64>) -> Result<()> {
+        let is_exact = as_of.is_some();
         match value {
             Some((value, expires_unix_ms, time)) => {
                 self.set(key.clone(), value.clone(), expires_unix_ms)?;
@@ -56,13 +57,22 @@ impl Executor<'_, '_> {
                     self.overlay.set_value(&key, Some(Stored { value, expires_unix_ms, time }));
                 }
             }
-            None if self.has_value(&key)? => drop(self.remove(key.clone())?),
-            None => {}
+            None if self.has_value(&key)? => {
+                self.remove(key.clone())?;
+                self.changes.last_mut().into_iter().zip(as_of).for_each(|(change, time)| change.time = time);
+            }
+            // The key was written and deleted between two handoffs. No row changes, but the captured samples
+            // that this replica holds for it are obsolete.
+            None => {
+                let at = as_of.map_or_else(|| self.next(), |time| (0, time));
+                self.note_absence(key.clone(), at);
+            }
         }
         if let Some((revision, created_revision, version)) = numbers.filter(|_| is_exact)
             && let Some(head) = self.overlay.head(&key.object)?
         {
-            let head = Head { revision, created_revision, version, ..head };
+            let (version, is_lock) = (version & !MovedKey::LOCK, version & MovedKey::LOCK != 0);
+            let head = Head { revision, created_revision, version, is_lock, ..head };
             self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         }
         Ok(())

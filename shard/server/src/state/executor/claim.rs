@@ -1,17 +1,17 @@
-//! Work queues. An object can be claimed if it has a value but no entry `claim`. From its first claim
-//! on, a partition keeps a row for each such object, in order of creation.
+//! Work queues. An object can be claimed if it has a value, is no lock, and has no blocking [`ClaimEntry`]. From its
+//! first claim on, a partition keeps a row for each such object, in order of creation.
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{ObjectId, Value};
+use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
+use odgm_shard_protocol::protocol::refusal::JSON;
 
 use super::{Executor, Tried};
 use crate::Result;
 use crate::planted::{Bug, planted};
-use crate::state::coordination::{self, BUILD_POSITION, Queue, UNCLAIMED_END};
-use crate::state::{ChangeKind, Refusal, StepDone, claim_key};
-
-/// Maximum number of objects that one claim examines. Changing it requires a new format.
-const STEP_OBJECTS: usize = 1000;
+use crate::state::coordination::{self, BUILD_POSITION, Queue, STEP_OBJECTS, UNCLAIMED_END};
+use crate::state::{
+    ChangeKind, ClaimEntry, Condition, Done, Ending, Failure, Refusal, Retries, StepDone, claim_key,
+};
 
 impl Executor<'_, '_> {
     pub(super) fn claim(&mut self, worker: Value, ttl_ms: u64) -> Tried<StepDone> {
@@ -20,7 +20,72 @@ impl Executor<'_, '_> {
         }
         let Some(object) = self.oldest_unclaimed()? else { return Ok(Err(Refusal::NothingToClaim)) };
         let done = self.put(claim_key(&object), worker, Some(ttl_ms))?;
-        Ok(Ok(StepDone { object, done }))
+        let value = Some(self.attempt(&object)?)
+            .filter(|attempt| *attempt > 1)
+            .map(|attempt| attempt.to_string().into());
+        Ok(Ok(StepDone { object, done: Done { value, ..done } }))
+    }
+
+    pub(super) fn fail(&mut self, key: &ObjectKey, revision: u64, reason: String) -> Tried<Done> {
+        let conflict = self.refuse(key, &Condition::Revision(revision))?;
+        match conflict.or(self.refuse(&claim_key(&key.object), &Condition::Present)?) {
+            Some(refusal) => Ok(Err(refusal)),
+            None => self.end_attempt(&key.object, Ending::Failed, reason).map(Ok),
+        }
+    }
+
+    /// Deletes a key that has expired. For a claim, that is a failed attempt.
+    pub(super) fn expire(&mut self, key: ObjectKey) -> Result<Done> {
+        let is_attempt = ClaimEntry::of(&key) == Some(ClaimEntry::Held)
+            && self.counters.upgraded.is_some()
+            && self.counters.coordination.queue != Queue::Unused
+            && self.is_claimed_value(&key)?
+            && !planted(Bug::ExpiryIsNoAttempt);
+        if is_attempt {
+            self.end_attempt(&key.object, Ending::Expired, "the claim expired".to_owned())
+        } else {
+            self.delete(key)
+        }
+    }
+
+    /// Returns whether an object still has the value that was claimed. A newer one has not been attempted.
+    fn is_claimed_value(&mut self, claim: &ObjectKey) -> Result<bool> {
+        let value = self.overlay.summary(&ObjectKey { object: claim.object.clone(), entry: None })?;
+        Ok(value.zip(self.overlay.summary(claim)?).is_some_and(|(value, claim)| value.time < claim.time))
+    }
+
+    /// The claim is deleted last, so that no event shows the object as unclaimed too early.
+    fn end_attempt(&mut self, object: &ObjectId, ending: Ending, reason: String) -> Result<Done> {
+        let (claim, attempts) = (claim_key(object), self.attempt(object)?);
+        let retries =
+            Retries::of(self.overlay.value(&claim)?.and_then(|stored| stored.value.attachment.as_ref()));
+        let json = |text: String| Value { payload: text.into(), encoding: JSON.to_owned(), attachment: None };
+        let failure = json(
+            serde_json::to_string(&Failure { attempts, reason })
+                .expect("strings and numbers always serialize"),
+        );
+        if let Some(delay_ms) = retries.delay_after(attempts, ending) {
+            self.put(ClaimEntry::Attempts.key(object), json(attempts.to_string()), None)?;
+            if delay_ms > 0 && !planted(Bug::RetryAtOnce) {
+                self.put(ClaimEntry::Delay.key(object), failure, Some(delay_ms))?;
+            }
+        } else {
+            self.put(ClaimEntry::Failed.key(object), failure, None)?;
+            self.delete(ClaimEntry::Attempts.key(object))?;
+        }
+        self.delete(claim)
+    }
+
+    /// Returns the number of the current attempt of a claimed object.
+    fn attempt(&mut self, object: &ObjectId) -> Result<u64> {
+        if self.counters.upgraded.is_none() || self.overlay.head(object)?.is_none_or(|head| head.entries <= 1)
+        {
+            return Ok(1);
+        }
+        let stored = self.overlay.value(&ClaimEntry::Attempts.key(object))?;
+        let failed =
+            stored.and_then(|stored| std::str::from_utf8(&stored.value.payload).ok()?.parse::<u64>().ok());
+        Ok(failed.unwrap_or(0).saturating_add(1))
     }
 
     /// Updates the rows of the objects that the changes from `first` on concern.
@@ -83,8 +148,17 @@ impl Executor<'_, '_> {
 
     /// Returns the first revision of an object if it can be claimed.
     fn claimable(&mut self, object: &ObjectId) -> Result<Option<u64>> {
-        let Some(head) = self.overlay.head(object)?.filter(|head| head.has_value) else { return Ok(None) };
-        Ok((!self.has_value(&claim_key(object))?).then_some(head.created_revision))
+        let Some(head) = self.overlay.head(object)?.filter(|head| head.has_value && !head.is_lock) else {
+            return Ok(None);
+        };
+        let blocking: &[_] =
+            if self.counters.upgraded.is_some() { &ClaimEntry::BLOCKING } else { &[ClaimEntry::Held] };
+        for entry in blocking.iter().filter(|_| head.entries > 0) {
+            if self.has_value(&entry.key(object))? {
+                return Ok(None);
+            }
+        }
+        Ok(Some(head.created_revision))
     }
 
     fn enqueue(&mut self, object: &ObjectId, created_revision: u64) {

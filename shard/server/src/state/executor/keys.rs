@@ -67,6 +67,20 @@ impl Executor<'_, '_> {
         Ok(done(&head, 0, time))
     }
 
+    /// Reports the delete of a key that has no value, by which replicas release their captured samples.
+    pub(super) fn note_absence(&mut self, key: ObjectKey, (revision, time): (u64, u64)) {
+        self.changes.push(Change {
+            key,
+            revision,
+            created_revision: 0,
+            version: 0,
+            expires_unix_ms: 0,
+            time,
+            kind: ChangeKind::Delete,
+            is_captured: false,
+        });
+    }
+
     /// Updates the indexes for a key before its value is set. Reads nothing if no index covers the key.
     fn update_indexes(&mut self, key: &ObjectKey, after: Option<&Stored>) -> Result<()> {
         if !self.settings.indexes.iter().any(|index| index.spec.source.concerns(key)) {
@@ -74,7 +88,7 @@ impl Executor<'_, '_> {
         }
         let before = if self.has_value(key)? { self.overlay.value(key)?.cloned() } else { None };
         for index in self.settings.indexes.iter().filter(|index| index.spec.source.concerns(key)) {
-            index.update(self.overlay.derived(), key, before.as_ref(), after)?;
+            index.update(self.overlay.derived(), &self.settings.numbers, key, before.as_ref(), after)?;
         }
         Ok(())
     }
@@ -96,6 +110,7 @@ impl Executor<'_, '_> {
             expires_unix_ms,
             time,
             kind,
+            is_captured: false,
         });
     }
 }
@@ -109,6 +124,7 @@ fn next_head(head: Option<Head>, revision: u64) -> Head {
         has_value: false,
         expires_unix_ms: 0,
         expiring_entries: 0,
+        is_lock: false,
     };
     head.map_or(fresh, |head| Head { revision, version: head.version + 1, ..head })
 }

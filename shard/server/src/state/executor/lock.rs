@@ -1,34 +1,45 @@
 //! Locks. A lock is held while its object exists, and its first revision is the fencing token.
 //!
 //! Callers that find the object wait in log order. The command that removes the object also grants the lock to
-//! the first waiter, so a lock with waiters is never free and no caller can overtake them.
+//! the first waiter, so a lock with waiters is never free and no caller can overtake them. A release deletes the
+//! object, so a lock is marked in its head, and an object is never both a lock and data.
 
 use bytes::Bytes;
 use odgm_shard_protocol::object::{ObjectId, ObjectKey, Value};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Executor, Tried};
+use crate::ntp::unix_us;
 use crate::planted::{Bug, planted};
 use crate::state::coordination::{self, Waiter};
+use crate::state::layout::Head;
 use crate::state::usage::key_bytes;
-use crate::state::{ChangeKind, Done, LockRequest, MAX_WAITERS, Refusal, Usage, layout};
+use crate::state::{ChangeKind, Done, LockRequest, MAX_WAITERS, Refusal, Step, Usage, layout};
 use crate::{Error, Result};
+
+/// A microsecond in NTP64, rounded up.
+const MICROSECOND: u64 = 4295;
 
 impl Executor<'_, '_> {
     pub(super) fn lock(&mut self, request: LockRequest) -> Tried<Done> {
-        let revision = match self.overlay.head(&request.object)? {
-            Some(head) if !self.is_holder(&request)? => head.revision,
+        let head = match self.overlay.head(&request.object)? {
+            Some(head) if !self.is_holder(&request)? => head,
             _ => return self.grant(&request).map(Ok),
         };
+        let (revision, is_data) = (head.revision, self.is_data(&request.object, head)?);
         let (object, id) = (request.object.clone(), xxh3_128(&request.ticket));
         let mut queue = self.lock_queue(&object)?;
         let place = queue.iter().position(|waiter| *waiter == id);
-        if request.wait_ms == 0 {
+        if request.wait_ms == 0 || is_data {
             if let Some(place) = place {
                 self.take_waiter(&object, queue.remove(place))?;
                 self.store_lock_queue(&object, &queue);
             }
-            return Ok(Err(Refusal::Locked { position: None, revision }));
+            return Ok(Err(if is_data {
+                Refusal::IsData { revision }
+            } else {
+                Refusal::Locked { position: None, revision }
+            }));
         }
         let place = match place {
             Some(place) => {
@@ -92,6 +103,34 @@ impl Executor<'_, '_> {
         Ok(grants)
     }
 
+    /// Rejects a step that would store data in a lock. A caller that presents the token may replace the lock's value.
+    pub(super) fn refuse_data_in_lock(
+        &mut self,
+        step: &Step,
+        tokens: impl IntoIterator<Item = u64>,
+    ) -> Result<Option<Refusal>> {
+        let Some(head) = self.overlay.head(&step.key().object)?.filter(|head| head.is_lock) else {
+            return Ok(None);
+        };
+        let is_allowed = match step {
+            Step::Delete { .. } | Step::Touch { .. } => true,
+            Step::Put { key, ttl_ms: Some(_), .. } | Step::Merge { key, .. } => {
+                key.entry.is_none() && tokens.into_iter().any(|token| token == head.created_revision)
+            }
+            Step::Put { .. } | Step::Increment { .. } => false,
+        };
+        Ok((!is_allowed).then_some(Refusal::IsLock { revision: head.revision }))
+    }
+
+    /// A lock from an earlier version or from a backup is not marked, but has a deadline and an attachment.
+    fn is_data(&mut self, object: &ObjectId, head: Head) -> Result<bool> {
+        if head.is_lock || self.counters.upgraded.is_none() {
+            return Ok(false);
+        }
+        Ok(head.expires_unix_ms == 0
+            || self.overlay.value(&own_key(object))?.is_none_or(|stored| stored.value.attachment.is_none()))
+    }
+
     fn is_holder(&mut self, request: &LockRequest) -> Result<bool> {
         let stored = self.overlay.value(&own_key(&request.object))?;
         Ok(stored.is_some_and(|stored| stored.value.attachment.as_ref() == Some(&request.ticket)))
@@ -100,7 +139,21 @@ impl Executor<'_, '_> {
     fn grant(&mut self, request: &LockRequest) -> Result<Done> {
         let LockRequest { object, ticket, payload, encoding, ttl_ms, .. } = request.clone();
         let value = Value { payload, encoding, attachment: Some(ticket) };
-        let done = self.put(own_key(&object), value, Some(ttl_ms))?;
+        let is_timed = self.counters.upgraded.is_some_and(|upgraded| upgraded.timed_tokens)
+            && self.overlay.head(&object)?.is_none();
+        if is_timed {
+            self.counters.commit_time = self.counters.commit_time.saturating_add(MICROSECOND);
+        }
+        let mut done = self.put(own_key(&object), value, Some(ttl_ms))?;
+        if let Some(change) = self.changes.last_mut().filter(|_| is_timed) {
+            // The revisions that were lost are unknown, but none was as great as this.
+            done.created_revision = unix_us(done.time).max(done.revision);
+            change.created_revision = done.created_revision;
+        }
+        if let Some(head) = self.overlay.head(&object)?.filter(|_| self.counters.upgraded.is_some()) {
+            let head = Head { is_lock: true, created_revision: done.created_revision, ..head };
+            self.overlay.set_head(&object, Some(head), self.counters.format)?;
+        }
         let token = if planted(Bug::TokenFromVersion) { done.version } else { done.created_revision };
         Ok(Done { value: Some(Bytes::from(token.to_string())), ..done })
     }

@@ -23,7 +23,7 @@ impl Executor<'_, '_> {
         for index in &self.settings.indexes {
             let key = index.spec.source.key(object);
             let before = self.overlay.value(&key)?.cloned();
-            index.update(self.overlay.derived(), &key, before.as_ref(), None)?;
+            index.update(self.overlay.derived(), &self.settings.numbers, &key, before.as_ref(), None)?;
         }
         if head.has_value {
             let own = ObjectKey { object: object.clone(), entry: None };
@@ -129,7 +129,16 @@ impl Executor<'_, '_> {
         deletion.version += 1;
         let Deletion { created_revision, version, .. } = *deletion;
         let (expires_unix_ms, kind) = (0, ChangeKind::Delete);
-        self.changes.push(Change { key, revision, created_revision, version, expires_unix_ms, time, kind });
+        self.changes.push(Change {
+            key,
+            revision,
+            created_revision,
+            version,
+            expires_unix_ms,
+            time,
+            kind,
+            is_captured: false,
+        });
         Done { revision, created_revision, version, expires_unix_ms, time, value: None }
     }
 

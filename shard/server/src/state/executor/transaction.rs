@@ -19,6 +19,12 @@ impl Executor<'_, '_> {
         let mut results = Vec::new();
         for step in if holds { then } else { otherwise } {
             let object = step.key().object.clone();
+            let tokens = checks.iter().filter_map(|check| {
+                if let CheckKind::Created(token) = check.kind { Some(token) } else { None }
+            });
+            if let Some(refusal) = self.refuse_data_in_lock(&step, tokens)? {
+                return Ok(Err(refusal));
+            }
             match self.step(step)? {
                 Ok(done) => results.push(StepDone { object, done }),
                 Err(refusal) => return Ok(Err(refusal)),
@@ -32,8 +38,28 @@ impl Executor<'_, '_> {
         Ok(Ok(TxnDone { then: holds, results, ..self.summary(before) }))
     }
 
-    /// Runs puts and deletes, which cannot be refused.
+    /// Runs the puts and deletes of captured samples, except those that a lock rejects.
+    pub(super) fn capture(&mut self, steps: Vec<Step>) -> Result<TxnDone> {
+        let (before, first, mut results) = (self.counters.revision, self.changes.len(), Vec::new());
+        for step in steps {
+            let (key, changes) = (step.key().clone(), self.changes.len());
+            if self.refuse_data_in_lock(&step, None)?.is_some() || self.step(step)?.is_err() {
+                results.push(StepDone { object: key.object, done: self.nothing_done(None) });
+            } else if self.changes.len() == changes {
+                self.note_absence(key, (0, self.nothing_done(None).time));
+            }
+        }
+        self.changes[first..].iter_mut().for_each(|change| change.is_captured = true);
+        Ok(TxnDone { results, ..self.summary(before) })
+    }
+
+    /// Runs puts and deletes, which cannot be refused once the first has run.
     pub(super) fn load(&mut self, steps: Vec<Step>) -> Tried<TxnDone> {
+        for step in &steps {
+            if let Some(refusal) = self.refuse_data_in_lock(step, None)? {
+                return Ok(Err(refusal));
+            }
+        }
         let before = self.counters.revision;
         for step in steps {
             if let Err(refusal) = self.step(step)? {

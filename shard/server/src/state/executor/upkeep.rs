@@ -4,7 +4,9 @@ use odgm_storage::data::Keyspace;
 
 use super::{Executor, Tried};
 use crate::ntp::unix_ms;
+use crate::state::counters::Upgraded;
 use crate::state::layout::{self, RowFormat};
+use crate::state::numbers::Numbers;
 use crate::state::{Done, Due, Mode, Upkeep};
 
 impl Executor<'_, '_> {
@@ -23,6 +25,10 @@ impl Executor<'_, '_> {
             Upkeep::CombineRows => self.counters.format = RowFormat::Combined,
             Upkeep::Limit(share) => {
                 self.counters.limits.get_or_insert_default().share = share;
+            }
+            Upkeep::Upgrade { share, timed_tokens } => {
+                self.counters.limits.get_or_insert_default().share = share;
+                self.upgrade(timed_tokens);
             }
             Upkeep::RemoveEntries => self.continue_deletions()?,
             Upkeep::IndexStep => {
@@ -43,7 +49,7 @@ impl Executor<'_, '_> {
                 for Due { key, expires_unix_ms } in due {
                     let is_due = (1..=now_ms).contains(&expires_unix_ms);
                     if is_due && self.deadline(&key)? == expires_unix_ms {
-                        self.delete(key)?;
+                        self.expire(key)?;
                     } else if is_due && key.entry.is_some() {
                         // The key may be an entry of a deleted object, whose deadline would otherwise stay at
                         // the front of the queue.
@@ -55,8 +61,20 @@ impl Executor<'_, '_> {
         Ok(Ok(self.nothing_done(None)))
     }
 
+    fn upgrade(&mut self, timed_tokens: bool) {
+        if let Some(upgraded) = &mut self.counters.upgraded {
+            upgraded.timed_tokens |= timed_tokens;
+            return;
+        }
+        self.counters.upgraded = Some(Upgraded { timed_tokens });
+        self.counters.history.dropped_until = self.counters.commit_time;
+        let has_rows = self.counters.revision > 0 && !self.settings.indexes.is_empty();
+        self.settings.numbers = if has_rows { Numbers::Converting(None) } else { Numbers::Exact };
+        self.store_settings();
+    }
+
     fn store_settings(&mut self) {
-        let row = layout::encode_record(&*self.settings);
+        let row = self.settings.encode();
         self.overlay.derived().put(Keyspace::Meta, layout::SETTINGS, row);
     }
 }

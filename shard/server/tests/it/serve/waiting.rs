@@ -83,3 +83,23 @@ async fn waiting_claims_get_new_objects_and_expired_claims() {
     assert_eq!([first, claim("1h").await], ["order", "order"]);
     grid.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_finds_its_claim_and_a_peek_withdraws_one() {
+    let grid = upgraded().await;
+    let claim = async |rest: &str| grid.one(&format!("odgm/@cmd/users/0?op=claim;ttl=1h;{rest}")).await;
+    assert_eq!(claim("max_attempts=2").await.code(), "UNSUPPORTED");
+    grid.command("odgm/@cmd/users/0/order?op=put", "work").await;
+    assert_eq!(grid.one("odgm/@cmd/users/*?op=peek").await.text(), r#"{"partition":0}"#);
+    assert_eq!(claim("rid=a").await.text(), claim("rid=a").await.text());
+    let withdraw = async {
+        loop {
+            assert_eq!(grid.one("odgm/@cmd/users/*?op=peek;rid=b").await.code(), "NOT_FOUND");
+        }
+    };
+    tokio::select! {
+    withdrawn = claim("rid=b;wait=1h") => assert_eq!(withdrawn.code(), "NOT_FOUND"),
+    () = withdraw => {}
+    }
+    grid.close().await;
+}

@@ -2,7 +2,7 @@
 
 use odgm_shard_server::state::{Command, Operation, Outcome, Refusal, Share, Upkeep};
 
-use super::{Fixture, delete, key, put, value};
+use super::{Fixture, delete, key, put, upgrade, value};
 
 fn claim(fixture: &mut Fixture) -> Result<(String, u64), Refusal> {
     match fixture.run(Operation::Claim { worker: value("worker"), ttl_ms: 3_000 }).0 {
@@ -56,4 +56,38 @@ fn queue_that_has_reached_its_quota_can_be_drained() {
     fixture.run(Operation::Upkeep(Upkeep::Limit(Share { objects: Some(1), bytes: Some(1) })));
     let claimed = claim(&mut fixture).unwrap();
     assert!(finish(&mut fixture, &claimed));
+}
+
+#[test]
+fn the_delay_of_a_failing_item_doubles_up_to_its_limit_even_at_the_quota() {
+    let mut fixture = Fixture::new();
+    fixture.run(put("bad", "work"));
+    fixture.run(upgrade(false));
+    fixture.run(Operation::Upkeep(Upkeep::Limit(Share { objects: Some(1), bytes: Some(1) })));
+    for seconds in [1, 2, 4, 8, 16, 32, 64, 128, 256, 256] {
+        let (_, revision) = claim(&mut fixture).unwrap();
+        let fail = Operation::Fail { key: key("bad"), revision, reason: String::new() };
+        assert!(matches!(fixture.run(fail.clone()).0, Outcome::Done(_)));
+        assert!(matches!(fixture.run(fail).0, Outcome::Refused(Refusal::Conflict { .. })));
+        fixture.pass(seconds - 1);
+        assert_eq!(claim(&mut fixture), Err(Refusal::NothingToClaim));
+        fixture.pass(1);
+    }
+    assert_eq!(fixture.text("bad/claim.attempts").as_deref(), Some("10"));
+}
+
+#[test]
+fn an_expiry_is_an_attempt_unless_the_value_was_replaced() {
+    let mut fixture = Fixture::new();
+    fixture.run(upgrade(false));
+    for object in ["kept", "replaced"] {
+        fixture.run(put(object, "work"));
+        claim(&mut fixture).unwrap();
+    }
+    fixture.run(put("replaced", "other work"));
+    fixture.pass(4);
+    assert_eq!(
+        [fixture.text("kept/claim.attempts"), fixture.text("replaced/claim.attempts")],
+        [Some("1".to_owned()), None]
+    );
 }

@@ -2,9 +2,10 @@
 
 use odgm_shard_protocol::object::EntryName;
 use odgm_shard_server::state::{
-    Aggregates, Command, Comparison, Condition, Evaluator, Filter, Horizon, IndexSource, IndexSpec,
-    ObjectView, Operation, Selection, Settings, Share, Step, Upkeep,
+    Aggregates, Command, Comparison, Condition, Evaluator, Filter, Horizon, IndexSource, IndexSpec, Number,
+    ObjectView, Operation, Operator, Pointer, Selection, Settings, Share, Step, Upkeep,
 };
+use proptest::prelude::*;
 
 use super::{Fixture, NOW, delete, key, put, value};
 
@@ -36,6 +37,15 @@ fn a_condition_compares_a_field_by_type_and_exact_value() {
         ("/a/b = 1", r#"{"a": {"b": 1}, "a": {}}"#, false),
         ("/a = 1", r#"{"a": 1} trailing"#, false),
         ("/a = 1", &format!(r#"{{"a": 1, "b": {}}}"#, "[".repeat(100_000)), false),
+        ("/a < 1", r#"{"a": 0.9999999999999999}"#, true),
+        ("/a = 1", r#"{"\ud83d": "\ud83d", "b": [1e999], "a": 1}"#, true),
+        ("/a = NaN", r#"{"b": [NaN, -Infinity], "a": "NaN"}"#, true),
+        ("/a < 1", r#"{"a": -Infinity}"#, false),
+        ("/a = x\u{fffd}", r#"{"a": "x\ud83d"}"#, true),
+        ("/a = 1", &format!(r#"{{"a": 1, "b": {}{}}}"#, "[".repeat(9999), "]".repeat(9999)), true),
+        ("/a = 1", r#"{"a": 1,}"#, false),
+        ("/a = 1", r#"{"a": 1 "b": 2}"#, false),
+        ("/0 = 1", "[1,]", false),
         ("< 20", "7", true),
         ("= idle", "idle", true),
     ] {
@@ -116,4 +126,21 @@ fn the_counters_give_the_count_unless_keys_are_hidden() {
     });
     it.run(delete("large"));
     assert_eq!(counted(&it.table.view()), [None; 5]);
+}
+
+proptest! {
+    #[test]
+    fn any_float_and_string_is_read_exactly(float in any::<f64>(), name in any::<String>(), text in any::<String>()) {
+        let pointer = format!("/s/{}", name.replace('~', "~0").replace('/', "~1"));
+        let payload = serde_json::json!({"s": {name: text}, "x": float}).to_string();
+        let conditions = [
+            Comparison::new(&pointer, Operator::Eq, &serde_json::json!(text).to_string()),
+            Comparison::new("/x", Operator::Eq, &format!("{float:.40e}")),
+            Comparison::new("/x", Operator::Lt, &format!("{:e}", float.next_up())),
+        ];
+        let filter = conditions.into_iter().fold(Filter::default(), |all, one| all.and(one.unwrap()).unwrap());
+        let aggregates = Aggregates { max: Pointer::parse("/x"), ..Aggregates::default() };
+        let terms = Evaluator::new(&filter, &aggregates).evaluate(&value(&payload));
+        prop_assert_eq!(terms, Some([None, None, Some(Number::Float(float))]));
+    }
 }

@@ -11,7 +11,7 @@ use odgm_shard_server::state::{
 };
 use odgm_storage::data::{ApplicationDataStorage, Direction, Keyspace};
 
-use super::{Fixture, NOW, delete, path, put, storage};
+use super::{Fixture, NOW, delete, path, put, storage, upgrade};
 
 fn by_path(name: &str, pointer: &str) -> IndexSpec {
     IndexSpec { name: name.into(), source: IndexSource::Path(pointer.into()) }
@@ -213,4 +213,37 @@ fn a_value_that_nests_json_in_strings_cannot_overflow_the_stack() {
     it.run(put("a", &value));
     it.run(put("a/city", &value));
     assert_eq!(found(&it.table.view(), &eq("age", "7"), "*"), ["a"]);
+}
+
+#[test]
+fn the_rows_of_an_earlier_version_are_converted_while_they_are_used_and_changed() {
+    let store = storage();
+    let mut it = Fixture { table: ObjectTable::open(store.clone()).unwrap(), index: 0, time: NOW };
+    let float = |n: u32| f64::from(n + 2).sqrt().to_string();
+    let write = |it: &mut Fixture, object: u32, n: u32| {
+        it.run(put(&format!("o{object:04}"), &format!(r#"{{"x": {}}}"#, float(n))))
+    };
+    let is_found = |it: &Fixture, n: u32| found(&it.table.view(), &eq("x", &float(n)), "*").len() == 1;
+    it.run(configure(vec![by_path("x", "/x"), by_path("dropped", "/x")]));
+    settle(&mut it);
+    (0..2500).for_each(|n| drop(write(&mut it, n, n)));
+    it.run(put("odd", r#"{"x": 0.9999999999999999, "note": "\ud83d"}"#));
+    assert!(
+        index_rows(&*store) == 5000 && (0..2500).all(|n| is_found(&it, n)),
+        "a replica of the earlier version has these rows"
+    );
+
+    it.run(configure(vec![by_path("x", "/x"), by_path("new", "/x")]));
+    it.run(Operation::Upkeep(Upkeep::IndexStep));
+    it.run(upgrade(false));
+    it.run(Operation::Upkeep(Upkeep::IndexStep));
+    it.table = ObjectTable::open(store.clone()).unwrap();
+    (900..1100).for_each(|n| drop(write(&mut it, n, 1999 - n)));
+    assert_eq!(found(&it.table.view(), &range("x", Bound::Included("1"), Bound::Unbounded), "*").len(), 2500);
+    settle(&mut it);
+    assert!(index_rows(&*store) == 5002 && (0..2500).all(|n| is_found(&it, n)));
+    assert_eq!(found(&it.table.view(), &range("new", Bound::Unbounded, Bound::Excluded("1")), "*"), ["odd"]);
+    it.run(configure(vec![]));
+    settle(&mut it);
+    assert_eq!(index_rows(&*store), 0);
 }

@@ -4,7 +4,7 @@ use odgm_shard_server::state::{
     Condition, LockRequest, MAX_WAITERS, Operation, Outcome, Refusal, Share, Step, Upkeep,
 };
 
-use super::{Fixture, delete, key, lock_request};
+use super::{Fixture, delete, increment, key, lock_request, put, upgrade, value};
 
 /// Returns the token, or the refusal.
 fn request(fixture: &mut Fixture, request: LockRequest) -> Result<u64, Refusal> {
@@ -99,4 +99,61 @@ fn waiters_count_against_the_share_of_bytes() {
     fixture.run(delete("dock"));
     assert_eq!(fixture.text("dock").as_deref(), Some("b"));
     assert_eq!(position(lock(&mut fixture, "c")), Some(1));
+}
+
+#[test]
+fn an_object_is_never_both_a_lock_and_data() {
+    let mut fixture = Fixture::new();
+    lock(&mut fixture, "before the upgrade").unwrap();
+    fixture.run(upgrade(false));
+    assert_eq!(position(lock(&mut fixture, "a")), Some(1));
+    fixture.run(delete("dock"));
+    let token = lock(&mut fixture, "a").unwrap();
+    let steps = || {
+        ["other", "dock"]
+            .map(|path| Step::Put { key: key(path), value: value("data"), ttl_ms: None })
+            .to_vec()
+    };
+    for write in [
+        put("dock", "data"),
+        put("dock/entry", "data"),
+        increment("dock/n", 1),
+        Operation::Load(steps()),
+        Operation::Txn { checks: vec![], then: steps(), otherwise: vec![] },
+    ] {
+        let (outcome, changes) = fixture.run(write);
+        assert!(
+            matches!(outcome, Outcome::Refused(Refusal::IsLock { .. })) && changes.is_empty(),
+            "{outcome:?}"
+        );
+    }
+    assert_eq!(
+        fixture.run(Operation::Claim { worker: value("w"), ttl_ms: 1 }).0,
+        Outcome::Refused(Refusal::NothingToClaim)
+    );
+    assert_eq!(fixture.run(Operation::Capture(steps())).1.len(), 1);
+    assert!(matches!(request(&mut fixture, lock_request("other", "b")), Err(Refusal::IsData { .. })));
+    fixture.run(Operation::Put {
+        key: key("dock"),
+        value: value("new address"),
+        ttl_ms: Some(1000),
+        condition: Condition::Created(token),
+    });
+    assert_eq!(fixture.text("dock").as_deref(), Some("new address"));
+}
+
+#[test]
+fn timed_tokens_grow_within_one_instant_and_across_lost_data() {
+    let mut last = 1 << 40;
+    for restores in 0..3 {
+        let mut fixture = Fixture::new();
+        fixture.pass(restores);
+        fixture.run(upgrade(true));
+        for ticket in ["a", "b", "c"] {
+            let token = lock(&mut fixture, ticket).unwrap();
+            assert!(std::mem::replace(&mut last, token) < token && token < 1 << 53);
+            assert_eq!(lock(&mut fixture, ticket), Ok(token));
+            fixture.run(Operation::conditional(Step::Delete { key: key("dock") }, Condition::Created(token)));
+        }
+    }
 }

@@ -223,9 +223,12 @@ proptest! {
 
     #[test]
     fn rows_do_not_depend_on_how_inputs_are_split_across_calls_and_reopens(
-        commands in any_commands(),
+        mut commands in any_commands(),
+        upgrade_at in 0..40_usize,
         splits in prop::collection::vec((1..9_usize, any::<bool>()), 1..20),
     ) {
+        let operation = super::upgrade(upgrade_at.is_multiple_of(2));
+        commands.insert(upgrade_at.min(commands.len()), (Command { rid: None, operation }, 0));
         let one_by_one = storage();
         let mut table = ObjectTable::open(one_by_one.clone()).unwrap();
         let mut expected = (Vec::new(), Vec::new());

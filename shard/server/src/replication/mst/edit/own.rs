@@ -227,13 +227,19 @@ fn deleted(operation: &Operation) -> Vec<ObjectKey> {
     };
     match operation {
         Operation::Delete { key, .. } => vec![key.clone()],
-        Operation::Txn { then, .. } | Operation::Load(then) => then.iter().filter_map(of_step).collect(),
+        Operation::Txn { then, .. } | Operation::Load(then) | Operation::Capture(then) => {
+            then.iter().filter_map(of_step).collect()
+        }
         Operation::Put { .. }
         | Operation::Increment { .. }
         | Operation::Touch { .. }
         | Operation::Upkeep(_) => Vec::new(),
         // Rejected as unsupported before they reach a replica.
-        Operation::Conditional { .. } | Operation::Lock(_) | Operation::Claim { .. } => Vec::new(),
+        Operation::Conditional { .. }
+        | Operation::Lock(_)
+        | Operation::Claim { .. }
+        | Operation::Fail { .. }
+        | Operation::Peek => Vec::new(),
     }
 }
 

@@ -203,13 +203,13 @@ impl<R: Runtime> StateMachine<R> {
                     "state machine returned the wrong number of outcomes for its entries",
                 ));
             }
+            if !applied.changes.is_empty() {
+                (self.sink)(applied.changes);
+            }
             for (outcomes, responder) in applied.outcomes.into_iter().zip(responders.by_ref()) {
                 if let Some(responder) = responder {
                     responder.send(Outcomes(outcomes));
                 }
-            }
-            if !applied.changes.is_empty() {
-                (self.sink)(applied.changes);
             }
         }
         self.state.growth.add(count, bytes as u64);

@@ -289,7 +289,9 @@ impl Model {
                 (self.revision, 0, 0, None)
             }
             Operation::Upkeep(_) => (self.revision, 0, 0, None),
-            Operation::Load(_) => unreachable!("the generator of commands makes no loads"),
+            Operation::Load(_) | Operation::Capture(_) | Operation::Fail { .. } | Operation::Peek => {
+                unreachable!("the generator of commands makes none of these")
+            }
             Operation::Put { key, value, condition, ttl_ms } => self
                 .step_if(&Step::Put { key: key.clone(), value: value.clone(), ttl_ms: *ttl_ms }, condition)?,
             Operation::Delete { key, if_revision } => {

@@ -1,0 +1,164 @@
+//! The own names of captured keys in arguments: `COLLECTION/NAME`, or only the name if it begins with the collection.
+
+use odgm_shard_client::{Consistency, GridClient};
+use odgm_shard_protocol::model::{ClaimEntry, Selection};
+use odgm_shard_protocol::object::{CollectionName, ObjectKey};
+use odgm_shard_protocol::protocol::Code;
+use odgm_shard_server::cluster::capture::CapturedNames;
+use serde_json::Value;
+
+use super::arguments::{Command, KeyArgument, PatternArgument};
+use crate::output::Failure;
+
+/// Replaces the own names in a command by the stored keys.
+pub(super) async fn resolve(client: &GridClient, command: &mut Command) -> Result<(), Failure> {
+    let deletes = matches!(command, Command::Delete(_));
+    let (keys, patterns) = match command {
+        Command::Get(get) => (get.keys.iter_mut().collect(), vec![]),
+        Command::Put(put) => (vec![&mut put.key], vec![]),
+        Command::Increment(increment) => (vec![&mut increment.key], vec![]),
+        Command::Touch(touch) => (vec![&mut touch.key], vec![]),
+        Command::Merge(merge) => (vec![&mut merge.key], vec![]),
+        Command::History(history) => (vec![&mut history.key], vec![]),
+        Command::Delete(delete) => (vec![], delete.keys.iter_mut().collect()),
+        Command::List(list) => (vec![], vec![&mut list.pattern]),
+        Command::Watch(watch) => (vec![], vec![&mut watch.pattern]),
+        _ => return Ok(()),
+    };
+    let mut resolver = Resolver { client, last: None };
+    for key in keys {
+        resolver.key(key).await?;
+    }
+    for pattern in patterns {
+        if deletes {
+            resolver.check_object(pattern).await?;
+        }
+        resolver.pattern(pattern).await?;
+    }
+    Ok(())
+}
+
+struct Resolver<'a> {
+    client: &'a GridClient,
+    /// The captures of the collection that was named last.
+    last: Option<(CollectionName, CapturedNames)>,
+}
+
+impl Resolver<'_> {
+    /// A stored key that has a value keeps its spelling.
+    async fn key(&mut self, argument: &mut KeyArgument) -> Result<(), Failure> {
+        let KeyArgument { collection, key, path } = argument;
+        let is_valid = key.to_string() == *path;
+        let captured = self
+            .matching(collection, path)
+            .await?
+            .and_then(|names| names.stored()?.parse::<ObjectKey>().ok());
+        match captured {
+            Some(captured) if !is_valid => *key = captured,
+            Some(captured) if captured != *key && self.has_value(collection, key).await? == Some(false) => {
+                let looks_stored = path.contains('%') || ClaimEntry::of(key).is_some();
+                if !looks_stored || self.has_value(collection, &captured).await? == Some(true) {
+                    *key = captured;
+                }
+            }
+            None if !is_valid => {
+                return Err(Failure::Usage(format!(
+                    "{collection}/{path}: a key has at most three parts: collection/object/entry, unless the collection captures it"
+                )));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Refuses to delete an object with its entries if the argument is also the name of a single captured key.
+    async fn check_object(&mut self, argument: &PatternArgument) -> Result<(), Failure> {
+        let Some(object) = argument.key().filter(|object| object.key.entry.is_none()) else { return Ok(()) };
+        let mut captured = object.clone();
+        self.key(&mut captured).await?;
+        if captured != object && self.has_value(&captured.collection, &captured.key).await? == Some(true) {
+            return Err(Failure::Usage(format!(
+                "{object} is ambiguous: delete '{captured}' for that captured key alone, or '{object}/**' for the longer keys too"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the login may not read the key.
+    async fn has_value(&self, collection: &CollectionName, key: &ObjectKey) -> Result<Option<bool>, Failure> {
+        match self.client.find(collection, key, Consistency::Strongest).await {
+            Err(error) if error.code() == Some(Code::Forbidden) => Ok(None),
+            found => Ok(Some(found?.is_some())),
+        }
+    }
+
+    async fn pattern(&mut self, argument: &mut PatternArgument) -> Result<(), Failure> {
+        // A single part keeps naming objects with all their entries.
+        let Some(path) = argument.pattern.clone().filter(|path| path.contains('/')) else { return Ok(()) };
+        if let Some(mut key) = argument.key() {
+            self.key(&mut key).await?;
+            argument.pattern = Some(key.key.to_string());
+            return Ok(());
+        }
+        let checked = argument.check_parts();
+        let entry = path.split_once('/').and_then(|(_, entry)| format!("any/{entry}").parse().ok());
+        if checked.is_ok() && (path.contains('%') || entry.as_ref().and_then(ClaimEntry::of).is_some()) {
+            return Ok(());
+        }
+        argument.captured = self.matching(&argument.collection, &path).await?;
+        if argument.captured.is_some() { Ok(()) } else { checked.map_err(Failure::Usage) }
+    }
+
+    async fn matching(
+        &mut self,
+        collection: &CollectionName,
+        path: &str,
+    ) -> Result<Option<CapturedNames>, Failure> {
+        if self.last.as_ref().is_none_or(|(last, _)| last != collection) {
+            let specs = match self.client.captures(collection).await {
+                // The command itself reports the refusal.
+                Err(error) if error.code().is_some() => Vec::new(),
+                specs => specs?,
+            };
+            self.last = Some((collection.clone(), CapturedNames::new(&specs)));
+        }
+        let names = self.last.as_ref().map(|(_, names)| names);
+        let after_collection = || {
+            names?.matching(path).filter(|_| {
+                path.split_once('/')
+                    .is_some_and(|(first, _)| !first.contains('*') && first != collection.as_str())
+            })
+        };
+        Ok(after_collection().or_else(|| names?.matching(&format!("{collection}/{path}"))))
+    }
+}
+
+impl PatternArgument {
+    /// Returns the pattern to request. [`PatternArgument::selects`] decides on each of its keys.
+    pub(super) fn requested(&self, stored: String) -> String {
+        self.captured.as_ref().and_then(CapturedNames::stored).unwrap_or(stored)
+    }
+
+    pub(super) fn selects(&self, key: &ObjectKey) -> bool {
+        let (Some(names), Some(pattern)) = (&self.captured, &self.pattern) else { return true };
+        names.name_of(key).is_some() || Selection::new([pattern.split('/').collect()]).contains(key)
+    }
+
+    /// Adds the own name of a key to its JSON.
+    pub(super) fn named(&self, key: &ObjectKey, shown: Value) -> Value {
+        self.captured.iter().fold(shown, |shown, names| names.named(key, shown))
+    }
+
+    /// Replaces a stored key in a line by its own name.
+    pub(super) fn renamed(&self, key: &ObjectKey, mut line: Vec<u8>) -> Vec<u8> {
+        let name = self.captured.as_ref().and_then(|names| names.name_of(key));
+        if let Some(name) = name.filter(|name| !name.contains(char::is_control))
+            && let stored = format!("{}/{key}", self.collection)
+            && let Some(at) = line.windows(stored.len()).position(|text| text == stored.as_bytes())
+        {
+            let path = name.strip_prefix(&format!("{}/", self.collection)).unwrap_or(&name);
+            line.splice(at..at + stored.len(), format!("{}/{path}", self.collection).into_bytes());
+        }
+        line
+    }
+}

@@ -1,0 +1,46 @@
+//! The signals that `odgm lock` passes on instead of dying of them.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind};
+
+/// The signals that may ask for a reload. The descendants of the command do not get them.
+pub(super) const FOR_THE_COMMAND: [Signal; 3] = [Signal::HUP, Signal::USR1, Signal::USR2];
+
+pub(super) struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    pub(super) fn new() -> io::Result<Self> {
+        // A signal that is ignored, as under nohup, must stay so for the command. A handler would not be inherited.
+        let status = std::fs::read_to_string("/proc/self/status")?;
+        let ignored = status
+            .lines()
+            .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok())
+            .unwrap_or(0);
+        let optional = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2]
+            .into_iter()
+            .filter(|signal| (ignored >> (signal.as_raw() - 1)) & 1 == 0);
+        let handle = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        [Signal::INT, Signal::TERM]
+            .into_iter()
+            .chain(optional)
+            .map(handle)
+            .collect::<io::Result<_>>()
+            .map(Signals)
+    }
+
+    /// Cancel-safe.
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|context| {
+            let received = self
+                .0
+                .iter_mut()
+                .find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}

@@ -1,0 +1,83 @@
+//! Orders the samples with wildcards among the others. A key with earlier samples gets its part at once, behind them.
+//! Any other key gets it from a page, unless a later sample has arrived for it.
+
+use std::time::Duration;
+
+use super::{Backlog, KeyState, Number, PAGED};
+use crate::shard::capture::sample::HeldSample;
+use crate::shard::capture::wildcard::{Page, Wildcard};
+
+impl Backlog {
+    pub(in crate::shard::capture) fn add_wildcard(&mut self, wildcard: Wildcard) {
+        self.samples.last += 1;
+        let (number, mut samples) = (self.samples.last, Vec::new());
+        let busy = self.keys.iter().filter(|(_, state)| !state.held.is_empty() || !state.early.is_empty());
+        for (key, state) in busy.filter(|(key, _)| wildcard.matches(key)) {
+            match state.held.back().and_then(|newest| self.samples.get(*newest)) {
+                Some(newest) if newest.value.is_none() => {}
+                // The change that this sample made elsewhere is not among the early ones, so a page decides.
+                None if !state.early.contains(&wildcard.fingerprint) => {}
+                _ => samples.push(wildcard.sample(key.clone())),
+            }
+        }
+        self.wildcards.push_back((number, wildcard));
+        for sample in samples {
+            // These samples have no budget of their own, so a key keeps only one of them in a row.
+            if let Some(KeyState { held, .. }) = self.keys.get_mut(&sample.key)
+                && let Some(&last) = held.back()
+                && self.samples.due(last).is_some_and(|due| due != PAGED)
+                && self.samples.get(last).is_some_and(HeldSample::is_expanded)
+            {
+                held.pop_back();
+                self.samples.remove(last);
+            }
+            self.add(sample);
+        }
+    }
+
+    /// Notes that another replica has written after this commit time.
+    pub(in crate::shard::capture) fn limit_wildcards(&mut self, time: u64) {
+        for (_, wildcard) in &mut self.wildcards {
+            wildcard.until = Some(wildcard.until.map_or(time, |until| until.min(time)));
+        }
+    }
+
+    /// Returns whether a sample with wildcards, up to `last`, is not stored for all its keys.
+    pub(in crate::shard::capture) fn is_paging(&self, last: Number) -> bool {
+        self.first_wildcard() <= last || self.has_page()
+    }
+
+    /// Returns the sample whose next page is to be read, if it arrived by `cutoff`. Nothing may be in flight.
+    pub(in crate::shard::capture) fn next_wildcard(&self, cutoff: Duration) -> Option<Wildcard> {
+        let first = self.wildcards.front().map(|(_, wildcard)| wildcard);
+        first.filter(|first| first.arrival.uptime <= cutoff && !self.has_page()).cloned()
+    }
+
+    /// Holds a sample for each key of the next page of [`Backlog::next_wildcard`].
+    pub(in crate::shard::capture) fn add_page(&mut self, page: Page) {
+        for (key, time) in page.keys {
+            let state = self.keys.entry(key.clone()).or_default();
+            if !state.held.is_empty() {
+                continue;
+            }
+            // The new value would make a later sample with a time limit skip the key, so that is applied too.
+            for (at, (number, wildcard)) in self.wildcards.iter().enumerate() {
+                let is_reached = wildcard.until.map_or(at == 0, |until| time <= until);
+                if is_reached && state.newest <= *number && (at == 0 || wildcard.matches(&key)) {
+                    state.held.push_back(self.samples.insert(PAGED, wildcard.sample(key.clone())));
+                    if wildcard.value.is_none() {
+                        break;
+                    }
+                }
+            }
+        }
+        match self.wildcards.front_mut() {
+            Some((_, first)) if page.next.is_some() => first.after = page.next,
+            _ => drop(self.wildcards.pop_front()),
+        }
+    }
+
+    fn has_page(&self) -> bool {
+        self.samples.waiting.first().is_some_and(|(due, _)| *due == PAGED)
+    }
+}

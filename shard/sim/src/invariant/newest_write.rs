@@ -1,0 +1,26 @@
+//! A captured key has the value of its last sample or command.
+
+use super::Invariant;
+use crate::facts::{Facts, Seen, Spot};
+
+#[derive(Debug)]
+pub(super) struct NewestWriteWins;
+
+impl Invariant for NewestWriteWins {
+    fn name(&self) -> &'static str {
+        "the newest write wins"
+    }
+
+    fn source(&self) -> &'static str {
+        "docs/capture.md, Guarantees"
+    }
+
+    fn see(&mut self, _: &Facts, _: Spot, seen: &Seen) -> Result<(), String> {
+        match seen {
+            Seen::ReadCaptured { object, expected, found } if found != expected => {
+                Err(format!("{object} is {found:?} instead of {expected:?}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! A client that mixes samples and commands on captured keys with few values, and knows what each key must hold.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft_rt::AsyncRuntime;
+
+use super::client::{Client, session_name};
+use super::cluster::Cluster;
+use super::facts::{Seen, Spot};
+use super::history::{Action, Answer, Wanted};
+use super::node::Power;
+use super::runtime::SimulatedRuntime;
+use super::surroundings::name;
+use super::{transfers, world};
+
+/// The number of the client.
+const SAMPLER: u64 = 3;
+/// The start of the ids of captured keys.
+const STORED: &str = "fleet%2F%2F";
+/// Time after which an election has ended, and a killed node is back.
+const CALM: Duration = Duration::from_secs(7);
+
+/// The value of a key.
+type State = Option<&'static str>;
+
+pub(super) struct Sampler {
+    client: Client,
+    expected: BTreeMap<String, State>,
+}
+
+impl Sampler {
+    /// Under any faults, a sample that was seen stored must not undo a later command.
+    pub(super) async fn under_faults(cluster: Arc<Cluster>, until: Duration) -> Self {
+        let mut this =
+            Sampler { client: Client::new(cluster.clone(), 1, SAMPLER), expected: BTreeMap::new() };
+        for number in (0..).take_while(|_| world::now() < until) {
+            pause(100).await;
+            if cluster.is_idle() || cluster.only_reads() {
+                continue;
+            }
+            let (object, mut state) = (this.object("gate", number), None);
+            for _ in 0..world::between(1, 3) {
+                let sample = other_than(state);
+                this.publish(&object, sample);
+                this.expected.remove(&object);
+                pause(100).await;
+                state = other_than(sample);
+                if this.read(&object).await != Some(sample.map(str::to_owned))
+                    || !this.command(&object, state).await
+                {
+                    break;
+                }
+            }
+        }
+        this
+    }
+
+    /// In a cluster that is healthy but for one change of leader at a time, the last write of each key wins.
+    pub(super) async fn through_changes_of_leader(&mut self) {
+        let (cluster, objects) =
+            (self.client.cluster.clone(), Vec::from_iter((0..4).map(|number| self.object("door", number))));
+        let any = || (&objects[world::below(4) as usize], other_than(other_than(None)));
+        SimulatedRuntime::sleep(CALM).await;
+        // Behind a slow link, a replica applies changes before it receives their samples.
+        let slow = world::one_in(3).then(|| name(cluster.any_node()));
+        slow.iter().for_each(|node| {
+            cluster.around.front.slow_down(&session_name(1, SAMPLER), node, Duration::from_millis(100))
+        });
+        for kills in [false, true] {
+            for _ in 0..24 {
+                let (object, state) = any();
+                match world::below(12) {
+                    0 | 1 if slow.is_none() => self.publish_to_all(state),
+                    0..=5 => self.publish(object, state),
+                    6 => pause(60).await,
+                    7 | 8 => {
+                        (0..3).for_each(|_| self.publish(object, other_than(state)));
+                        self.command(object, state).await;
+                    }
+                    _ => _ = self.command(object, state).await,
+                }
+            }
+            SimulatedRuntime::sleep(Duration::from_millis(500)).await;
+            let (before, killed) =
+                (self.expected.clone(), cluster.serving(1).filter(|_| kills).map(|(node, _)| node));
+            let mut publish = || {
+                let (object, state) = any();
+                self.publish(object, state);
+            };
+            match killed {
+                Some(leader) => _ = cluster.crash(leader, Power::Kept, Duration::from_secs(3)),
+                None => _ = transfers::transfer(&cluster, 1, &mut publish).await,
+            }
+            (0..3).for_each(|_| publish());
+            SimulatedRuntime::sleep(CALM).await;
+            // A node that restarts and succeeds itself has not received the last samples (docs/known-issues.md).
+            if killed.is_some() && killed == cluster.serving(1).map(|(node, _)| node) {
+                self.expected.retain(|object, state| before.get(object) == Some(state));
+            }
+            self.check().await;
+        }
+    }
+
+    async fn check(&self) {
+        for (object, expected) in &self.expected {
+            let Some(found) = self.read(object).await else { continue };
+            let seen =
+                Seen::ReadCaptured { object: object.clone(), expected: expected.map(str::to_owned), found };
+            self.client.cluster.around.oracle.see(Spot { node: 0, group: 1 }, seen);
+        }
+    }
+
+    fn object(&self, kind: &str, number: u64) -> String {
+        self.client.own_key(&format!("{STORED}{kind}{number}-")).to_string()
+    }
+
+    fn publish(&mut self, object: &str, state: State) {
+        self.client.send_sample(object.replace(STORED, "fleet/").try_into().expect("a valid key"), state);
+        self.expected.insert(object.to_owned(), state);
+    }
+
+    fn publish_to_all(&mut self, state: State) {
+        self.client.send_sample("fleet/door$*".try_into().expect("a valid key"), state);
+        let doors = self.expected.iter_mut().filter(|(object, _)| object.contains("door"));
+        doors.for_each(|(_, expected)| *expected = expected.and(state));
+    }
+
+    async fn command(&mut self, object: &str, state: State) -> bool {
+        let put = |value: &str| Action::Put { value: value.to_owned(), condition: Wanted::Nothing };
+        let is_done = self
+            .client
+            .decide(object, &state.map_or(Action::Delete { if_revision: None }, put))
+            .await
+            .is_some();
+        self.expected.remove(object);
+        self.expected.extend(is_done.then(|| (object.to_owned(), state)));
+        is_done
+    }
+
+    async fn read(&self, object: &str) -> Option<Option<String>> {
+        let answer = self.client.decide(object, &Action::Read).await?;
+        Some(if let Answer::Value { value, .. } = answer { Some(value) } else { None })
+    }
+}
+
+fn other_than(state: State) -> State {
+    let mut others = [None, Some("open"), Some("shut")].into_iter().filter(|other| *other != state);
+    others.nth(world::below(2) as usize).flatten()
+}
+
+async fn pause(most_ms: u64) {
+    SimulatedRuntime::sleep(Duration::from_millis(world::between(1, most_ms))).await;
+}
