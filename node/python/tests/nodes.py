@@ -152,6 +152,7 @@ class Proxy:
         self._sockets: list[socket.socket] = []
         self._lock = threading.Lock()
         self._is_cut = False
+        self.withholds_replies = False
         self.reply_bytes = 0
         self.reply_bytes_per_second = math.inf
         self.lose_reply_with: bytes | None = None
@@ -206,6 +207,8 @@ class Proxy:
                     self.lose_reply_with = None
                     self._disconnect()
                     return
+                if is_reply and self.withholds_replies:
+                    continue
                 if is_reply:
                     self.reply_bytes += len(data)
                     time.sleep(len(data) / self.reply_bytes_per_second)

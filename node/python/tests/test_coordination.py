@@ -128,8 +128,8 @@ def test_a_failed_or_expired_claim_returns_its_object(
     with pytest.raises(ZeroDivisionError), next(orders.claims()) as claim:
         claim.renew()
         print(claim.json()["pallets"] / 0)
-    expired = orders.claim(ttl=0.2)
-    assert expired is not None
+    expired = orders.claim(ttl=0.5, wait=DEADLINE, renew=False, retry_delay=0)
+    assert expired is not None and expired.attempt == 2
     with next(orders.claims(wait=DEADLINE)) as claim:
         with pytest.raises(odgm.Conflict):
             expired.finish(odgm.Increment("totals/done"))
@@ -137,3 +137,31 @@ def test_a_failed_or_expired_claim_returns_its_object(
     assert [(item.key, item.text) for item in orders.list("**")] == [
         ("totals/done", "1")
     ]
+
+
+def test_empty_claims_write_nothing_to_the_log(grid: odgm.Grid, name: str) -> None:
+    orders = grid.create_collection(name, partitions=1)
+    orders.put("order", "x")
+    next(orders.claims()).finish()
+    before = grid.admin(f"shards/{name}/0")["applied"]
+    assert [orders.claim() for _ in range(50)] == [None] * 50
+    assert grid.admin(f"shards/{name}/0")["applied"] - before < 5
+
+
+def test_a_forked_child_gets_errors_and_leaves_the_lock_of_its_parent(node: Node, things: odgm.Collection) -> None:
+    program = f"""if True:
+        import os, sys, odgm
+        things = odgm.connect().collection("{things.name}")
+        lock, cache = things.lock("dock").acquire(), things.cache()
+        if os.fork() == 0:
+            for call in odgm.connect, things.count, cache.sync, lock.release:
+                try:
+                    call()
+                    sys.exit(1)
+                except odgm.Error as error:
+                    assert "forked" in str(error)
+            sys.exit(0)
+        assert os.wait()[1] == 0 and things.get("dock") is not None
+    """
+    with python(node.endpoint, "-c", program) as parent:
+        assert parent.wait(DEADLINE) == 0

@@ -11,7 +11,7 @@ Calls block, and are retried until their outcome is known or the grid's timeout 
 """
 
 from ._cache import Cache
-from ._claim import Claim
+from ._claim import Claim, Failure
 from ._collection import Collection, WriteOptions
 from ._errors import (
     Busy,
@@ -61,7 +61,7 @@ __version__ = "0.3.0"
 
 __all__ = [
     "Busy", "Cache", "Check", "Claim", "Closed", "Collection", "Compacted", "Conflict", "ConnectError", "Delete",
-    "Duration", "Error", "Event", "Exists", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
+    "Duration", "Error", "Event", "Exists", "Failure", "Forbidden", "Grid", "Increment", "Internal", "InvalidKey",
     "InvalidParameter", "Item", "Json", "Lock", "LockLost", "Locked", "Merge", "NoCollection", "NotFound", "NotLeader",
     "OutcomeUnknown", "Put", "Quota", "ReadOnly", "Refused", "Selection", "Step", "StepResult", "Timeout", "TooLarge",
     "Totals", "Touch", "TransactionResult", "Unavailable", "Unsupported", "Value", "Watch", "Where", "WriteOptions",

@@ -78,6 +78,10 @@ class Attempt:
         self._end()
         return True
 
+    def abandon(self) -> None:
+        """Lets the query end by itself."""
+        self._channel.pending.discard(self._pending)
+
     def _end(self) -> None:
         """An attempt that was not served is checked once more, so that a client whose timeouts are short moves too."""
         self._pending.until = 0

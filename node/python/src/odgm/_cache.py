@@ -6,6 +6,7 @@ import weakref
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from typing import Self
 
+from ._channel import check_not_forked
 from ._client import Client
 from ._errors import Closed, Error
 from ._follower import Follower
@@ -67,6 +68,7 @@ class Cache(Mapping[str, Item]):
 
     def sync(self) -> None:
         """Waits until the cache has every write that was acknowledged before this call, or raises the next error."""
+        check_not_forked()
         started = time.monotonic()
         self._follower.check_now()
         self._copy.wait_until_synced(started)

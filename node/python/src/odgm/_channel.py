@@ -7,6 +7,7 @@ the interpreter is finalizing can abort the process, so an exit handler closes e
 
 import atexit
 import contextlib
+import ctypes
 import math
 import os
 import threading
@@ -27,7 +28,10 @@ _T = TypeVar("_T")
 MAX_REPLIES = 1 << 16
 """Capacity of the queue of a query. A page must fit, because a full queue blocks the whole session."""
 MAX_EVENTS = 4096
-"""Capacity of the queues of a subscription. The oldest events are dropped, and replayed later."""
+"""Capacity of zenoh's queue of a subscription, which a thread empties. The oldest events are dropped, and replayed later."""
+MAX_EVENT_BYTES = 32 << 20
+"""Maximum size of the events in each queue of this package."""
+EVENT_OVERHEAD_BYTES = 512
 _SHUTDOWN_TIMEOUT = 2.0
 _EXIT_TIMEOUT = 4.0
 """How long the exit waits for background threads. By default, an attempt to connect ends sooner."""
@@ -58,6 +62,7 @@ class Channel:
 
     def lasting_session(self) -> zenoh.Session:
         """Returns a session that no move closes."""
+        check_not_forked()
         with self._opening:
             if self._lasting is None and self._open_lasting is not None and not self._closed.is_set():
                 self._lasting = self._open_lasting()
@@ -104,6 +109,7 @@ class Channel:
                     self._in_use.remove(session)
 
     def check_open(self) -> None:
+        check_not_forked()
         if self._closed.is_set():
             if _exiting.is_set() and threading.current_thread().daemon:
                 raise SystemExit  # Ends the thread without a traceback.
@@ -116,6 +122,7 @@ class Channel:
     @contextlib.contextmanager
     def call(self) -> Iterator[None]:
         """Marks a block that calls zenoh."""
+        check_not_forked()
         call = object()
         try:
             self._calls.add(call)
@@ -164,6 +171,8 @@ class Channel:
         threading.Thread(target=run, name=f"odgm-{name}", daemon=True).start()
 
     def close(self) -> None:
+        if _forked.is_set():
+            return
         try:
             while True:
                 try:
@@ -189,7 +198,8 @@ class Subscription:
 
     def __init__(self, channel: Channel, key: str) -> None:
         self._channel = channel
-        self._samples: deque[zenoh.Sample] = deque(maxlen=MAX_EVENTS)
+        self._samples: deque[tuple[zenoh.Sample, int]] = deque()
+        self._bytes, self._queueing = 0, threading.Lock()
         self._woken = threading.Event()
         self.closed = False
         self.has_moved = False
@@ -226,7 +236,12 @@ class Subscription:
     def _receive(self, session: zenoh.Session, _subscriber: object, handler: "Handler[zenoh.Sample]") -> None:
         """Keeps the subscriber until its session has closed, because undeclaring can block on a frozen node."""
         for sample in handler:
-            self._samples.append(sample)
+            size = len(sample.payload) + len(sample.attachment or b"") + EVENT_OVERHEAD_BYTES
+            with self._queueing:
+                while self._samples and self._bytes + size > MAX_EVENT_BYTES:
+                    self._bytes -= self._samples.popleft()[1]
+                self._samples.append((sample, size))
+                self._bytes += size
             self._woken.set()
         if session is self._channel.session:
             self.closed = True
@@ -239,9 +254,12 @@ class Subscription:
 
     def take(self, timeout: float) -> list[zenoh.Sample]:
         """Returns the samples that have arrived. If there are none, waits for one, for `wake`, or for `timeout`."""
+        check_not_forked()
         self._woken.wait(max(timeout, 0))
         self._woken.clear()
-        return [self._samples.popleft() for _ in range(len(self._samples))]
+        with self._queueing:
+            samples, self._samples, self._bytes = self._samples, deque(), 0
+        return [sample for sample, _ in samples]
 
     def wake(self) -> None:
         self._woken.set()
@@ -249,6 +267,8 @@ class Subscription:
     def close(self) -> None:
         """Takes no lock of this object, because the garbage collector may call it in any thread."""
         self.closed = True
+        if _forked.is_set():
+            return
         self._channel.cleanups.discard(self.close)
         self._channel.subscriptions.discard(self)
         self.monitor(())
@@ -272,6 +292,29 @@ _background: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
 _open: weakref.WeakSet[Channel] = weakref.WeakSet()
 """A channel that nothing refers to is collected, and zenoh then closes its session."""
 _exiting = threading.Event()
+_has_used_zenoh, _forked = threading.Event(), threading.Event()
+
+
+def check_not_forked() -> None:
+    if _forked.is_set():
+        raise Error(
+            "zenoh does not work in a process that was forked after its parent had connected: "
+            'use multiprocessing.get_context("spawn"), or connect only after the fork'
+        )
+
+
+def start_using_zenoh() -> None:
+    check_not_forked()
+    _has_used_zenoh.set()
+
+
+def _after_fork() -> None:
+    """A child has none of zenoh's threads, and must not close the sessions or release the locks of its parent."""
+    if _has_used_zenoh.is_set():
+        _forked.set()
+    # This reference is never released, because dropping a session would wait for those threads.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(list(_open)))
+    _open.clear()
 
 
 @atexit.register
@@ -286,5 +329,4 @@ def _close_all() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    # A child must not release the locks of its parent when it exits.
-    os.register_at_fork(after_in_child=_open.clear)
+    os.register_at_fork(after_in_child=_after_fork)

@@ -1,209 +1,184 @@
-"""Work queues: claims the oldest unclaimed object of a collection's partitions."""
+"""A claimed object, and the renewals that keep it."""
 
 import contextlib
 import json
 import logging
-import random
-import time
-from collections.abc import Callable
-from typing import Any, Self
+import threading
+import uuid
+import weakref
+from collections.abc import Iterator
+from typing import Any, NamedTuple, Self
 
 import zenoh
 
 from . import _decode, _encode, _transaction
 from ._attempt import Request
-from ._channel import Subscription
 from ._client import CLEANUP_TIMEOUT, Client
-from ._errors import Conflict, Error, NotFound, OutcomeUnknown, WrongPartition
+from ._errors import Conflict, Error, InvalidParameter, Refused, Unsupported
+from ._grant import RETRY_PAUSE
 from ._transaction import Check, Delete, Step
-from ._values import Duration, Item, Value
+from ._values import Item
 
-_WAIT = 5.0
-"""Maximum time that one request waits. If its caller dies meanwhile, an object may be claimed for nobody."""
-_POLL = 2.0
-"""Interval at which several partitions are polled if no event announces work."""
-
+_MAX_REASON_BYTES = 4096
 _log = logging.getLogger("odgm")
+
+
+class Failure(NamedTuple):
+    """An object that was set aside."""
+
+    key: str
+    attempts: int
+    reason: str
+
+
+class Held:
+    """The condition of a claim's requests. Each renewal changes it."""
+
+    def __init__(self, client: Client, collection: str, ttl: float, reply: zenoh.Sample) -> None:
+        claimed = json.loads(reply.payload.to_bytes())
+        self.client, self.collection, self._ttl = client, collection, ttl
+        self.key: str = claimed["object"]
+        self.revision: int = claimed["revision"]
+        self.attempt: int = claimed.get("attempt", 1)
+        self.incarnation = _decode.written(reply).incarnation
+        self.ended = threading.Event()
+        self._mutex = threading.RLock()
+        self._renewing: str | None = None
+        """The request id of a renewal whose outcome is unknown."""
+
+    @contextlib.contextmanager
+    def settled(self, timeout: float | None = None) -> Iterator[None]:
+        """Marks a block in which `revision` is known and no other thread changes it."""
+        self.client.channel.check_open()
+        with self._mutex:
+            if self._renewing is not None:
+                self.renew(timeout)
+            yield
+
+    def renew(self, timeout: float | None) -> None:
+        was_settled, self._renewing = self._renewing is None, self._renewing or uuid.uuid4().hex
+        try:
+            reply = self.send("/claim", timeout, op="touch", ttl=_encode.millis(self._ttl), rid=self._renewing)
+        except Refused:
+            if was_settled:
+                self._renewing = None
+            raise
+        self.revision, self._renewing = _decode.written(reply).revision, None
+
+    def keep(self) -> None:
+        """Renews the claim after each third of its time to live, until it ends or that is refused."""
+        # A request to a stalled node must leave time for another.
+        pause, timeout = self._ttl / 3, min(self.client.attempt_timeout, self._ttl / 4)
+        while not self.ended.wait(min(pause, threading.TIMEOUT_MAX)):
+            try:
+                with self.settled(timeout):
+                    if not self.ended.is_set():
+                        self.renew(timeout)
+                pause = self._ttl / 3
+            except Error as error:
+                if not error.retry:
+                    if not self.ended.is_set():
+                        _log.warning("lost the claim on %s: %s", self.key, error)
+                    return
+                pause = RETRY_PAUSE
+
+    def stop(self) -> None:
+        self.ended.set()
+        self.client.channel.cleanups.discard(self.stop)
+
+    def give_back(self, reason: str | None, timeout: float | None) -> None:
+        """Ends the claim, with a reason as a failed attempt. Earlier versions can only release it."""
+        self.stop()
+        with self.settled(timeout):
+            if reason is not None:
+                with contextlib.suppress(Unsupported, InvalidParameter):
+                    self.send("", timeout, reason.encode(errors="replace")[:_MAX_REASON_BYTES], op="fail")
+                    return
+            self.send("/claim", timeout, op="delete")
+
+    def send(self, entry: str, timeout: float | None, payload: bytes | None = None, **given: str) -> zenoh.Sample:
+        parameters = {**given, "if_revision": self.revision, "incarnation": self.incarnation}
+        request = Request(parameters, payload, is_urgent=given["op"] == "touch")
+        return self.client.command(self.collection, self.key, self.key + entry, request, timeout=timeout)
 
 
 class Claim:
     """A claimed object. Its methods raise `Conflict` if the claim has expired or the object was changed.
 
-    A `with` block finishes the claim, or returns the object to the queue if the block raises an exception.
+    A `with` block finishes the claim. If the block raises an exception, the attempt has failed; after
+    `KeyboardInterrupt` or `SystemExit`, the object is only released. Any thread may use a claim.
     """
 
-    def __init__(
-        self, queue: "Queue", item: Item, revision: int, incarnation: str
-    ) -> None:
+    def __init__(self, held: Held, item: Item, *, renew: bool) -> None:
         self.item = item
         """The object and its value."""
-        self._queue, self._revision, self._incarnation = queue, revision, incarnation
-        self._has_ended = False
+        self._held, self._has_ended = held, False
+        if renew:
+            # The thread does not refer to this object, so a claim that is collected expires.
+            weakref.finalize(self, held.stop).atexit = False
+            held.client.channel.cleanups.add(held.stop)
+            held.client.channel.spawn("claim", held.keep)
 
     @property
     def key(self) -> str:
         """The id of the object."""
         return self.item.key
 
+    @property
+    def attempt(self) -> int:
+        """One more than the number of claims on this object that failed or expired."""
+        return self._held.attempt
+
     def json(self) -> Any:
         """Parses the value of the object as JSON."""
         return self.item.json()
 
     def renew(self) -> None:
-        """Restarts the time to live of the claim. Call this during work that can take longer."""
-        self._revision = self._send(
-            f"{self.key}/claim", {"op": "touch", "ttl": self._queue.ttl}
-        )
+        """Restarts the time to live of the claim now, and thereby checks that it is still held."""
+        with self._held.settled():
+            self._held.renew(None)
 
     def finish(self, *steps: Step) -> None:
         """Deletes the object. Of all callers that ever claim an object, this succeeds for one.
 
         `steps` on other objects of the same partition are applied atomically with the delete, and thus exactly once.
         """
-        if steps:
-            queue, check = self._queue, Check(self.key, revision=self._revision)
-            then = [Delete(self.key), *steps]
-            if not _transaction.run(
-                queue.client,
-                queue.collection,
-                [check],
-                then,
-                [],
-                incarnation=self._incarnation,
-            ):
-                raise Conflict(
-                    f"the claim on {self.key} has expired, or the object was changed"
-                )
-        else:
-            self._send(self.key, {"op": "delete"})
+        held = self._held
+        with contextlib.ExitStack() as stack:
+            stack.callback(held.stop)
+            stack.enter_context(held.settled())
+            when, then = [Check(self.key, revision=held.revision)], [Delete(self.key), *steps]
+            if not steps:
+                held.send("", None, op="delete")
+            elif not _transaction.run(held.client, held.collection, when, then, [], incarnation=held.incarnation):
+                raise Conflict(f"the claim on {self.key} has expired, or the object was changed")
         self._has_ended = True
 
     def release(self) -> None:
-        """Returns the object to its place in the queue."""
-        self._release(None)
-
-    def _release(self, timeout: float | None) -> None:
+        """Returns the object to its place in the queue at once. This does not count as an attempt."""
         self._has_ended = True
-        self._send(f"{self.key}/claim", {"op": "delete"}, timeout)
+        self._held.give_back(None, None)
 
-    def _send(
-        self, key: str, parameters: dict[str, object], timeout: float | None = None
-    ) -> int:
-        request = Request(
-            parameters
-            | {"if_revision": self._revision, "incarnation": self._incarnation}
-        )
-        reply = self._queue.client.command(
-            self._queue.collection, self.key, key, request, timeout=timeout
-        )
-        return _decode.written(reply).revision
+    def fail(self, reason: object = "") -> None:
+        """Reports that the attempt failed. The object returns after a delay, or is set aside."""
+        self._has_ended = True
+        self._held.give_back(str(reason), None)
 
     def __repr__(self) -> str:
-        return f"<odgm.Claim of {self._queue.collection}/{self.key}>"
+        return f"<odgm.Claim of {self._held.collection}/{self.key}>"
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None, raised: BaseException | None = None, *_: object) -> None:
         if self._has_ended:
             return
         if kind is None:
             self.finish()
             return
         try:
-            self._release(CLEANUP_TIMEOUT)
+            self._held.give_back(repr(raised) if issubclass(kind, Exception) else None, CLEANUP_TIMEOUT)
         except Conflict:
             pass
         except Error as error:
-            _log.warning(
-                "failed to release the claim on %s, which expires by itself: %s",
-                self.key,
-                error,
-            )
-
-
-class Queue:
-    """The partitions of a collection, as seen by one worker."""
-
-    def __init__(
-        self,
-        client: Client,
-        collection: str,
-        get: Callable[[str], Item | None],
-        ttl: Duration,
-        worker: Value,
-    ) -> None:
-        self.client, self.collection, self._get = client, collection, get
-        self.ttl, self._worker = (
-            _encode.millis(_encode.positive(ttl, "ttl")),
-            _encode.payload(worker),
-        )
-
-    def claim(self, wait: float) -> Claim | None:
-        deadline = time.monotonic() + wait
-        with contextlib.ExitStack() as stack:
-            events: Subscription | None = None
-            partitions = self.client.partitions(self.collection, _POLL)
-            while True:
-                # A request can wait in one partition only, because waiting in several could claim several objects.
-                wait = (
-                    min(max(deadline - time.monotonic(), 0), _WAIT)
-                    if partitions == 1
-                    else 0
-                )
-                first = random.randrange(partitions)
-                for partition in (*range(first, partitions), *range(first)):
-                    if (claim := self._claim_in(partition, wait)) is not None:
-                        return claim
-                # The collection may have been repartitioned.
-                tried, partitions = (
-                    partitions,
-                    self.client.fetch_partitions(self.collection),
-                )
-                if tried != partitions:
-                    continue
-                if time.monotonic() >= deadline:
-                    return None
-                if events is not None:
-                    self._wait_for_work(events, min(deadline, time.monotonic() + _POLL))
-                elif partitions > 1:
-                    # Work may have arrived before the subscription, so all partitions are tried again first.
-                    events = Subscription(
-                        self.client.channel,
-                        f"{self.client.root}/@ev/{self.collection}/*/**",
-                    )
-                    stack.callback(events.close)
-
-    def _claim_in(self, partition: int, wait: float) -> Claim | None:
-        request = Request(
-            {"op": "claim", "ttl": self.ttl, "wait": _encode.millis(wait)},
-            *self._worker,
-        )
-        while True:
-            try:
-                reply = self.client.command(
-                    self.collection, partition, "", request, wait=wait
-                )
-            except (NotFound, WrongPartition):
-                return None
-            except OutcomeUnknown:
-                # A claim in a partition that was removed meanwhile expires.
-                if partition >= self.client.partitions(self.collection):
-                    return None
-                raise
-            claimed = json.loads(reply.payload.to_bytes())
-            # The object may have been deleted since.
-            if (item := self._get(claimed["object"])) is not None:
-                return Claim(
-                    self, item, claimed["revision"], _decode.written(reply).incarnation
-                )
-
-    def _wait_for_work(self, events: Subscription, deadline: float) -> None:
-        """Waits for an event that may make an object claimable. A login without `events` gets none."""
-        while not events.closed and (left := deadline - time.monotonic()) > 0:
-            for sample in events.take(left):
-                entry = str(sample.key_expr).split("/")[self.client.root_chunks + 4 :]
-                if entry == (
-                    ["claim"] if sample.kind == zenoh.SampleKind.DELETE else []
-                ):
-                    return
+            _log.warning("failed to release the claim on %s, which expires by itself: %s", self.key, error)

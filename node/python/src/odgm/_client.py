@@ -11,6 +11,7 @@ import zenoh
 
 from . import _encode
 from ._attempt import Attempt, Request
+from ._capture import Capture
 from ._channel import Channel
 from ._errors import Busy, Error, Forbidden, NoCollection, WrongPartition
 from ._permissions import Permissions
@@ -35,6 +36,7 @@ class Client:
         self.permissions = Permissions(channel, root)
         self._partitions: dict[str, int] = {}
         self._fetched: dict[str, float] = {}
+        self._captures: dict[str, list[Capture]] = {}
         self._rid_window = 60.0
 
     @property
@@ -50,6 +52,10 @@ class Client:
         is_recent = time.monotonic() - self._fetched.get(collection, 0) <= max_age
         known = self._partitions.get(collection) if is_recent else None
         return known or self.fetch_partitions(collection)
+
+    def captures(self, collection: str, max_age: float = 5.0) -> list[Capture]:
+        self.partitions(collection, max_age)
+        return self._captures[collection]
 
     def fetch_partitions(self, collection: str) -> int:
         return self._remember(
@@ -72,6 +78,7 @@ class Client:
     def _remember(self, collection: str, attempt: Attempt) -> int:
         meta = json.loads(attempt.samples[0].payload.to_bytes())
         self._rid_window = meta.get("rid_window_ms", 60_000) / 1000
+        self._captures[collection] = [Capture(capture) for capture in meta.get("capture", ())]
         self._fetched[collection] = time.monotonic()
         partitions = self._partitions[collection] = int(meta["partitions"])
         return partitions

@@ -1,6 +1,8 @@
 """The operations on the objects of a collection."""
 
 import builtins
+import contextlib
+import math
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from typing import TypedDict, Unpack
 
@@ -9,11 +11,13 @@ import zenoh
 from . import _decode, _encode, _many, _transaction, _watch
 from ._attempt import Request
 from ._cache import Cache
-from ._claim import Claim, Queue
+from ._capture import intersect
+from ._claim import Claim, Failure
 from ._client import Client
-from ._errors import NotFound
+from ._errors import Forbidden, InvalidKey, NotFound
 from ._listing import PAGE, Listing, Selection, Totals
 from ._lock import Lock
+from ._queue import Search
 from ._transaction import Check, Step, TransactionResult
 from ._values import Duration, Event, Item, Json, Value, Written
 from ._watch import Watch
@@ -53,7 +57,39 @@ class Collection:
         )
 
     def get(self, key: str, *, local: bool = False) -> Item | None:
-        """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others."""
+        """Returns the value of a key, or `None`. With `local`, the serving replica does not contact the others.
+
+        The key may also be the own name of a captured key, such as `fleet/robot7/battery`.
+        """
+        depth = key.count("/") if isinstance(key, str) else 0
+        if depth <= 1 and ((item := self._get(key, local=local)) is not None or depth == 0):
+            return item
+        stored = self._stored_key(key)
+        return None if stored is None and depth == 1 else self._get(stored or key, local=local)
+
+    def stored_key(self, name: str) -> str:
+        """Returns the key under which a captured zenoh key is stored, for all other methods."""
+        if (stored := self._stored_key(name)) is None:
+            raise InvalidKey(f"collection {self.name} does not capture the key {name!r:.80}")
+        return stored
+
+    def _stored_key(self, name: str) -> str | None:
+        captures, names = self._client.captures(self.name), (name, f"{self.name}/{name}")
+        return next(filter(None, (capture.stored_key(name) for name in names for capture in captures)), None)
+
+    def captured_key(self, key: str) -> str | None:
+        """Returns the own name of the key of an item or event, or `None` if it is not a captured key."""
+        return next(filter(None, (capture.own_name(key) for capture in self._client.captures(self.name))), None)
+
+    def captured(self, keys: str = "**", **selection: Unpack[Selection]) -> Iterator[tuple[str, Item]]:
+        """Iterates over the captured keys that match a zenoh key expression, with their own names."""
+        keys = _encode.key_expression(keys, "keys")
+        for capture in self._client.captures(self.name, 0):
+            for item in self.list(capture.pattern(keys), **selection) if intersect(capture.keys, keys) else ():
+                if item.has_value and (name := capture.own_name(item.key)) is not None and intersect(keys, name):
+                    yield name, item
+
+    def _get(self, key: str, *, local: bool) -> Item | None:
         client, (name, _) = self._client, _encode.split_key(key)
         request = Request({"cons": "local" if local else None})
         try:
@@ -95,7 +131,7 @@ class Collection:
             self.name,
             keys,
             request,
-            lambda key: self.get(key, local=local),
+            lambda key: self._get(key, local=local),
         )
 
     def put_many(
@@ -168,7 +204,18 @@ class Collection:
                     f"{condition} must be an int, not {revision}; 0 means that the object does not exist"
                 )
         request = Request({**parameters, **options}, payload, encoding, attachment)
+        key = self._written_key(key)
         return self._client.command(self.name, _encode.split_key(key)[0], key, request)
+
+    def _written_key(self, key: str) -> str:
+        """Returns the stored key of an own name that `get` would read, and any other key as it is."""
+        if not isinstance(key, str) or "/" not in key or not self._client.captures(self.name, math.inf):
+            return key
+        if (stored := self._stored_key(key) or key) == key or key.count("/") > 1:
+            return stored
+        with contextlib.suppress(Forbidden):
+            return item.key if (item := self.get(key)) else key
+        return key
 
     def transaction(
         self,
@@ -278,18 +325,56 @@ class Collection:
         return _watch.leaders(self._client, self.name, _encode.name(name))
 
     def claim(
-        self, *, ttl: Duration = 30, wait: Duration | None = 0, worker: Value = ""
+        self,
+        *,
+        ttl: Duration = 30,
+        wait: Duration | None = 0,
+        worker: Value = "",
+        max_attempts: int | None = None,
+        retry_delay: Duration | None = None,
+        renew: bool = True,
     ) -> Claim | None:
         """Claims the oldest unclaimed object of a partition, or returns `None` if there is none within `wait`.
 
-        Unless the claim is finished or renewed within `ttl`, another caller gets the object.
+        Args:
+            ttl: The claim expires after this time without a renewal, and another caller gets the object.
+            max_attempts: The object is set aside once this many attempts have failed or expired. See `failed`.
+            retry_delay: The delay after the first failed attempt, by default 1 s. It doubles eight times.
+            renew: Whether the claim is renewed in the background, for as long as the program refers to it.
         """
-        return Queue(self._client, self.name, self.get, ttl, worker).claim(
-            _encode.limit(wait, "wait")
-        )
+        seconds = _encode.positive(ttl, "ttl")
+        delay = None if retry_delay is None else _encode.millis(min(_encode.seconds(retry_delay, "retry_delay"), 1e9))
+        parameters = {"op": "claim", "ttl": _encode.millis(seconds), "max_attempts": max_attempts, "retry_delay": delay}
+        search = Search(self._client, self.name, self.get, seconds, Request(parameters, *_encode.payload(worker)))
+        return search.run(_encode.limit(wait, "wait"), renew=renew)
 
     def claims(
-        self, *, ttl: Duration = 30, wait: Duration | None = None, worker: Value = ""
+        self,
+        *,
+        ttl: Duration = 30,
+        wait: Duration | None = None,
+        worker: Value = "",
+        max_attempts: int | None = None,
+        retry_delay: Duration | None = None,
+        renew: bool = True,
     ) -> Iterator[Claim]:
-        """Claims one object after another. Ends when none arrives within `wait`, by default never."""
-        return iter(lambda: self.claim(ttl=ttl, wait=wait, worker=worker), None)
+        """Claims one object after another, also through outages. Ends when none arrives within `wait`."""
+        return iter(
+            lambda: self.claim(
+                ttl=ttl, wait=wait, worker=worker, max_attempts=max_attempts, retry_delay=retry_delay, renew=renew
+            ),
+            None,
+        )
+
+    def failed(self) -> Iterator[Failure]:
+        """Iterates over the objects that were set aside after `max_attempts`."""
+        for item in self.list("*/claim.failed"):
+            try:
+                failure = Failure(item.object, item.json()["attempts"], item.json()["reason"])
+            except (ValueError, TypeError, KeyError):  # A user has written the entry.
+                failure = Failure(item.object, 0, "")
+            yield failure
+
+    def put_back(self, key: str) -> None:
+        """Returns an object that was set aside to the queue, with its attempts reset. Raises `NotFound` otherwise."""
+        self.delete(f"{_encode.name(key)}/claim.failed", if_present=True)

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from . import _decode, _encode
 from ._attempt import Attempt, Request
-from ._channel import MAX_EVENTS, Subscription
+from ._channel import MAX_EVENT_BYTES, Subscription
 from ._client import Client
 from ._errors import (
     Closed,
@@ -85,7 +85,7 @@ class Follower:
         self._subscription.monitor(
             self._client.key("@ev", self._collection, partition, self._pattern) for partition in partitions[:_MONITORED]
         )
-        capacity = max(MAX_EVENTS // len(partitions), 16)
+        capacity = MAX_EVENT_BYTES // len(partitions)
         self._tracks = {
             number: Track(number, self._ready, capacity, place)
             for number, place in self.places.items()
@@ -290,9 +290,7 @@ class Follower:
 
     def _recover(self, track: Track, loss: Compacted) -> None:
         self._requests.pop(track.partition, None)
-        if self._lists:
-            track.start_list()
-        else:
+        if not track.recover(loss.details):
             self._lost = loss
 
     def _recreated(self, partitions: int) -> None:

@@ -12,7 +12,7 @@ import zenoh
 
 from . import _encode, _session
 from ._attempt import Request
-from ._channel import Channel
+from ._channel import Channel, start_using_zenoh
 from ._client import MAX_TIMEOUT, Client
 from ._collection import Collection
 from ._errors import Exists, InvalidKey, InvalidParameter, NoCollection
@@ -52,6 +52,7 @@ def connect(
         attempt_timeout: Limit of one attempt. Raise it for large values on slow links.
         zenoh_config: Further zenoh settings, such as `{"transport/link/tx/lease": 3000}`.
     """
+    start_using_zenoh()
     root = _encode.key_expression(root, "root")
     if "*" in root:
         raise InvalidKey(f"invalid root {root!r}: must not contain wildcards")

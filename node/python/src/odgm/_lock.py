@@ -16,6 +16,8 @@ from ._errors import (
     InvalidParameter,
     Locked,
     LockLost,
+    NotLeader,
+    OutcomeUnknown,
     Refused,
 )
 from ._grant import RETRY_PAUSE, Grant, Target
@@ -26,6 +28,7 @@ _WAITS = 0.25, 5.0
 _MAX_LATE_GRANTS = 5
 """Number of consecutive grants that arrive too late to be used, before the time to live is reported as too short."""
 _MAX_TTL = 365 * 86_400
+_CANCELLED = "the wait was ended by a release of the lock, or because the grid is closing"
 
 _log = logging.getLogger("odgm")
 
@@ -35,11 +38,11 @@ class _Contender:
 
     def __init__(self, target: Target, holder: tuple[bytes, str]) -> None:
         self._target, self._holder, self._rid = target, holder, uuid.uuid4().hex
-        self._has_left = False
+        self.has_left = False
 
     def acquire(self, deadline: float) -> Grant:
         ttl, is_queued, late_grants = self._target.ttl, False, 0
-        while not self._has_left:
+        while not self.has_left:
             sent = _uptime.now()
             # The last request does not wait, which gives up the place.
             wait = round(
@@ -52,10 +55,12 @@ class _Contender:
             ):  # The lock was granted and has expired, but the reply was lost.
                 self._rid = uuid.uuid4().hex
             except Error as error:
-                if wait == 0 or not (
-                    isinstance(error, Locked) or (is_queued and error.retry)
-                ):
+                is_outage = isinstance(error, OutcomeUnknown | NotLeader)
+                is_over = wait == 0 or (is_outage and _uptime.now() >= deadline)
+                if is_over or not (error.retry and (is_queued or is_outage or isinstance(error, Locked))):
                     raise
+                if is_outage:
+                    _log.warning("lock is waiting for the cluster: %s", error)
                 is_queued, late_grants = True, 0
                 if not isinstance(error, Locked):
                     self._target.client.channel.sleep(RETRY_PAUSE)
@@ -69,11 +74,11 @@ class _Contender:
                     raise InvalidParameter(
                         f"a ttl of {ttl} s is too short: the request took {took:.3f} s"
                     )
-        raise Closed("the grid is closed")
+        raise Closed(_CANCELLED)
 
     def leave(self) -> None:
         """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
-        self._has_left = True
+        self.has_left = True
         with contextlib.suppress(Error):
             self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
 
@@ -111,10 +116,12 @@ class Lock:
         self._holder, self._wait = _encode.payload(holder), _encode.limit(wait, "wait")
         self._grant: Grant | None = None
         self._in_use = threading.Lock()
+        self._contender: _Contender | None = None
+        self._mutex = threading.RLock()
 
     @property
     def token(self) -> int:
-        """The fencing token. It is greater than that of every earlier holder in the same incarnation."""
+        """The fencing token. It is greater than that of every earlier holder, also after a restore."""
         return self._granted().token
 
     @property
@@ -144,7 +151,7 @@ class Lock:
         return self.lost
 
     def acquire(self) -> Self:
-        """Waits for the lock, and starts renewing it. Raises `Locked` after `wait`."""
+        """Waits for the lock, and starts renewing it. Raises `Locked` after `wait`, `Closed` after `release`."""
         if not self._in_use.acquire(blocking=False):
             raise RuntimeError(
                 "this Lock object is already in use; release it first, or create another"
@@ -154,12 +161,17 @@ class Lock:
             _Contender(self._target, self._holder),
         )
         try:
+            self._contender = contender
             channel.cleanups.add(contender.leave)
-            self._grant = grant = contender.acquire(_uptime.now() + self._wait)
-            channel.cleanups.add(grant.abandon)
+            grant = contender.acquire(_uptime.now() + self._wait)
+            with self._mutex:
+                if contender.has_left:
+                    raise Closed(_CANCELLED)
+                self._grant, self._contender = grant, None
+                channel.cleanups.add(grant.abandon)
             channel.spawn("lock", grant.keep)
         except BaseException as error:
-            self._grant = None
+            self._grant = self._contender = None
             self._in_use.release()
             if not isinstance(
                 error, Refused
@@ -171,11 +183,19 @@ class Lock:
         return self
 
     def release(self) -> None:
-        """Releases the lock. Succeeds if it was lost or released before. After an error, the lock expires."""
+        """Releases the lock. Succeeds if it was lost or released before. After an error, the lock expires.
+
+        If another thread is waiting in `acquire`, that call ends without the lock.
+        """
         self._release(None)
 
     def _release(self, timeout: float | None) -> None:
-        if (grant := self._grant) is not None and not grant.is_released:
+        with self._mutex:
+            if (contender := self._contender) is not None:
+                contender.has_left = True
+        if contender is not None:
+            contender.leave()
+        elif (grant := self._grant) is not None and not grant.is_released:
             self._target.client.channel.cleanups.discard(grant.abandon)
             self._in_use.release()
             grant.release(timeout)

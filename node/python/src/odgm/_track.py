@@ -10,6 +10,7 @@ from datetime import datetime
 from enum import Enum, auto
 from typing import Any, NamedTuple, TypeAlias
 
+from ._channel import EVENT_OVERHEAD_BYTES
 from ._listing import PAGE
 from ._values import Event, key_order
 
@@ -17,6 +18,8 @@ _PAGE_BYTES = 4 << 20
 """Target size of a page, estimated from the previous one."""
 _GAP_PAUSE = 0.05
 """Minimum time between the replays that gaps cause. A watch of some keys sees a gap before most events."""
+_LIST_PAUSE = 1.0
+"""Delay before a list is repeated because the history has moved past it."""
 
 
 class Place(NamedTuple):
@@ -63,8 +66,9 @@ class Track:
         self.phase = Phase.UNPLACED if place is None else Phase.FOLLOWING
         self._next, self._incarnation = place or (0, "")
         self._cursor: str | None = None
-        self._pending: deque[tuple[float, Event]] = deque(maxlen=capacity)
+        self._pending: deque[tuple[float, Event]] = deque()
         """Events that follow a gap, with their arrival times."""
+        self._pending_bytes, self._capacity = 0, capacity
         self._last_live: Event | None = None
         self._page_ends: list[tuple[str, str]] = []
         self._page_revisions: list[int] = []
@@ -74,12 +78,14 @@ class Track:
         self._unconfirmed: set[str] = set()
         """The known keys that the list in progress has not returned yet."""
         self._limit = PAGE // 4
-        self._asked = self.due = float("-inf")
+        self._asked = self._listed_at = self.due = float("-inf")
+        self._asked_from = 0
+        self._synced: float | None = None
         self.failing_since: float | None = None
 
     def request(self, now: float, interval: float) -> dict[str, object]:
         """Returns the parameters of the request to send now. Unless something happens, the next is due later."""
-        self._asked, self.due = now, now + interval
+        self._asked, self._asked_from, self.due = now, self._next, now + interval
         if self.phase is Phase.UNPLACED:
             return {"from": "now"}
         if self.phase is Phase.LISTING:
@@ -92,7 +98,7 @@ class Track:
         }
 
     def next_request(self) -> float:
-        has_gap = self._pending and self.failing_since is None
+        has_gap = self._pending and self.failing_since is None and self.phase is Phase.FOLLOWING
         return min(self.due, self._asked + _GAP_PAUSE) if has_gap else self.due
 
     def went_back(self, event: Event) -> bool:
@@ -112,7 +118,16 @@ class Track:
     def receive(self, event: Event, now: float) -> None:
         """Takes a live event."""
         self._pending.append((now, event))
+        self._pending_bytes += _weight(event)
         self._drain()
+        while self._pending_bytes > self._capacity:
+            self._take_pending()
+            self.due = min(self.due, self._asked + _GAP_PAUSE)
+
+    def _take_pending(self) -> Event:
+        event = self._pending.popleft()[1]
+        self._pending_bytes -= _weight(event)
+        return event
 
     def replied(self, events: list[Event], end: dict[str, Any]) -> None:
         """Takes the complete reply to the last request."""
@@ -135,7 +150,7 @@ class Track:
         self.phase, self._page_ends, self._page_revisions = Phase.FOLLOWING, [], []
         # The reply covers everything that was published before it was requested.
         while self._pending and self._pending[0][0] < self._asked:
-            self._pending.popleft()
+            self._take_pending()
         self._mark(self._asked)
         return self._drain()
 
@@ -148,7 +163,24 @@ class Track:
     def lose_sync(self) -> None:
         self._mark(None)
 
-    def start_list(self) -> None:
+    def recover(self, refusal: dict[str, Any]) -> bool:
+        """Continues after `COMPACTED` with the events that have arrived, or else with a list. `False` if neither."""
+        is_behind = refusal.get("oldest", 0) > self._asked_from and refusal.get("incarnation") == self._incarnation
+        # A complete list has all writes from before its start.
+        loaded = self._listed_at if is_behind and self.phase is Phase.LISTED else None
+        if is_behind:
+            self.phase, self.failing_since = Phase.FOLLOWING, None
+            self._drain()
+            if self._next > self._asked_from:
+                is_complete = refusal.get("revision", self._next) < self._next
+                self._mark(self._asked if is_complete else loaded or self._synced)
+                self.due = self.due if is_complete else self._asked + _GAP_PAUSE
+                return True
+        if self._known is not None:
+            self.start_list(loaded)
+        return self._known is not None
+
+    def start_list(self, synced: float | None = None) -> None:
         """Starts again with a list, and returns only its differences from the known keys."""
         self.phase, self._next, self._incarnation, self._cursor = (
             Phase.LISTING,
@@ -159,9 +191,9 @@ class Track:
         self._page_ends, self._page_revisions, self._last_live = [], [], None
         self._known = self._known or {}
         self._unconfirmed = set(self._known)
-        self._pending.clear()
-        self.due = self._asked + _GAP_PAUSE
-        self._mark(None)
+        self._pending, self._pending_bytes = deque(), 0
+        self.due = self._asked + (_GAP_PAUSE if synced is None else _LIST_PAUSE)
+        self._mark(synced)
 
     def known_keys(self) -> list[tuple[str, Version]]:
         return list((self._known or {}).items())
@@ -184,6 +216,7 @@ class Track:
 
     def _take_page(self, events: list[Event], end: dict[str, Any]) -> None:
         if not self._incarnation:
+            self._listed_at = self._asked
             self._next, self._incarnation = end["revision"] + 1, end["incarnation"]
         elif self._incarnation != end["incarnation"]:
             return self.start_list()
@@ -206,7 +239,7 @@ class Track:
             event = self._pending[0][1]
             if event.incarnation != self._incarnation or event.revision > self._next:
                 return
-            self._accept(self._pending.popleft()[1])
+            self._accept(self._take_pending())
 
     def _accept(self, event: Event) -> None:
         """Returns a change that follows no gap, unless it was already returned or listed."""
@@ -243,4 +276,9 @@ class Track:
             if self.phase is Phase.FOLLOWING
             else None
         )
+        self._synced = synced
         self._ready.append(Mark(self.partition, place, synced))
+
+
+def _weight(event: Event) -> int:
+    return len(event.value) + len(event.attachment) + EVENT_OVERHEAD_BYTES

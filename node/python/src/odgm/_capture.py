@@ -1,0 +1,54 @@
+"""Maps captured zenoh keys to the keys under which a collection stores them, and back."""
+
+import re
+from collections.abc import Mapping
+from typing import Any
+from urllib.parse import quote, unquote
+
+import zenoh
+
+_MAX_ID_BYTES = 255
+
+
+def _escape(text: str) -> str:
+    return re.sub(r"[/%@\x00-\x1f\x7f-\x9f]", lambda found: quote(found[0], safe=""), text)
+
+
+def intersect(one: str, other: str) -> bool:
+    try:
+        return zenoh.KeyExpr(one).intersects(other)
+    except zenoh.ZError:
+        return False
+
+
+class Capture:
+    """A capture, as `@meta` describes it."""
+
+    def __init__(self, description: Mapping[str, Any]) -> None:
+        self.keys: str = description["keys"]
+        self._prefix = self.keys.partition("*")[0].split("/")[:-1]
+        self._id_prefix = "" if description.get("strip_prefix") else _escape("/".join(self._prefix) + "//")
+        self._chunks: int | None = description.get("object_chunks")
+
+    def stored_key(self, name: str) -> str | None:
+        if "*" in name or not intersect(self.keys, name):
+            return None
+        path = name.split("/")[len(self._prefix) :]
+        if self._chunks is not None and len(path) > self._chunks:
+            return self._object(path) + "/" + _escape("/".join(path[self._chunks :]))
+        return self._object(path) + ("%" if len(path) in (0, self._chunks) else "")
+
+    def own_name(self, key: str) -> str | None:
+        object_id, _, entry = key.partition("/")
+        parts = *self._prefix, unquote(object_id.removeprefix(self._id_prefix).removesuffix("%")), unquote(entry)
+        name = "/".join(filter(None, parts))
+        return name if self.stored_key(name) == key else None
+
+    def pattern(self, keys: str) -> str:
+        """Returns a pattern that includes all stored keys that match `keys`, and possibly others."""
+        fixed = keys.partition("*")[0].split("/")[len(self._prefix) : -1]
+        head = self._object(fixed).encode()[:_MAX_ID_BYTES].decode(errors="ignore")
+        return self.stored_key(keys) or f"{head}$*/**"
+
+    def _object(self, path: list[str]) -> str:
+        return self._id_prefix + _escape("/".join(path[: self._chunks]))

@@ -1,0 +1,75 @@
+"""The scenarios that all clients pass. `shard/client/tests/README.md` describes them."""
+
+import contextlib
+import threading
+from typing import Any
+
+import odgm
+import pytest
+from nodes import DEADLINE, Proxy
+from test_shared_cases import cases
+
+
+@pytest.mark.parametrize("scenario", cases("scenarios.json"), ids=lambda scenario: scenario["name"])
+def test_scenario(grid: odgm.Grid, name: str, proxy: Proxy, scenario: dict[str, Any]) -> None:
+    grid.create_collection(name, **scenario["collection"]).count()
+    kept: dict[str, Any] = {}
+    with odgm.connect(proxy.endpoint, timeout=5) as remote:
+        for step in scenario["steps"]:
+            try:
+                given = run(step, remote.collection(name), proxy, kept)
+            except odgm.Refused as error:
+                assert error.code == step.get("fails"), step
+            else:
+                assert "fails" not in step and given == step.get("gives", given), step
+
+
+def run(step: dict[str, Any], things: odgm.Collection, proxy: Proxy, kept: dict[str, Any]) -> object:
+    key, name, seconds = step.get("key", ""), step.get("id", "watch"), step.get("ms", 0) / 1000
+    times = {"ttl": step.get("ttl", 600_000) / 1000, "wait": step.get("wait", 0) / 1000}
+    match step["do"]:
+        case "put":
+            things.put(key, step["value"])
+        case "get":
+            return (item := things.get(key)) and item.text
+        case "increment":
+            return things.increment(key)
+        case "lock":
+            kept[name] = things.lock(key, **times).acquire()
+        case "cancel_lock":
+            lock = things.lock(key, ttl=times["ttl"])
+            threading.Timer(seconds, lock.release).start()
+            with pytest.raises(odgm.Closed):
+                lock.acquire()
+        case "claim":
+            options = {option: step[option] for option in ("max_attempts", "renew") if option in step}
+            claim = kept[name] = things.claim(retry_delay=step.get("retry_delay", 1000) / 1000, **times, **options)
+            return claim and [claim.key, claim.attempt]
+        case "finish" | "release" as method:
+            getattr(kept[name], method)()
+        case "fail":
+            kept[name].fail("no pallets")
+        case "failed":
+            return [list(failure) for failure in things.failed()]
+        case "put_back":
+            things.put_back(key)
+        case "watch":
+            kept[name] = things.watch(initial=True)
+        case "next":
+            event = kept[name].poll(DEADLINE)
+            return [event.key, event.text]
+        case "cut":
+            stack = contextlib.ExitStack()
+            stack.enter_context(proxy.cut())
+            threading.Timer(seconds, stack.close).start()
+        case "lose_replies":
+            proxy.withholds_replies = True
+            threading.Timer(seconds, reconnect, [proxy]).start()
+        case other:
+            pytest.fail(f"unknown step {other}")
+    return None
+
+
+def reconnect(proxy: Proxy) -> None:
+    with proxy.cut():
+        proxy.withholds_replies = False
