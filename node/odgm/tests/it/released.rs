@@ -60,10 +60,11 @@ async fn locks_claims_and_indexes_of_format_5_keep_working() {
     let command = async |rest: String| ask(&session, &format!("odgm/@cmd/{rest}"), None).await;
     for locks in ["locks", "locks-single"] {
         let token = expected["application"]["tokens"][locks].as_u64().unwrap();
-        command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=next")).await.refused("LOCKED");
+        command(format!("{locks}/0/dock?op=lock;ttl=1m;wait=10ms;rid=next")).await.refused("LOCKED");
         command(format!("{locks}/0/dock?op=touch;ttl=1m;if_created={token}")).await.one();
         command(format!("{locks}/0/dock?op=delete;if_created={token}")).await.one();
-        let grant = command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=next")).await.one();
+        // The data includes waiters, and the first of them now holds the lock.
+        let grant = command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=second")).await.one();
         assert!(grant.payload().try_to_string().unwrap().parse::<u64>().unwrap() > token);
     }
     for _ in 0..3 {
@@ -77,8 +78,10 @@ async fn locks_claims_and_indexes_of_format_5_keep_working() {
 /// Starts a node on the data twice; the second start reads what this version has written.
 async fn reopen(name: &str, written_unix_s: i64) -> (Cluster, Session, Value) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name);
-    let expected = std::fs::read(released.join("expected.json")).unwrap();
-    let expected: Value = serde_json::from_slice(&expected).unwrap();
+    // Some records name the kind of a sample as Python prints it.
+    let expected =
+        std::fs::read_to_string(released.join("expected.json")).unwrap().replace("SampleKind.", "");
+    let expected: Value = serde_json::from_str(&expected).unwrap();
     let settings = vec![format!("storage={}", expected["config"]["storage"])];
     let mut node = Cluster::prepare(&Setup { nodes: 1, settings, ..Setup::default() });
     let data = node[0].data_dir();
@@ -124,10 +127,10 @@ async fn assert_kept(node: &mut Cluster, expected: &Value) -> Session {
     node[0].await_ready();
     let session = session(node[0].endpoint()).await;
     for (collection, then) in expected["collections"].as_object().unwrap() {
-        let partitions = then["partitions"].as_array().unwrap().len();
+        let partitions = then["partitions"].as_array().unwrap();
         // A node is ready before its shards have a leader.
         let counts = format!("odgm/{collection}/*/*?count=1");
-        until(&session, &counts, |answers| answers.codes() == vec!["END"; partitions]).await;
+        until(&session, &counts, |answers| answers.codes() == vec!["END"; partitions.len()]).await;
         let questions = expected["questions"].as_array().unwrap();
         let now = state(&session, collection, partitions, questions).await;
         if let Some(difference) = difference(then, &now) {
@@ -138,15 +141,17 @@ async fn assert_kept(node: &mut Cluster, expected: &Value) -> Session {
 }
 
 /// Returns everything a client can observe about a collection, in the format of the recorded data.
-async fn state(session: &Session, collection: &str, partitions: usize, questions: &[Value]) -> Value {
+async fn state(session: &Session, collection: &str, partitions: &[Value], questions: &[Value]) -> Value {
     let mut told = Vec::new();
-    for number in 0..partitions {
-        told.push(partition(session, collection, number).await);
+    for (number, then) in partitions.iter().enumerate() {
+        // The history of a repartitioned collection does not begin at 1.
+        let first = then["events"][0]["revision"].as_u64().unwrap_or(then["revision"].as_u64().unwrap() + 1);
+        told.push(partition(session, collection, number, first).await);
     }
     let mut indexed = json!({});
     for question in questions.iter().map(|question| question.as_str().unwrap()) {
         let mut found = Vec::new();
-        for number in 0..partitions {
+        for number in 0..partitions.len() {
             let answers = ask(session, &format!("odgm/{collection}/{number}/*?{question}"), None).await;
             found.push(answers.keys().iter().map(|key| json!(object_and_entry(key).0)).collect::<Vec<_>>());
         }
@@ -158,10 +163,12 @@ async fn state(session: &Session, collection: &str, partitions: usize, questions
     json!({"described": parse(described), "meta": parse(meta), "indexed": indexed, "partitions": told})
 }
 
-async fn partition(session: &Session, collection: &str, number: usize) -> Value {
+async fn partition(session: &Session, collection: &str, number: usize, first: u64) -> Value {
     let keys = ask(session, &format!("odgm/{collection}/{number}/**?end=1"), None).await;
-    let events = ask(session, &format!("odgm/@ev/{collection}/{number}/**?from=1;end=1"), None).await;
-    assert_eq!((keys.codes(), events.codes()), (vec!["END"], vec!["END"]), "{collection}/{number}");
+    let events = ask(session, &format!("odgm/@ev/{collection}/{number}/**?from={first};end=1"), None).await;
+    // The collection of the mirrors keeps no events.
+    let end = if collection == "odgm-mirrors" { "UNSUPPORTED" } else { "END" };
+    assert_eq!((keys.codes(), events.codes()), (vec!["END"], vec![end]), "{collection}/{number}");
     let mut incarnations: Vec<_> = keys.samples.iter().chain(&events.samples).map(incarnation).collect();
     incarnations.sort();
     incarnations.dedup();
