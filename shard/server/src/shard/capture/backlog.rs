@@ -249,7 +249,7 @@ impl Backlog {
         };
         let released = own
             .map(|at| at + 1)
-            .or(is_superseded.then_some(0))
+            .or_else(|| is_superseded.then_some(0))
             .or_else(|| held.position(is_newer))
             .unwrap_or(state.held.len());
         for number in state.held.drain(..released) {
