@@ -64,8 +64,9 @@ async fn locks_claims_and_indexes_of_format_5_keep_working() {
         command(format!("{locks}/0/dock?op=touch;ttl=1m;if_created={token}")).await.one();
         command(format!("{locks}/0/dock?op=delete;if_created={token}")).await.one();
         // The data includes waiters, and the first of them now holds the lock.
-        let grant = command(format!("{locks}/0/dock?op=lock;ttl=1m;rid=second")).await.one();
-        assert!(grant.payload().try_to_string().unwrap().parse::<u64>().unwrap() > token);
+        let held = numbers(&ask(&session, &format!("odgm/{locks}/0/dock"), None).await.one());
+        assert!(*held.user == *b"second" && held.revision > token);
+        command(format!("{locks}/0/dock?op=touch;ttl=1m;if_created={}", held.revision)).await.one();
     }
     for _ in 0..3 {
         command("orders/0?op=claim;ttl=1m".to_owned()).await.one();
