@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder};
+use zenoh::internal::runtime::{DynamicRuntime, Runtime, RuntimeBuilder, ZRuntime};
 
 use super::error::session_error;
 use super::workarounds::links::TransportGuard;
@@ -62,10 +62,10 @@ pub(super) async fn start(options: &SessionOptions, links: Arc<TransportGuard>) 
 
 async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels) -> Result<()> {
     let Some(timeout) = options.connect_timeout.filter(|_| options.mode == Mode::Client) else {
-        return runtime.start().await.map_err(session_error);
+        return open_sockets(runtime).await.map_err(session_error);
     };
     let begun = Instant::now();
-    while let Err(error) = runtime.start().await {
+    while let Err(error) = open_sockets(runtime).await {
         if tunnels.refusal().is_none() && begun.elapsed() < timeout {
             let _ = tokio::time::timeout(DIAGNOSIS, dial_through_tunnels(options, tunnels)).await;
         }
@@ -78,6 +78,17 @@ async fn run(runtime: &mut Runtime, options: &SessionOptions, tunnels: &Tunnels)
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Registers the sockets with zenoh's own reactor, as `zenoh::open` does. The caller's reactor stops while all its
+/// workers wait to send large messages, which would then never be sent.
+async fn open_sockets(runtime: &mut Runtime) -> zenoh::Result<()> {
+    let mut starting = std::pin::pin!(runtime.start());
+    std::future::poll_fn(|context| {
+        let _reactor = ZRuntime::Application.enter();
+        starting.as_mut().poll(context)
+    })
+    .await
 }
 
 /// Dials plain TCP endpoints once more through a tunnel, which can see why a connection fails. zenoh does not

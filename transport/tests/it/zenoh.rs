@@ -90,3 +90,22 @@ async fn a_node_opens_before_its_peers_and_finds_them_later() {
     let _token = late.announce(&token).unwrap();
     tokio::time::timeout(std::time::Duration::from_secs(20), seen.notified()).await.unwrap();
 }
+
+/// A worker blocks while it sends a large message, so the socket must not depend on it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_client_communicates_while_all_workers_are_blocked() {
+    let node = open(Vec::new()).await;
+    let client = ZenohSession::open(&SessionOptions::client(node.locators()), "test").await.unwrap();
+    let blocking = tokio::spawn(async move {
+        let (seen, tokens) = std::sync::mpsc::channel();
+        let any = odgm_transport::KeyExpr::try_from("token/*").unwrap();
+        let _watch = client.watch(&any, Arc::new(move |_, alive| _ = seen.send(alive))).unwrap();
+        for number in 0..10 {
+            let token = node.announce(&format!("token/{number}").try_into().unwrap()).unwrap();
+            assert_eq!(tokens.recv_timeout(std::time::Duration::from_secs(20)), Ok(true));
+            drop(token);
+            assert_eq!(tokens.recv_timeout(std::time::Duration::from_secs(20)), Ok(false));
+        }
+    });
+    blocking.await.unwrap();
+}
