@@ -146,7 +146,8 @@ async fn state(session: &Session, collection: &str, partitions: &[Value], questi
     let mut told = Vec::new();
     for (number, then) in partitions.iter().enumerate() {
         // The history of a repartitioned collection does not begin at 1.
-        let first = then["events"][0]["revision"].as_u64().unwrap_or(then["revision"].as_u64().unwrap() + 1);
+        let first =
+            then["events"][0]["revision"].as_u64().unwrap_or_else(|| then["revision"].as_u64().unwrap() + 1);
         told.push(partition(session, collection, number, first).await);
     }
     let mut indexed = json!({});
