@@ -10,7 +10,7 @@
 //! xxh3-128 (16, big-endian), by which a reader tells its retry from a claim that would find nothing.
 
 use std::borrow::Cow;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
 use odgm_storage::data::{DataView, Direction, Keyspace, WriteBatch};
@@ -38,8 +38,8 @@ pub(crate) struct Requests {
     places: HashMap<u128, u64>,
     /// Log time and hashed id of every position from `Counters::requests_start` on.
     queue: VecDeque<(u64, u128)>,
-    /// The hashed ids that belong to claims.
-    claims: HashSet<u128>,
+    /// Like `places`, for claims alone, because another command may reuse the id of an old claim.
+    claims: HashMap<u128, u64>,
     /// The latest outcomes, which are not yet in any view.
     unwritten: Vec<Remembered>,
     rows: SequenceWriter,
@@ -52,7 +52,7 @@ impl Requests {
         let mut loaded = Requests {
             places: HashMap::new(),
             queue: VecDeque::new(),
-            claims: HashSet::new(),
+            claims: HashMap::new(),
             unwritten: Vec::new(),
             rows,
         };
@@ -164,7 +164,7 @@ impl Requests {
     fn push(&mut self, place: u64, remembered: &Remembered) {
         let (time, hashed) = (remembered.time, xxh3_128(&remembered.rid));
         if let Outcome::Claimed(_) = remembered.outcome {
-            self.claims.insert(hashed);
+            self.claims.insert(hashed, place);
         }
         self.places.insert(hashed, place);
         self.queue.push_back((time, hashed));
@@ -182,9 +182,10 @@ impl Requests {
             // A later outcome may have reused the id.
             if self.places.get(&hashed) == Some(&place) {
                 self.places.remove(&hashed);
-                if self.claims.remove(&hashed) {
-                    executor.overlay.set_index_row(claim_row(hashed), None);
-                }
+            }
+            if self.claims.get(&hashed) == Some(&place) {
+                self.claims.remove(&hashed);
+                executor.overlay.set_index_row(claim_row(hashed), None);
             }
         }
     }
