@@ -119,6 +119,23 @@ things.count()
     assert things.get("dock") is None
 
 
+def test_waiting_threads_end_silently_while_the_exit_is_slow(node: Node, things: odgm.Collection) -> None:
+    # The program ends the wait as the exit does, and holds the grid open until the thread has noticed.
+    program = f"""
+import odgm, threading, time
+things = odgm.connect().collection("{things.name}")
+waiter = threading.Thread(target=things.lock("dock", ttl=1).acquire, daemon=True)
+waiter.start()
+(channel,) = odgm._channel._open
+while not channel.cleanups:
+    time.sleep(0.01)
+leave = channel.cleanups.pop()
+channel.cleanups.add(lambda: (leave(), waiter.join()))
+"""
+    with things.lock("dock"), python(node.endpoint, "-c", program) as process:
+        assert (process.communicate(timeout=DEADLINE), process.returncode) == (("", ""), 0)
+
+
 @pytest.mark.parametrize(
     "wait",
     [

@@ -111,9 +111,7 @@ class Channel:
     def check_open(self) -> None:
         check_not_forked()
         if self._closed.is_set():
-            if _exiting.is_set() and threading.current_thread().daemon:
-                raise SystemExit  # Ends the thread without a traceback.
-            raise Closed("the grid is closed")
+            raise closed("the grid is closed")
 
     def sleep(self, seconds: float) -> None:
         self._closed.wait(seconds)
@@ -131,7 +129,7 @@ class Channel:
         except zenoh.ZError as error:
             self.check_open()
             if self.session.is_closed():
-                raise Closed("the zenoh session is closed") from None
+                raise closed("the zenoh session is closed") from None
             raise Error(f"zenoh failed: {error}") from error
         finally:
             with self._changed:
@@ -293,6 +291,11 @@ _open: weakref.WeakSet[Channel] = weakref.WeakSet()
 """A channel that nothing refers to is collected, and zenoh then closes its session."""
 _exiting = threading.Event()
 _has_used_zenoh, _forked = threading.Event(), threading.Event()
+
+
+def closed(message: str) -> BaseException:
+    """The exception that ends a call when its grid closes. At exit, it ends a daemon thread without a traceback."""
+    return SystemExit() if _exiting.is_set() and threading.current_thread().daemon else Closed(message)
 
 
 def check_not_forked() -> None:

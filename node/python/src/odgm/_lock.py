@@ -8,9 +8,9 @@ from typing import Self
 
 from . import _encode, _uptime
 from ._attempt import Request
+from ._channel import closed
 from ._client import CLEANUP_TIMEOUT, Client
 from ._errors import (
-    Closed,
     Conflict,
     Error,
     InvalidParameter,
@@ -74,7 +74,7 @@ class _Contender:
                     raise InvalidParameter(
                         f"a ttl of {ttl} s is too short: the request took {took:.3f} s"
                     )
-        raise Closed(_CANCELLED)
+        raise closed(_CANCELLED)
 
     def leave(self) -> None:
         """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
@@ -166,7 +166,7 @@ class Lock:
             grant = contender.acquire(_uptime.now() + self._wait)
             with self._mutex:
                 if contender.has_left:
-                    raise Closed(_CANCELLED)
+                    raise closed(_CANCELLED)
                 self._grant, self._contender = grant, None
                 channel.cleanups.add(grant.abandon)
             channel.spawn("lock", grant.keep)

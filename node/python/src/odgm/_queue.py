@@ -16,9 +16,10 @@ from typing import Literal, TypeAlias
 
 from . import _encode
 from ._attempt import Attempt, Request
+from ._channel import closed
 from ._claim import Claim, Held
 from ._client import CLEANUP_TIMEOUT, Client
-from ._errors import Closed, Error, InvalidKey, NotFound, OutcomeUnknown, Refused, WrongPartition
+from ._errors import Error, InvalidKey, NotFound, OutcomeUnknown, Refused, WrongPartition
 from ._values import Item
 
 _WAIT = 5.0
@@ -129,8 +130,7 @@ class Search:
 
     def _check_present(self) -> None:
         if self._has_left:
-            self._client.channel.sleep(CLEANUP_TIMEOUT)
-            raise Closed("the grid is closed")
+            raise closed("the grid is closed")
 
     def _leave(self) -> None:
         """Releases what may have been claimed for this call. After a failure, that expires."""
