@@ -14,6 +14,7 @@ const ID: u8 = 1;
 const DECIMAL_COMMA: u8 = 2;
 const LATIN_1: u8 = 4;
 const TEXT: u8 = 8;
+const ID_FROM_ROW: u8 = 16;
 
 /// Reads a file, and checks that both exports of its keys are read back equal.
 pub fn run(input: &[u8]) -> bool {
@@ -34,6 +35,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let table = "id,n,text,ok\r\n007,1.50,\"a, \"\"b\"\"\nü\",TRUE\r\n\r\nb,-3e2,=1,false\r\n";
     let texts = [
         (ID, table),
+        (ID_FROM_ROW, table),
         (ID | DECIMAL_COMMA | TEXT, "\u{feff}# title\n ID ;n;text;\na;1.234,5;1;\nb;2;;\n"),
         (ID, "{\"id\":1,\"n\":[1.0,{\"a\":null}]}\n{\"n\": \"\\u00fc;@\", \"id\": \"b\"}\n"),
         (ID, "[{\"id\":\"a\"},\n {\"id\":-2}]"),
@@ -65,10 +67,16 @@ fn read(options: u8, bytes: &[u8]) -> Result<Vec<Write>, String> {
     let arguments = Import {
         collection: CollectionName::system(),
         file: file.path().to_owned(),
-        id: has(ID).then(|| "id".to_owned()),
+        id: Vec::from_iter(has(ID).then(|| "id".to_owned())),
+        id_from_row: has(ID_FROM_ROW) && !has(ID),
+        id_prefix: None,
+        overwrite: false,
         format: None,
         charset: has(LATIN_1).then_some(Charset::Latin1),
         text: Vec::from_iter(has(TEXT).then(|| "text".to_owned())),
+        missing: Vec::new(),
+        header_line: None,
+        decimal_point: false,
         decimal_comma: has(DECIMAL_COMMA),
         history: ImportHistory::Auto,
         dry_run: true,

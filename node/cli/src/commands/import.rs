@@ -3,15 +3,21 @@
 pub(super) mod cell;
 pub(super) mod column;
 mod exported;
+mod field;
+mod footer;
 mod header;
+mod id;
 mod json;
 mod keys;
 pub(super) mod members;
+mod numbered;
 pub(super) mod objects;
 mod plain;
 mod record;
 mod rows;
+mod shape;
 pub(super) mod source;
+mod spreadsheet;
 mod text;
 
 use std::io::IsTerminal;
@@ -26,6 +32,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use self::numbered::Numbered;
 use self::objects::Grouper;
 use self::record::{MAX_VALUE_BYTES, Problem};
 use self::source::{Contents, Source};
@@ -58,11 +65,18 @@ async fn import(client: &GridClient, format: Format, arguments: Import) -> Resul
     let (limit, history) = (value_limit(&described), arguments.history);
     let checking = tokio::task::spawn_blocking(move || {
         let mut source = Source::open(&arguments)?;
-        source.check(limit).map(|contents| (source, contents))
+        let contents = source.check(limit)?;
+        let numbered = (arguments.id_from_row && !arguments.overwrite)
+            .then(|| Numbered::read(&mut source, arguments.id_prefix.unwrap_or_default()))
+            .transpose()?;
+        Ok((source, contents, numbered))
     });
-    let (source, contents) = joined(checking)
+    let (source, contents, numbered) = joined(checking)
         .await
         .map_err(|problem| Failure::Refused(format!("{name}: {problem}. Nothing was imported")))?;
+    if let Some(numbered) = numbered {
+        numbered.check(client, &collection).await?;
+    }
     let say = |note: &str| {
         if format == Format::Text {
             output::say(note);

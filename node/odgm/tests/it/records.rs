@@ -1,6 +1,8 @@
 //! `odgm import` and `odgm export`.
 
 pub(crate) mod contents;
+mod dialects;
 mod faults;
 mod files;
+mod ids;
 mod round_trip;

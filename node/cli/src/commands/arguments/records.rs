@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::keys::collection;
@@ -38,6 +38,7 @@ pub enum ImportHistory {
 
 /// `odgm import`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("ids").args(["id", "id_from_row"]))]
 pub struct Import {
     /// The collection, which must exist.
     #[arg(value_parser = collection)]
@@ -45,9 +46,19 @@ pub struct Import {
     /// The file, or - for stdin.
     #[arg(default_value = "-")]
     pub file: PathBuf,
-    /// The column or field that holds the object id. Omit it for the output of `odgm export`.
+    /// The column or field that holds the object id. The values of several, as in --id site,serial, are joined
+    /// with ~. Omit it for the output of `odgm export`.
     #[arg(long, value_name = "COLUMN", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    pub id: Option<String>,
+    pub id: Vec<String>,
+    /// Use the number of each row as its id, starting at 1. Refused if such an object exists with another value.
+    #[arg(long)]
+    pub id_from_row: bool,
+    /// Put this text before each id, to keep the rows of several files apart.
+    #[arg(long, value_name = "TEXT", requires = "ids")]
+    pub id_prefix: Option<String>,
+    /// With --id-from-row: replace existing objects.
+    #[arg(long, requires = "id_from_row", conflicts_with = "id")]
+    pub overwrite: bool,
     /// The format. By default it is detected.
     #[arg(long, value_enum)]
     pub format: Option<RecordFormat>,
@@ -55,8 +66,17 @@ pub struct Import {
     #[arg(long, value_enum, ignore_case = true)]
     pub charset: Option<Charset>,
     /// CSV: store this column as text, even if it holds numbers. Can be repeated.
-    #[arg(long, value_name = "COLUMN", requires = "id")]
+    #[arg(long, value_name = "COLUMN", requires = "ids")]
     pub text: Vec<String>,
+    /// CSV: leave out the cells with this text, such as NULL or n/a. Can be repeated.
+    #[arg(long, value_name = "TEXT", requires = "ids")]
+    pub missing: Vec<String>,
+    /// CSV: the line of the header, starting at 1. By default it is detected.
+    #[arg(long, value_name = "LINE", value_parser = clap::value_parser!(u64).range(1..))]
+    pub header_line: Option<u64>,
+    /// CSV: numbers are written like 1234.5.
+    #[arg(long, conflicts_with = "decimal_comma")]
+    pub decimal_point: bool,
     /// CSV: numbers are written like 1.234,5.
     #[arg(long)]
     pub decimal_comma: bool,

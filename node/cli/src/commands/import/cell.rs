@@ -1,12 +1,16 @@
 //! The meaning of a CSV cell, and the apostrophes of exported CSV.
 //!
 //! In an exported file, a cell that begins with an apostrophe is text. Text gets one if it could be taken for a
-//! formula or for another type. A spreadsheet with other regional settings also starts a cell after a semicolon,
+//! formula or for another type, by an import or by a spreadsheet.
+//! A spreadsheet with other regional settings also starts a cell after a semicolon,
 //! a tab or a line break, regardless of quotes, so an apostrophe is added there too if a formula would follow.
 
 use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
+
+use super::spreadsheet;
+use crate::commands::arguments::Import;
 
 const MARK: char = '\'';
 const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
@@ -55,7 +59,22 @@ pub(super) fn classify(cell: &str, decimal: Decimal) -> Kind<'_> {
     }
 }
 
+/// Returns whether the separator in a number may be decimal or separate thousands, as in `1.250` and `1,250`.
+pub(super) fn is_grouped_or_decimal(number: &str) -> bool {
+    number.trim_start_matches('-').split_once(['.', ',']).is_some_and(|(whole, rest)| {
+        whole.len() <= 3 && whole != "0" && rest.len() == 3 && rest.bytes().all(|byte| byte.is_ascii_digit())
+    })
+}
+
 impl Decimal {
+    /// Returns the separator that an option names.
+    pub(super) fn of(arguments: &Import) -> Option<Self> {
+        match arguments.decimal_comma {
+            true => Some(Decimal::Comma),
+            false => arguments.decimal_point.then_some(Decimal::Point),
+        }
+    }
+
     /// Says how to resolve a cell of [`Kind::Ambiguous`] as a number.
     pub(super) fn advice(self) -> &'static str {
         match self {
@@ -98,7 +117,7 @@ pub(super) fn is_other_json(cell: &str) -> bool {
 /// Returns the cell of a text, in a column that has only text.
 pub(crate) fn of_text(text: &str) -> Cow<'_, str> {
     let needs_mark = text.is_empty() || text.starts_with(char::is_whitespace) || is_unsafe(text);
-    if needs_mark { marked(text) } else { guarded(text) }
+    if needs_mark || spreadsheet::may_convert(text) { marked(text) } else { guarded(text) }
 }
 
 /// Returns the cell of a JSON string.

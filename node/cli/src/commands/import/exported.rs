@@ -13,6 +13,7 @@ use super::header::Header;
 use super::members::{Members, ObjectText};
 use super::record::{self, JSON, MAX_VALUE_BYTES, Problem, Visit, shown};
 use super::rows::Row;
+use super::spreadsheet::rounding_note;
 
 /// The reader of an exported table.
 #[derive(Debug)]
@@ -49,14 +50,22 @@ impl Exported {
 
     /// Visits the rows. Returns the notes for the user.
     pub(super) fn read(&self, input: impl Read, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
-        let mut object = ObjectText::default();
+        let (mut object, mut rounded) = (ObjectText::default(), None);
         self.header.read_rows(input, |row| {
+            rounded = rounded
+                .take()
+                .or_else(|| rounding_note(row, self.reserved[Column::Object as usize].as_slice()));
             visit(row.line, self.parse(row, &mut object).map_err(|cause| Problem::Line(row.line, cause))?)
         })?;
-        Ok(Vec::from_iter(self.header.note()))
+        Ok(self.header.note().into_iter().chain(rounded).collect())
     }
 
     fn parse(&self, row: &Row, object: &mut ObjectText) -> Result<Write, String> {
+        // pandas adds row numbers when it saves an export.
+        let mut unnamed = row.filled().take_while(|(column, _)| *column < self.header.row.indent());
+        if let Some((column, cell)) = unnamed.find(|(_, cell)| cell.parse::<u64>().is_err()) {
+            return Err(format!("column {} has {}, but no name in the header", column + 1, shown(cell)));
+        }
         let exact = |column: Column| {
             self.reserved[column as usize].map(|position| row.exact(position)).filter(|cell| !cell.is_empty())
         };

@@ -1,5 +1,6 @@
 //! Finds the header and the delimiter of a CSV file, by the name of the id column.
 
+use std::borrow::Cow;
 use std::io::Read;
 
 use super::record::{Problem, listed, shown};
@@ -8,34 +9,37 @@ use super::text::{BYTE_ORDER_MARK, Text};
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
 /// Number of rows in which the header is searched.
-const SEARCHED_ROWS: usize = 30;
+pub(super) const SEARCHED_ROWS: usize = 30;
 
 /// The header of a table.
 #[derive(Debug)]
 pub(super) struct Header {
     pub(super) row: Row,
-    pub(super) id_column: usize,
-    delimiter: u8,
+    pub(super) delimiter: u8,
     /// The rows above the header.
-    titles: Vec<Title>,
+    pub(super) titles: Vec<Title>,
 }
 
 /// What is kept of a row that is not the header, because rows can be large.
 #[derive(Debug, Clone)]
-struct Title {
-    line: u64,
-    is_comment: bool,
+pub(super) struct Title {
+    pub(super) line: u64,
+    pub(super) is_comment: bool,
+    pub(super) width: usize,
+    pub(super) indent: usize,
     /// The number of cells that are not blank.
-    filled: usize,
+    pub(super) filled: usize,
     /// The beginnings of the first such cells; more than a message shows.
-    cells: Vec<String>,
+    pub(super) cells: Vec<String>,
 }
 
 impl Title {
-    fn of(row: &Row) -> Self {
+    pub(super) fn of(row: &Row) -> Self {
         Title {
             line: row.line,
             is_comment: row.cell(0).starts_with('#'),
+            width: row.width(),
+            indent: row.indent(),
             filled: row.filled().count(),
             cells: row.filled().take(16).map(|(_, cell)| cell.chars().take(64).collect()).collect(),
         }
@@ -49,16 +53,34 @@ pub(super) fn is_same_name(one: &str, other: &str) -> bool {
     one.len().max(other.len()) <= 8 * one.len().min(other.len()) && one.to_lowercase() == other.to_lowercase()
 }
 
+/// Returns the columns of a header with their names. Those before the first name are `_row`, `_row2` and so on.
+pub(super) fn names(row: &Row) -> impl Iterator<Item = (usize, Cow<'_, str>)> {
+    let unnamed = (0..row.indent()).map(|column| match column {
+        0 => (column, Cow::Borrowed("_row")),
+        _ => (column, Cow::Owned(format!("_row{}", column + 1))),
+    });
+    unnamed.chain(row.filled().map(|(column, name)| (column, Cow::Borrowed(name))))
+}
+
+/// Returns the column of a header with this name, or else with a similar one.
+pub(super) fn column_named(row: &Row, wanted: &str) -> Option<usize> {
+    let exact = row.filled().find(|(_, name)| *name == wanted).map(|(column, _)| column);
+    exact.or_else(|| names(row).find(|(_, name)| is_same_name(name, wanted)).map(|(column, _)| column))
+}
+
 impl Header {
-    /// Finds the first row that has a cell named `id`. `advice` ends the message if there is none.
-    pub(super) fn find(text: &Text, id: &str, advice: &str) -> Result<Self, Problem> {
+    /// Finds the first row that has a cell named `id`, or the first name of the list `id`. Only `line` is searched
+    /// if it is given. `advice` ends the message if there is no such row.
+    pub(super) fn find(text: &Text, id: &str, line: Option<u64>, advice: &str) -> Result<Self, Problem> {
+        let wanted = [id, id.split_once(',').map_or(id, |(first, _)| first)];
         let (mut best, mut widest, mut malformed) = (None::<Header>, None::<Title>, None);
         for delimiter in DELIMITERS {
             let (mut rows, mut titles) = (Rows::new(text.reader()?, delimiter), Vec::new());
             while titles.len() < SEARCHED_ROWS {
                 let row = match rows.next_row() {
-                    Ok(Some(row)) => row,
-                    Ok(None) => break,
+                    Ok(Some(row)) if Some(row.line) < line => continue,
+                    Ok(Some(row)) if line.is_none_or(|line| row.line == line) => row,
+                    Ok(_) => break,
                     Err(problem) => {
                         malformed.get_or_insert(problem);
                         break;
@@ -69,12 +91,10 @@ impl Header {
                 if best.as_ref().is_some_and(|best| rank(&best.row) <= (false, row.line)) {
                     break;
                 }
-                let exact = row.filled().find(|(_, name)| *name == id);
-                let similar = || row.filled().find(|(_, name)| is_same_name(name, id));
-                if let Some(id_column) = exact.or_else(similar).map(|(column, _)| column)
+                if wanted.iter().any(|name| column_named(row, name).is_some())
                     && best.as_ref().is_none_or(|best| rank(row) < rank(&best.row))
                 {
-                    best = Some(Header { row: row.clone(), id_column, delimiter, titles: titles.clone() });
+                    best = Some(Header { row: row.clone(), delimiter, titles: titles.clone() });
                     if row.filled().count() > 1 {
                         break;
                     }
@@ -87,12 +107,22 @@ impl Header {
             }
         }
         match (best, malformed, widest) {
-            (Some(header), ..) => header.check_titles(),
+            (Some(header), ..) => header.check_titles(id),
             (None, Some(problem), None | Some(Title { filled: ..=1, .. })) => Err(problem),
-            (None, _, None) => Err(Problem::File("the file has no header".to_owned())),
+            (None, _, None) => Err(Header::absent(line)),
             (None, _, Some(Title { line, cells, .. })) => {
                 Err(Problem::Line(line, format!("the columns are {}; {advice}", listed(cells))))
             }
+        }
+    }
+
+    /// Returns the problem of a file without any row, or without a row in the line of `--header-line`.
+    pub(super) fn absent(line: Option<u64>) -> Problem {
+        match line {
+            Some(line) => {
+                Problem::Line(line, "--header-line names this line, but no row begins here".to_owned())
+            }
+            None => Problem::File("the file has no header".to_owned()),
         }
     }
 
@@ -101,15 +131,15 @@ impl Header {
     }
 
     /// Refuses rows above the header that may be data.
-    fn check_titles(self) -> Result<Self, Problem> {
+    fn check_titles(self, id: &str) -> Result<Self, Problem> {
         let is_title = |row: &&Title| row.is_comment || row.filled <= (self.named() / 2).max(1);
         let Some(line) = self.titles.iter().find(|row| !is_title(row)).map(|row| row.line) else {
             return Ok(self);
         };
-        let (header, id) = (self.row.line, shown(self.row.cell(self.id_column)));
+        let (header, id) = (self.row.line, shown(id));
         let cause = format!(
             "this row has too many cells for a title, but the first row with the column {id} is in line \
-             {header}; move the header to the top"
+             {header}; move the header to the top, or skip the rows above it with --header-line {header}"
         );
         Err(Problem::Line(line, cause))
     }
@@ -128,8 +158,8 @@ impl Header {
         input: impl Read,
         mut visit: impl FnMut(&Row) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
-        let named =
-            Vec::from_iter((0..self.row.width()).map(|column| !self.row.exact(column).trim().is_empty()));
+        let mut named = vec![false; self.row.width()];
+        names(&self.row).for_each(|(column, _)| named[column] = true);
         let width = named.iter().rposition(|is_named| *is_named).map_or(0, |last| last + 1);
         let mut rows = Rows::new(input, self.delimiter);
         while let Some(row) = rows.next_row()? {

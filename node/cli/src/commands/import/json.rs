@@ -1,5 +1,6 @@
 //! Reads JSON objects that follow each other, usually one per line, or that are the elements of arrays.
 
+use std::borrow::Cow;
 use std::io::Read;
 
 use odgm_shard_client::copy::Write;
@@ -7,6 +8,7 @@ use odgm_shard_protocol::object::Value;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
+use super::id::Ids;
 use super::members::{self, Members};
 use super::record::{self, MAX_RECORD_BYTES, MAX_VALUE_BYTES, Problem, Visit, listed, shown};
 use super::text::Lines;
@@ -14,11 +16,11 @@ use super::text::Lines;
 /// Number of bytes that are read at a time.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Visits the objects. With `id`, each is a value; without, it describes a key. Returns the notes for the user.
-pub(super) fn read(input: impl Read, id: Option<&str>, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
-    let limit = if id.is_some() { MAX_VALUE_BYTES } else { MAX_RECORD_BYTES };
+/// Visits the objects. With `ids`, each is a value; without, it describes a key. Returns the notes for the user.
+pub(super) fn read(input: impl Read, ids: Option<&Ids>, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
+    let limit = if ids.is_some() { MAX_VALUE_BYTES } else { MAX_RECORD_BYTES };
     let mut window = Window { input, limit, bytes: Vec::new(), start: 0, lines: Lines::default() };
-    let (mut place, mut without_value) = (Place::Outside, 0_u64);
+    let (mut place, mut number, mut without_value) = (Place::Outside, 0, 0_u64);
     while let Some(next) = window.peek()? {
         let line = window.lines.current();
         place = place.after(next).map_err(|expected| {
@@ -30,7 +32,8 @@ pub(super) fn read(input: impl Read, id: Option<&str>, visit: Visit<'_>) -> Resu
             window.consume(1);
             continue;
         }
-        match window.parse(id)?.map_err(|cause| Problem::Line(line, cause))? {
+        number += 1;
+        match window.parse(ids, number)?.map_err(|cause| Problem::Line(line, cause))? {
             Some(write) => visit(line, write)?,
             None => without_value += 1,
         }
@@ -108,13 +111,12 @@ impl<R: Read> Window<R> {
     }
 
     /// Parses and consumes an object.
-    fn parse(&mut self, id: Option<&str>) -> Result<Meaning, Problem> {
+    fn parse(&mut self, ids: Option<&Ids>, number: u64) -> Result<Meaning, Problem> {
         loop {
             let rest = self.rest();
-            let parsed = match id {
-                Some(id) => {
-                    first(rest).map(|(members, end)| (plain(&members, &rest[..end], id).map(Some), end))
-                }
+            let parsed = match ids {
+                Some(ids) => first(rest)
+                    .map(|(members, end)| (plain(&members, &rest[..end], ids, number).map(Some), end)),
                 None => first::<Described>(rest).map(|(described, end)| (described.into_write(), end)),
             };
             let error = match parsed {
@@ -162,10 +164,18 @@ fn describe(error: &serde_json::Error, line: u64) -> String {
 }
 
 /// Returns the write that stores an object as it is written.
-fn plain(members: &Members<'_>, text: &[u8], id: &str) -> Result<Write, String> {
-    if id == "object" && serde_json::from_slice::<Described>(text).is_ok_and(|line| line.encoding.is_some()) {
-        return Err("odgm wrote this file; import it without --id".to_owned());
+fn plain(members: &Members<'_>, text: &[u8], ids: &Ids, number: u64) -> Result<Write, String> {
+    let names = ids.names(|wanted| members.0.iter().any(|(name, _)| name == wanted));
+    if matches!(names[..], [] | ["object", ..])
+        && serde_json::from_slice::<Described>(text).is_ok_and(|line| line.encoding.is_some())
+    {
+        return Err("odgm wrote this file; import it without --id or --id-from-row".to_owned());
     }
+    let parts = names.iter().map(|name| id_part(members, name)).collect::<Result<Vec<_>, _>>()?;
+    Ok(record::json_write(ids.key(number, &parts)?, text))
+}
+
+fn id_part<'a>(members: &Members<'a>, id: &str) -> Result<Cow<'a, str>, String> {
     let mut ids = members.0.iter().filter(|(name, _)| name == id).map(|(_, value)| *value);
     let value = match (ids.next(), ids.next()) {
         (Some(value), None) => value,
@@ -178,7 +188,7 @@ fn plain(members: &Members<'_>, text: &[u8], id: &str) -> Result<Write, String> 
     let is_integer = value.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
     let name = if is_integer { Some(value.into()) } else { members::string(value) };
     let name = name.ok_or_else(|| format!("the id {} is neither a string nor an integer", shown(value)))?;
-    Ok(record::json_write(record::key(&name, None)?, text))
+    if name.is_empty() { Err(format!("the id in the field {id:?} is empty")) } else { Ok(name) }
 }
 
 /// A key as `odgm export` and `odgm list --values -o json` print it.
@@ -242,7 +252,8 @@ mod tests {
         let (start, mut sizes) = (r#"{"id":1,"a":""#, Vec::new());
         let line = format!("{start}{}\"}}\n", "x".repeat(MAX_VALUE_BYTES - start.len() - 2));
         let input = line.as_bytes().chain(start.as_bytes()).chain(std::io::repeat(b'x'));
-        let problem = read(input, Some("id"), &mut |_, write| {
+        let ids = Ids { given: vec!["id".to_owned()], prefix: String::new() };
+        let problem = read(input, Some(&ids), &mut |_, write| {
             sizes.extend(write.value.map(|value| value.payload.len()));
             Ok(())
         });

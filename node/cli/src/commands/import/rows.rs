@@ -31,6 +31,8 @@ pub(super) struct Rows<R> {
 pub(super) struct Row {
     /// The line on which the row begins.
     pub(super) line: u64,
+    /// Whether a blank row precedes this one.
+    pub(super) is_after_gap: bool,
     /// All cells, without separators.
     text: String,
     ends: Vec<usize>,
@@ -42,6 +44,15 @@ impl Row {
         self.ends.len()
     }
 
+    /// Returns the number of blank cells at the beginning.
+    pub(super) fn indent(&self) -> usize {
+        self.filled().next().map_or(0, |(column, _)| column)
+    }
+
+    pub(super) fn is_quoted(&self, column: usize) -> bool {
+        self.quoted.get(column) == Some(&true)
+    }
+
     /// Returns a cell as written, or an empty one beyond the end of the row.
     pub(super) fn exact(&self, column: usize) -> &str {
         let Some(&end) = self.ends.get(column) else { return "" };
@@ -50,7 +61,7 @@ impl Row {
 
     /// Returns a cell without surrounding spaces, unless these are within quotes.
     pub(super) fn cell(&self, column: usize) -> &str {
-        if self.quoted.get(column) == Some(&true) { self.exact(column) } else { self.exact(column).trim() }
+        if self.is_quoted(column) { self.exact(column) } else { self.exact(column).trim() }
     }
 
     /// Returns the cells that are not blank with their columns, without surrounding spaces.
@@ -105,6 +116,7 @@ impl<R: Read> Rows<R> {
     }
 
     pub(super) fn next_row(&mut self) -> Result<Option<&Row>, Problem> {
+        let next_line = self.lines.current();
         loop {
             let read = self.read_row();
             let mut raw = self.raw.as_slice();
@@ -119,7 +131,7 @@ impl<R: Read> Rows<R> {
                 return Ok(None);
             }
             self.lines.advance(raw);
-            self.row.line = line;
+            (self.row.line, self.row.is_after_gap) = (line, line > next_line);
             self.row.check_quotes(raw).map_err(|cause| Problem::Line(line, cause))?;
             if self.row.filled().next().is_some() {
                 return Ok(Some(&self.row));

@@ -12,11 +12,12 @@ use super::cell::Decimal;
 use super::column::Column;
 use super::exported::Exported;
 use super::header::Header;
-use super::json;
+use super::id::Ids;
 use super::keys::Keys;
 use super::plain::Plain;
 use super::record::{Problem, Visit};
 use super::text::Text;
+use super::{json, shape};
 use crate::backup::Location;
 use crate::commands::arguments::{Import, RecordFormat};
 use crate::commands::progress::{self, Unit};
@@ -28,7 +29,7 @@ pub(crate) struct Source {
 }
 
 enum Reader {
-    Json { id: Option<String> },
+    Json(Option<Ids>),
     Plain(Plain),
     Exported(Exported),
 }
@@ -53,12 +54,10 @@ impl Source {
         let text = Text::decode(location.open()?, arguments.charset)?;
         let reader = match arguments.format.map_or_else(|| detect(path, &text), Ok)? {
             RecordFormat::Csv => table(&text, arguments)?,
-            RecordFormat::Jsonl if arguments.decimal_comma || !arguments.text.is_empty() => {
-                return Err(Problem::File(
-                    "--text and --decimal-comma are for CSV, but this is JSON".to_owned(),
-                ));
+            RecordFormat::Jsonl => {
+                refuse_csv_options(arguments)?;
+                Reader::Json(Ids::of(arguments))
             }
-            RecordFormat::Jsonl => Reader::Json { id: arguments.id.clone() },
         };
         Ok(Source { text, reader })
     }
@@ -81,15 +80,20 @@ impl Source {
                 Ok(())
             })?;
         }
-        suspects.finish()?;
+        suspects.finish().map_err(|problem| match self.reader {
+            Reader::Json(None) | Reader::Exported(_) => problem,
+            _ => Problem::File(format!(
+                "{problem}; if these are different objects, name more columns with --id, or use --id-from-row"
+            )),
+        })?;
         Ok(Contents { objects, keys, bytes, notes })
     }
 
-    /// Visits all keys, and advances the bar by the bytes read. The values are final only after [`Source::check`].
+    /// Visits all keys, and advances the bar by the bytes read.
     pub(crate) fn read(&mut self, bar: &ProgressBar, visit: Visit<'_>) -> Result<Vec<String>, Problem> {
         let input = bar.wrap_read(self.text.reader()?);
         match &mut self.reader {
-            Reader::Json { id } => json::read(input, id.as_deref(), visit),
+            Reader::Json(ids) => json::read(input, ids.as_ref(), visit),
             Reader::Plain(plain) => plain.read(input, visit),
             Reader::Exported(exported) => exported.read(input, visit),
         }
@@ -112,18 +116,37 @@ fn detect(path: &Path, text: &Text) -> Result<RecordFormat, Problem> {
     Ok(if is_json { RecordFormat::Jsonl } else { RecordFormat::Csv })
 }
 
+fn refuse_csv_options(arguments: &Import) -> Result<(), Problem> {
+    let options = [
+        ("--text", !arguments.text.is_empty()),
+        ("--missing", !arguments.missing.is_empty()),
+        ("--header-line", arguments.header_line.is_some()),
+        ("--decimal-point", arguments.decimal_point),
+        ("--decimal-comma", arguments.decimal_comma),
+    ];
+    match options.into_iter().find(|(_, is_given)| *is_given) {
+        Some((option, _)) => Err(Problem::File(format!("{option} is for CSV, but this is JSON"))),
+        None => Ok(()),
+    }
+}
+
 fn table(text: &Text, arguments: &Import) -> Result<Reader, Problem> {
-    let decimal = if arguments.decimal_comma { Decimal::Comma } else { Decimal::Point };
-    let Some(id) = &arguments.id else {
-        let header = Header::find(text, Column::Object.name(), "name the one that holds the id with --id")?;
-        return Exported::new(header, decimal).map(Reader::Exported);
+    let line = arguments.header_line;
+    let Some(ids) = Ids::of(arguments) else {
+        let advice = "name the one that holds the id with --id, or pass --id-from-row";
+        let header = Header::find(text, Column::Object.name(), line, advice)?;
+        return Exported::new(header, Decimal::of(arguments).unwrap_or(Decimal::Point)).map(Reader::Exported);
     };
-    let header = Header::find(text, id, &format!("--id {id:?} names none of them"))?;
+    let header = match ids.given.first() {
+        Some(id) => Header::find(text, id, line, &format!("--id {id:?} names none of them"))?,
+        None => shape::find(text, line)?,
+    };
     if header.row.filled().any(|(_, name)| Column::named(name) == Some(Column::Object)) {
-        let cause = "odgm wrote this file, as the column \"_object\" shows; import it without --id";
+        let cause =
+            "odgm wrote this file, as the column \"_object\" shows; import it without --id or --id-from-row";
         return Err(Problem::Line(header.row.line, cause.to_owned()));
     }
-    Plain::new(header, id, &arguments.text, decimal).map(Reader::Plain)
+    Plain::open(text, header, ids, arguments).map(Reader::Plain)
 }
 
 /// Refuses what a node would refuse.

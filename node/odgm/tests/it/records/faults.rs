@@ -90,11 +90,14 @@ fn an_import_needs_only_the_write_permission_and_an_export_only_read() {
         (output.status.code(), stdout(&output) + &stderr(&output))
     };
     let (import, export) = (["import", "default", &file, "--id", "id"], ["export", "default"]);
+    let numbered = ["import", "default", &file, "--id-from-row", "--overwrite"];
     for (user, arguments, code, expected) in [
         ("rita", &import[..], 1, "FORBIDDEN"),
         ("loader", &import[..], 0, "imported 1 object"),
         ("loader", &export[..], 1, "FORBIDDEN"),
         ("rita", &export[..], 0, "exported 1 object"),
+        ("loader", &numbered[..4], 1, "needs the read permission"),
+        ("loader", &numbered[..], 0, "imported 1 object"),
     ] {
         let (found, said) = run(user, arguments);
         assert!(found == Some(code) && said.contains(expected), "{user} {arguments:?}: {found:?} {said}");

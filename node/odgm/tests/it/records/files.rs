@@ -48,7 +48,7 @@ async fn saved_files_give_the_same_objects_as_a_clean_one() {
 #[test]
 fn a_refusal_names_the_line_and_the_cause_and_changes_nothing() {
     let long = format!("id,n\na,1\nb,{}\n", "x".repeat(100));
-    let files: [(&[u8], &str); 17] = [
+    let files: [(&[u8], &str); 23] = [
         (b"id,n\r\na,1\r\n\r\nb,caf\xe9\r\n", "line 4: the text is not UTF-8"),
         (b"id,n\na,\"two\nlines\"\nb,\"open\nc,3\n", "line 4: the quotation mark that opens column 2"),
         (b"id,n\ra,1\rb, \"x\"\r", "line 3: column 2 has a space before"),
@@ -60,6 +60,12 @@ fn a_refusal_names_the_line_and_the_cause_and_changes_nothing() {
         (b"id,n\na,1\nb/c,2\n", "line 3: object id \"b/c\" must not contain"),
         (b"id,n\na,1\nid,n\nb,2\n", "line 3: the header is repeated"),
         (b"id,n\na,1\nb,2\nTotal,3\n", "line 4: the last row looks like totals"),
+        (b"id,n\na,1\nb,2\nGesamt,3\n,\nSource: us,\n", "line 4: the last row looks like totals"),
+        (b"id,n\r\na,1\r\nb,2\r\n\r\nAs of May,\r\n", "line 5: \"As of May\" looks like a footnote"),
+        (b"id;n\na;980\nb;1.250\n", "line 3: \"1.250\" in column \"n\" is ambiguous"),
+        (b"id;n;m\na;1.5;2,5\n", "line 2: \"2,5\" in column \"m\" is ambiguous"),
+        (b"\"id\",\"n\"\n\"a\",1\nNA,2\n", "line 3: the id in column \"id\" is empty or missing"),
+        (b"id,,n\na,x,1\n", "line 2: column 2 has \"x\", but no name"),
         (b"a,1\nid,n\nb,2\n", "line 1: this row has too many cells for a title"),
         (b"key;n\na;1\n", "line 1: the columns are \"key\", \"n\""),
         (long.as_bytes(), "line 3: the value of \"b\" has 117 bytes, the limit is 100"),

@@ -130,6 +130,18 @@ async fn any_keys_are_read_back_equal_in_both_formats() {
 }
 
 #[test]
+fn ids_that_a_spreadsheet_would_convert_are_marked() {
+    let node = Node::start();
+    let cells = "'(5) '007 '1.10 '10:30 '1736935200123456789 '1e5 '2024-01-31 3f2b 42 '5% 'SEP1 a1 r4 'true";
+    let lines = String::from_iter(
+        cells.split(' ').map(|cell| json!({"object": cell.replace('\'', ""), "value": "v"}).to_string()),
+    );
+    node.done(&["import", "default", &save(&node, "ids.jsonl", lines)]);
+    let csv = node.done(&["export", "default", "--format", "csv"]);
+    assert_eq!(csv.replace(",v\n", " "), format!("_object,_value\n{cells},v"));
+}
+
+#[test]
 fn json_objects_are_exported_as_columns_that_can_be_edited() {
     let node = Node::start();
     let lines = r#"{"id":"a","load":-1.50}
@@ -139,7 +151,7 @@ fn json_objects_are_exported_as_columns_that_can_be_edited() {
     let csv = node.done(&["export", "default", "--format", "csv"]);
     let expected = r#"_object,id,zip,load,_original
 a,a,,-1.50,
-b,b,007,2,
+b,b,'007,2,
 c,c,'=A1,,"{""id"": ""c"", ""zip"": ""=A1""}""#;
     assert_eq!(csv, expected);
 
