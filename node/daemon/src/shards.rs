@@ -114,7 +114,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                     is_rewound: collection.rewound || collection.restore.is_some(),
                     mode,
                     inherited: inherited[name].clone(),
-                    ..host.limits_of(&collection.spec.limits)
+                    ..host.limits_of(collection)
                 },
                 tombstones: collection.spec.tombstones().unwrap_or_default().retain.duration(),
                 formats,

@@ -25,6 +25,7 @@ pub(super) async fn subscribe(
         Capture::new(spec).map(Arc::new)
     };
     let captures: BTreeMap<_, Vec<_>> = (map.collections.iter())
+        .filter(|(_, collection)| !collection.record.is_restoring())
         .map(|(name, collection)| (name, collection.record.capture.iter().filter_map(usable).collect()))
         .collect();
     // A replica that is moving away may still be serving.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use odgm_shard_protocol::quantity::Size;
-use odgm_shard_server::cluster::limits::LimitsSpec;
+use odgm_shard_server::cluster::CollectionRecord;
 use odgm_shard_server::replication::ShardFactory;
 use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_shard_server::runtime::CoreRuntime;
@@ -38,8 +38,13 @@ pub(crate) struct ShardHost {
 
 impl ShardHost {
     /// Returns the request limits of a collection, capped by the limits of this node.
-    pub(crate) fn limits_of(&self, spec: &LimitsSpec) -> Limits {
-        let of_node = self.member.config.shard_limits();
+    pub(crate) fn limits_of(&self, collection: &CollectionRecord) -> Limits {
+        let (spec, of_node) = (&collection.spec.limits, self.member.config.shard_limits());
+        if collection.is_restoring() {
+            // A backup may hold more than the limits allow, because lowering a limit keeps the existing values.
+            let quota = Quota { writes_per_second: spec.writes_per_second, ..Quota::default() };
+            return Limits { value_bytes: Limits::default().value_bytes, quota, ..of_node };
+        }
         let value_bytes =
             spec.value_bytes.map_or(of_node.value_bytes, |size| size.bytes().min(of_node.value_bytes));
         let quota = Quota {

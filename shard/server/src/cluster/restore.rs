@@ -11,11 +11,11 @@ use super::records::{self, RestoreRecord};
 use super::{ClusterMap, CollectionRecord, formats, transaction};
 use crate::state::Operation;
 
-/// Closes a collection to clients, and creates it first if it does not exist. Its captures start with
+/// Closes a collection to clients, and creates it first if it does not exist. It captures nothing until
 /// [`finish`].
 ///
 /// # Errors
-/// Fails if the collection cannot be created or has captures, or if a node would not close its shards.
+/// Fails if the collection cannot be created, if a capture is taken, or if a node would not close its shards.
 pub fn begin(
     map: &ClusterMap,
     description: &CollectionDescription,
@@ -41,9 +41,9 @@ pub fn begin(
             restore,
         );
     };
-    if !existing.record.capture.is_empty() {
-        return Err(Refused::Exists(format!("collection {name}, which captures keys,")));
-    }
+    let mut replaced = map.clone();
+    replaced.collections.remove(&name);
+    transaction::claim_keys(&replaced, &name, &description.capture)?;
     if existing.record.repartitioning().is_some() {
         return Err(Refused::Exists(format!("collection {name}, which is being repartitioned,")));
     }
@@ -70,5 +70,9 @@ pub fn finish(
     collection.record.restore =
         source.map(|source| RestoreRecord { source: source.to_owned(), complete: true });
     collection.record.rewound = true;
+    if source.is_some() && update.capture.is_some() {
+        // The objects have the layout of the backup's captures, whatever the collection captured before.
+        collection.record.capture.clear();
+    }
     transaction::update_collection(&map, name, update, limits)
 }

@@ -127,7 +127,7 @@ fn all_read(map: &ClusterMap, spec: &CollectionSpec) -> Result<(), Refused> {
 
 /// Returns the captures to record for a collection. The transaction must check and write the counters, so that
 /// two collections cannot claim the same keys concurrently.
-fn claim_keys(
+pub(super) fn claim_keys(
     map: &ClusterMap,
     name: &CollectionName,
     wanted: &[CaptureSpec],
