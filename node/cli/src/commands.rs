@@ -26,6 +26,7 @@ mod recover;
 mod repartition;
 mod restore;
 mod session;
+mod signals;
 mod slow;
 mod snapshot;
 mod start;

@@ -2,7 +2,6 @@
 
 mod child;
 mod guard;
-mod signals;
 
 use std::os::fd::AsRawFd;
 use std::time::Duration;
@@ -17,10 +16,10 @@ use tokio::net::unix::pipe;
 use self::child::{Child, exit_code_of};
 use self::guard::LOST;
 pub(super) use self::guard::execute;
-use self::signals::{FOR_THE_COMMAND, Signals};
 use super::arguments::{self, Common};
 use super::health;
 use super::session::Connected;
+use super::signals::{FOR_THE_COMMAND, Signals};
 use crate::output::{self, Failure, Format};
 
 pub(super) async fn run(common: &Common, arguments: arguments::Lock) -> Result<u8, Failure> {

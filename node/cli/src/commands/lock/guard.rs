@@ -12,8 +12,8 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
 use super::child::{self, Child};
-use super::signals::{FOR_THE_COMMAND, Signals};
 use crate::commands::arguments::LockedCommand;
+use crate::commands::signals::{FOR_THE_COMMAND, Signals};
 use crate::output;
 
 /// The exit code after the lock was lost (EX_TEMPFAIL).

@@ -1,4 +1,4 @@
-//! The signals that `odgm lock` passes on instead of dying of them.
+//! The signals that would end the process. `odgm lock` passes them on, and `odgm backup` cleans up first.
 
 use std::future::poll_fn;
 use std::io;
