@@ -6,13 +6,16 @@ import contextlib
 import json
 import os
 import pathlib
+import select
 import socket
+import socketserver
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import urllib.request
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 PROGRAM, MINIO = (pathlib.Path(argument).resolve() for argument in sys.argv[1:3])
@@ -47,6 +50,28 @@ def running(command: list[str], directory: pathlib.Path, ready: str, **variables
     finally:
         server.kill()
         server.wait()
+
+
+@contextlib.contextmanager
+def uplink(storage: str, cuts: Callable[[bytes], bool]) -> Iterator[str]:
+    """Yields the URL of a proxy. It closes a connection instead of forwarding the data for which `cuts` is true."""
+    class Forward(socketserver.BaseRequestHandler):
+        def handle(self) -> None:
+            host, port = storage.split(":")
+            with contextlib.suppress(OSError), socket.create_connection((host, int(port))) as server:
+                peers = {self.request: server, server: self.request}
+                while True:
+                    sender = select.select(list(peers), [], [])[0][0]
+                    if not (data := sender.recv(1 << 16)) or cuts(data):
+                        return
+                    peers[sender].sendall(data)
+
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Forward) as proxy:
+        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{proxy.server_address[1]}"
+        finally:
+            proxy.shutdown()
 
 
 def check(directory: pathlib.Path, node: str, storage: str) -> None:
@@ -85,6 +110,44 @@ def check(directory: pathlib.Path, node: str, storage: str) -> None:
     assert (restored["file"], restored["objects"]) == (second["file"], 4), restored
     assert run("get", "copy/large2", "--raw").stdout == value.read_bytes()
 
+    faults = {b"partNumber=2", b"<CompleteMultipartUploadResult"}
+    transferred = 0
+
+    def cut_once(data: bytes) -> bool:
+        found = {fault for fault in faults.copy() if fault in data}
+        faults.difference_update(found)
+        return bool(found)
+
+    def cut_regularly(data: bytes) -> bool:
+        nonlocal transferred
+        transferred += len(data)
+        return transferred % (3 << 20) < len(data)
+
+    def take_the_name(data: bytes) -> bool:
+        if data.startswith(b"POST /backups/race?uploadId="):
+            done("backup", "s3://backups/race", "copy")
+        return False
+
+    def terminate(data: bytes) -> bool:
+        if is_due := b"partNumber=2" in data:
+            backup.terminate()
+        return is_due
+
+    with uplink(storage, cut_once) as url:
+        result = run("backup", "s3://backups/cut", "default", AWS_ENDPOINT=url)
+        assert result.returncode == 0 and not faults, result
+    with uplink(storage, cut_regularly) as url:
+        result = run("restore", "s3://backups/cut", "--check", AWS_ENDPOINT=url)
+        assert result.returncode == 0 and transferred < 2 * second["file_bytes"], result
+    with uplink(storage, take_the_name) as url:
+        refused("already exists", "backup", "s3://backups/race", "default", AWS_ENDPOINT=url)
+    with uplink(storage, terminate) as url:
+        command = [str(PROGRAM), "backup", "s3://backups/stopped", "default"]
+        backup = subprocess.Popen(command, env=variables | {"AWS_ENDPOINT": url}, stderr=subprocess.PIPE)
+        errors = backup.communicate(timeout=120)[1]
+        assert backup.returncode == 1 and b"interrupted" in errors, errors
+    assert not list(directory.glob("storage/.minio.sys/multipart/**/part.1")), "an upload was not aborted"
+
 
 with tempfile.TemporaryDirectory() as temporary:
     root = pathlib.Path(temporary)
@@ -98,4 +161,4 @@ with tempfile.TemporaryDirectory() as temporary:
         running([str(PROGRAM), "start", *(f"--set={one}" for one in settings)], root, f"http://{http}/readyz"),
     ):
         check(root, clients, s3)
-print("backups in S3: written in parts, pruned, refused with a cause, and restored")
+print("backups in S3: written in parts, continued after cuts, aborted, pruned, refused with a cause, and restored")

@@ -45,6 +45,11 @@ pub struct StoppedNode {
 }
 
 impl StoppedNode {
+    /// Returns the id of the node's cluster.
+    pub fn cluster(&self) -> uuid::Uuid {
+        self.membership.cluster
+    }
+
     /// Locks a data directory and reads the records of its cluster.
     ///
     /// # Errors

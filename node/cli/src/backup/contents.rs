@@ -1,6 +1,9 @@
 //! The JSON records of a backup.
 
+use std::collections::BTreeMap;
+
 pub(crate) use odgm_shard_client::copy::Tally;
+use odgm_shard_server::cluster::Replication;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::runtime::{CoreRuntime, Runtime, unix_ms};
 use serde::{Deserialize, Serialize};
@@ -14,17 +17,57 @@ pub(crate) struct Header {
     /// The version of the program that wrote the backup.
     pub(crate) version: String,
     pub(crate) collections: Vec<CollectionDescription>,
+    /// Greater than the order and the time of every backup that was in the directory. Backups are sorted by the greater
+    /// of their order and their time, so a wrong clock cannot reorder them.
+    #[serde(default)]
+    pub(crate) order: u64,
+    /// The source of each collection, by name. Earlier versions recorded none.
+    #[serde(default)]
+    pub(crate) sources: BTreeMap<String, Source>,
+    /// The collections that were left out because they were being restored.
+    #[serde(default)]
+    pub(crate) left_out: Vec<String>,
+}
+
+/// The identity of a collection, and its state just before it was copied.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Source {
+    /// The id of the cluster. Older nodes do not report it.
+    pub(crate) cluster: Option<String>,
+    /// The incarnation at which the unbroken history of the collection began.
+    pub(crate) origin: String,
+    pub(crate) incarnation: String,
+    /// The sum of the revisions of the partitions of a `raft` collection, which never falls within an incarnation.
+    /// 0 for the other kinds, whose revisions belong to a replica.
+    pub(crate) revisions: u64,
+    pub(crate) has_objects: bool,
 }
 
 impl Header {
-    pub(crate) fn new(collections: Vec<CollectionDescription>) -> Self {
+    /// Returns a header without collections.
+    pub(crate) fn new(order: u64) -> Self {
         Header {
             id: uuid::Uuid::new_v4().simple().to_string(),
-            created_unix_ms: unix_ms(CoreRuntime::wall_clock()),
+            created_unix_ms: now_unix_ms(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            collections,
+            collections: Vec::new(),
+            order,
+            sources: BTreeMap::new(),
+            left_out: Vec::new(),
         }
     }
+
+    pub(crate) fn add(&mut self, description: CollectionDescription, mut source: Source) {
+        if description.spec.replication != Replication::Raft {
+            source.revisions = 0;
+        }
+        self.sources.insert(description.spec.name.clone(), source);
+        self.collections.push(description);
+    }
+}
+
+pub(crate) fn now_unix_ms() -> u64 {
+    unix_ms(CoreRuntime::wall_clock())
 }
 
 /// The record that completes the copy of one partition.

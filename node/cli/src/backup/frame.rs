@@ -42,7 +42,6 @@ impl Encoded {
 /// Writes frames in sequence.
 pub(super) struct FrameWriter<W> {
     pub(super) output: W,
-    pub(super) bytes: u64,
     /// The checksum of the previous frame, which seeds the next.
     chain: u64,
 }
@@ -51,12 +50,11 @@ impl<W: Write> FrameWriter<W> {
     pub(super) fn new(mut output: W) -> io::Result<Self> {
         let start = [&MAGIC[..], &VERSION.to_le_bytes()].concat();
         output.write_all(&start)?;
-        Ok(FrameWriter { output, bytes: start.len() as u64, chain: 0 })
+        Ok(FrameWriter { output, chain: 0 })
     }
 
     pub(super) fn write(&mut self, Encoded(frame): &Encoded) -> io::Result<()> {
         self.chain = xxh3_64_with_seed(frame, self.chain);
-        self.bytes += (frame.len() + CHECKSUM_BYTES) as u64;
         self.output.write_all(frame)?;
         self.output.write_all(&self.chain.to_le_bytes())
     }
@@ -73,7 +71,7 @@ pub(super) struct FrameReader<R> {
 impl<R: Read> FrameReader<R> {
     pub(super) fn new(mut input: R) -> io::Result<Self> {
         let mut start = Vec::new();
-        input.by_ref().take(MAGIC.len() as u64 + 4).read_to_end(&mut start)?;
+        input.by_ref().take(MAGIC.len() as u64 + 4).read_to_end(&mut start).map_err(unreadable)?;
         let Some(version) = start.strip_prefix(MAGIC).and_then(|version| version.try_into().ok()) else {
             return Err(invalid(
                 "not an odgm backup; `odgm snapshot import` reads the files of `odgm snapshot export`",
@@ -112,7 +110,11 @@ impl<R: Read> FrameReader<R> {
 
     /// Checks that nothing follows the last frame.
     pub(super) fn finish(&mut self) -> io::Result<()> {
-        if self.input.read(&mut [0])? == 0 { Ok(()) } else { Err(self.damaged("data after the end")) }
+        if self.input.read(&mut [0]).map_err(unreadable)? == 0 {
+            Ok(())
+        } else {
+            Err(self.damaged("data after the end"))
+        }
     }
 
     pub(super) fn damaged(&self, problem: &str) -> io::Error {
@@ -121,13 +123,23 @@ impl<R: Read> FrameReader<R> {
 
     fn append(&mut self, frame: &mut Vec<u8>, bytes: usize) -> io::Result<()> {
         frame.reserve_exact(bytes);
-        if self.input.by_ref().take(bytes as u64).read_to_end(frame)? < bytes {
+        if self.input.by_ref().take(bytes as u64).read_to_end(frame).map_err(unreadable)? < bytes {
             return Err(invalid(format!(
                 "the backup is truncated or damaged: its frame at byte {} is incomplete",
                 self.offset
             )));
         }
         Ok(())
+    }
+}
+
+/// Explains a failure to decrypt.
+fn unreadable(error: io::Error) -> io::Error {
+    match error.kind() {
+        ErrorKind::InvalidData | ErrorKind::UnexpectedEof => {
+            invalid(format!("the backup is truncated or damaged: {error}"))
+        }
+        _ => error,
     }
 }
 

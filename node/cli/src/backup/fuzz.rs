@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::contents::{Section, Tally};
 use super::frame::{Encoded, FrameWriter, Kind};
-use super::read::verify;
+use super::read::{label, verify};
 
 /// Never occurs in UTF-8.
 const SEPARATOR: u8 = 0xfe;
@@ -21,12 +21,15 @@ const SEPARATOR: u8 = 0xfe;
 /// Verifies a backup, and checks that its keys are those that its sections count.
 pub fn run(input: &[u8]) -> bool {
     let Some((mode, rest)) = input.split_first() else { return false };
+    drop(label(&mut &*rest));
     let write = || {
         let mut file = tempfile::tempfile()?;
         file.write_all(&if mode % 2 == 1 { sealed(rest)? } else { rest.to_vec() })?;
         io::Result::Ok(file)
     };
-    let Ok(backup) = verify(write().expect("a temporary file is writable"), drop) else { return false };
+    let Ok(backup) = verify(write().expect("a temporary file is writable"), Default::default(), drop) else {
+        return false;
+    };
     let mut tallies = HashMap::<u32, Tally>::new();
     let read = backup.read_keys(|section, writes| {
         writes.iter().for_each(|write| tallies.entry(section.number).or_default().add(write));

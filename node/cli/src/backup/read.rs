@@ -9,7 +9,9 @@ use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::protocol::bulk;
 
 use super::contents::{Header, Section, Tally};
+use super::encryption::{self, Identities};
 use super::frame::{FrameReader, Kind};
+use super::label::Label;
 
 /// A verified backup.
 pub(crate) struct Backup {
@@ -17,12 +19,26 @@ pub(crate) struct Backup {
     /// One section per partition of each collection.
     pub(crate) sections: Vec<Section>,
     file: File,
+    identities: Identities,
+}
+
+/// Reads the label from the start of a backup. Consumes all input if that is too short.
+pub(super) fn label(input: &mut &[u8]) -> Option<Label> {
+    if input.starts_with(encryption::MAGIC) {
+        return encryption::label(input);
+    }
+    let (_, _, header) = FrameReader::new(input).ok()?.read().ok()?;
+    Some(Label::of(&serde_json::from_slice(&header).ok()?))
 }
 
 /// Verifies every checksum, count and digest of a backup. `progress` receives the number of bytes read.
-pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Result<Backup> {
+pub(crate) fn verify(
+    mut file: File,
+    identities: Identities,
+    mut progress: impl FnMut(u64),
+) -> io::Result<Backup> {
     file.rewind()?;
-    let mut frames = FrameReader::new(BufReader::new(&file))?;
+    let mut frames = FrameReader::new(identities.plaintext(BufReader::new(&file))?)?;
     let (kind, _, content) = frames.read()?;
     let header = serde_json::from_slice::<Header>(&content).map_err(|error| error.to_string());
     let header =
@@ -79,17 +95,39 @@ pub(crate) fn verify(mut file: File, mut progress: impl FnMut(u64)) -> io::Resul
         return Err(frames.damaged(&format!("partition {collection}/{partition} is missing")));
     }
     drop(frames);
-    Ok(Backup { header, sections, file })
+    Ok(Backup { header, sections, file, identities })
 }
 
 impl Backup {
+    /// Counts the keys of one collection, or of all, that have expired by themselves or with their object.
+    pub(crate) fn expired_keys(&self, collection: Option<&str>, now_unix_ms: u64) -> io::Result<u64> {
+        let may_expire = |section: &Section| {
+            section.tally.keys > section.tally.permanent_keys
+                && collection.is_none_or(|name| name == section.collection)
+        };
+        let (mut expired, mut expired_objects) = (0, HashMap::new());
+        if self.sections.iter().any(may_expire) {
+            self.read_keys(|section, writes| {
+                for Write { key, expiry_ms, .. } in writes.into_iter().filter(|_| may_expire(section)) {
+                    let is_due = (1..=now_unix_ms).contains(&expiry_ms);
+                    expired += u64::from(is_due || expired_objects.get(&section.number) == Some(&key.object));
+                    if is_due && key.entry.is_none() {
+                        expired_objects.insert(section.number, key.object);
+                    }
+                }
+                true
+            })?;
+        }
+        Ok(expired)
+    }
+
     /// Passes the keys of the complete sections to `each`, frame by frame, until it returns `false`. The frames
     /// of a section are in key order, and those of different sections are interleaved.
     pub(crate) fn read_keys(&self, mut each: impl FnMut(&Section, Vec<Write>) -> bool) -> io::Result<()> {
         let sections: HashMap<u32, &Section> =
             self.sections.iter().map(|section| (section.number, section)).collect();
         (&self.file).rewind()?;
-        let mut frames = FrameReader::new(BufReader::new(&self.file))?;
+        let mut frames = FrameReader::new(self.identities.plaintext(BufReader::new(&self.file))?)?;
         loop {
             let (kind, number, content) = frames.read()?;
             let is_last = match (kind, sections.get(&number)) {
@@ -125,7 +163,7 @@ mod tests {
             let mut frames = FrameWriter::new(tempfile::tempfile().unwrap()).unwrap();
             frames.write(&Encoded::new(Kind::Header, 0, header.as_bytes()).unwrap()).unwrap();
             frames.write(&Encoded::new(Kind::End, 0, b"").unwrap()).unwrap();
-            let problem = verify(frames.output, drop).err().unwrap().to_string();
+            let problem = verify(frames.output, Identities::default(), drop).err().unwrap().to_string();
             assert!(problem.contains(cause), "{problem}");
         }
     }

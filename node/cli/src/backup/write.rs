@@ -10,26 +10,37 @@ use odgm_storage::unpoisoned::Unpoisoned;
 use odgm_transport::wire::fitting_encoding;
 
 use super::contents::{Header, Section, Tally};
+use super::encryption::{Envelope, Recipient};
 use super::frame::{Encoded, FrameWriter, Kind};
-use super::location::Destination;
+use super::label::Label;
 
 /// Size in bytes at which the keys of a section are written as a frame.
 const FRAME_BYTES: usize = 1 << 20;
 
-/// A backup that is being written. Unless it is finished, it leaves no file.
+/// A backup of which nothing is written yet.
+pub(crate) struct NewBackup {
+    pub(crate) header: Header,
+    pub(crate) output: Box<dyn Output + Send>,
+    /// Without recipients, the backup is not encrypted.
+    pub(crate) recipients: Vec<Recipient>,
+}
+
+/// A backup that is being written.
 #[derive(Clone)]
 pub(crate) struct BackupWriter {
     /// `None` once the backup is finished.
-    frames: Arc<Mutex<Option<FrameWriter<Destination>>>>,
+    frames: Arc<Mutex<Option<FrameWriter<Envelope<Counted>>>>>,
     sections: Arc<AtomicU32>,
 }
 
 impl BackupWriter {
-    pub(crate) fn new(destination: Destination, header: &Header) -> io::Result<Self> {
-        let frames = Arc::new(Mutex::new(Some(FrameWriter::new(destination)?)));
+    /// Writes the header, and returns it.
+    pub(crate) fn start(NewBackup { header, output, recipients }: NewBackup) -> io::Result<(Self, Header)> {
+        let output = Envelope::new(Counted { output, bytes: 0 }, &recipients, &Label::of(&header))?;
+        let frames = Arc::new(Mutex::new(Some(FrameWriter::new(output)?)));
         let writer = BackupWriter { frames, sections: Arc::default() };
-        writer.write(Kind::Header, 0, &serde_json::to_vec(header)?)?;
-        Ok(writer)
+        writer.write(Kind::Header, 0, &serde_json::to_vec(&header)?)?;
+        Ok((writer, header))
     }
 
     /// Begins the copy of a partition. Readers ignore a section that is not finished.
@@ -39,18 +50,34 @@ impl BackupWriter {
         SectionWriter { backup: self.clone(), section, pending: Vec::new(), pending_bytes: 0 }
     }
 
-    /// Completes the backup and makes it durable. Returns its size in bytes.
+    /// Completes the backup and flushes the output. Returns its size in bytes.
     pub(crate) fn finish(self) -> io::Result<u64> {
         self.write(Kind::End, 0, &[])?;
-        let mut frames = self.frames.lock().unpoisoned().take().ok_or_else(finished)?;
-        frames.output.flush()?;
-        frames.output.commit()?;
-        Ok(frames.bytes)
+        let frames = self.frames.lock().unpoisoned().take().ok_or_else(finished)?;
+        let mut output = frames.output.finish()?;
+        output.flush()?;
+        Ok(output.bytes)
     }
 
     fn write(&self, kind: Kind, section: u32, content: &[u8]) -> io::Result<()> {
         let frame = Encoded::new(kind, section, content)?;
         self.frames.lock().unpoisoned().as_mut().ok_or_else(finished)?.write(&frame)
+    }
+}
+
+/// Counts the bytes of the file.
+struct Counted {
+    output: Box<dyn Output + Send>,
+    bytes: u64,
+}
+
+impl Output for Counted {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.output.write(bytes).inspect(|written| self.bytes += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
     }
 }
 

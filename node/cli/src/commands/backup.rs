@@ -3,46 +3,124 @@
 mod cluster;
 mod stopped;
 
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
 use std::time::Instant;
 
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::arguments::{Backup, Common};
-use super::progress::{self, Stream, counted};
+use super::progress::{self, Stream, Unit, counted};
 use super::session::Connected;
-use crate::backup::{BackupWriter, Header, Location, Section, Tally};
-use crate::output::Failure;
+use super::signals::Signals;
+use crate::backup::{Catalog, Destination, Header, Location, NewBackup, Section, Tally, blocking};
+use crate::output::{self, Failure, Format};
+
+/// What no backup contains.
+const OMITTED: [&str; 6] =
+    ["event history", "revisions", "queue order", "lock waiters", "users", "node configuration"];
 
 pub(super) async fn run(common: &Common, arguments: Backup) -> Result<(), Failure> {
-    if arguments.keep.is_some() && !arguments.file.is_directory() {
+    let (started, place, stop) = (Instant::now(), &arguments.file, CancellationToken::new());
+    if arguments.keep.is_some() && !place.is_directory() {
         return Err(Failure::Usage("--keep requires a directory".into()));
     }
-    let (started, file) = (Instant::now(), arguments.file.for_new_backup());
-    let destination = blocking(&file, Location::create).await?;
-    let (writer, header, sections) = match arguments.data.clone() {
-        Some(data) => {
-            let names = arguments.collections.clone();
-            let copying = tokio::task::spawn_blocking(move || stopped::copy(&data, &names, destination));
-            copying.await.map_err(|error| Failure::Refused(error.to_string()))??
-        }
-        None => {
-            let copy = async |client: &_| cluster::copy(client, &arguments.collections, destination).await;
-            Connected::run(common, copy).await?
-        }
+    let _signals = stop_on_signal(stop.clone())?;
+    let listed = match place.is_directory() {
+        true => until(&stop, Catalog::read(place)).await?,
+        false => Ok(Catalog::default()),
     };
-    let bytes = blocking(&file, move |_| BackupWriter::finish(writer)).await?;
+    // Credentials that may only write still get their backup.
+    let (catalog, listed) = match listed {
+        Ok(catalog) => (catalog, Ok(())),
+        Err(error) if error.kind() == ErrorKind::TimedOut => return Err(failed(place)(error)),
+        Err(error) => (Catalog::default(), Err(error)),
+    };
+    let header = Header::new(catalog.next_order());
+    let file =
+        if place.is_directory() { catalog.next_file(place, header.created_unix_ms) } else { place.clone() };
+    let (header, sections, bytes) = Box::pin(take(common, &arguments, &file, header, &stop)).await?;
+
     let mut fields = describe(&header, &sections);
     (fields["file"], fields["file_bytes"]) = (json!(file.to_string()), json!(bytes));
+    fields["encrypted"] = json!(!arguments.encrypt_to.is_empty());
+    report_omissions(common.output, &header, &mut fields);
     let mut text =
         format!("backed up {} to {file} ({})", contents(&header, &sections), progress::size(bytes));
     if let Some(count) = arguments.keep {
-        let deleted =
-            blocking(&arguments.file, move |directory| directory.keep_newest(count as usize, &file)).await?;
-        fields["deleted"] = deleted.iter().map(Location::to_string).collect();
-        text += &format!(" and deleted {}", counted(deleted.len() as u64, "older backup"));
+        let unpruned =
+            |error| Failure::Refused(format!("{text}, but failed to delete older backups: {error}"));
+        listed.map_err(unpruned)?;
+        let pruned = until(&stop, catalog.prune(&header, count as usize)).await;
+        let pruned = pruned.unwrap_or_else(|_| Err(ErrorKind::Interrupted.into())).map_err(unpruned)?;
+        fields["deleted"] = pruned.deleted.iter().map(Location::to_string).collect();
+        report_protected(common.output, &pruned.protected, &mut fields);
+        text += &format!(" and deleted {}", counted(pruned.deleted.len() as u64, "older backup"));
     }
-    let stream = if arguments.file == Location::Standard { Stream::Stderr } else { Stream::Stdout };
+    let stream = if *place == Location::Standard { Stream::Stderr } else { Stream::Stdout };
     progress::summary(common.output, stream, started, &text, fields)
+}
+
+/// Writes a backup, and returns its contents and its size. After a failure, nothing of it remains.
+async fn take(
+    common: &Common,
+    arguments: &Backup,
+    file: &Location,
+    header: Header,
+    stop: &CancellationToken,
+) -> Result<(Header, Vec<Section>, u64), Failure> {
+    let destination = until(stop, Destination::create(file)).await?.map_err(failed(file))?;
+    let output = destination.output().map_err(failed(file))?;
+    let backup = NewBackup { header, output, recipients: arguments.encrypt_to.clone() };
+    let (writer, header, sections) = match &arguments.data {
+        Some(data) => stopped::copy(data, &arguments.collections, backup, stop).await?,
+        None => {
+            let copy = async |client: &_| cluster::copy(client, &arguments.collections, backup).await;
+            until(stop, Box::pin(Connected::run(common, copy))).await??
+        }
+    };
+    let bytes = until(stop, blocking(|| writer.finish())).await?.map_err(failed(file))?;
+    let bar = progress::bar("storing", Some(bytes), Unit::Bytes);
+    destination.commit(stop, |bytes| bar.inc(bytes)).await.map_err(failed(file))?;
+    Ok((header, sections, bytes))
+}
+
+fn stop_on_signal(stop: CancellationToken) -> Result<AbortOnDropHandle<()>, Failure> {
+    let mut signals =
+        Signals::new().map_err(|error| Failure::Refused(format!("failed to handle signals: {error}")))?;
+    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+        signals.next().await;
+        stop.cancel();
+    })))
+}
+
+/// Runs a cancel-safe step until a signal arrives.
+async fn until<T>(stop: &CancellationToken, step: impl Future<Output = T>) -> Result<T, Failure> {
+    stop.run_until_cancelled(step).await.ok_or_else(|| Failure::Refused("interrupted".into()))
+}
+
+/// Names what a backup lacks.
+pub(super) fn report_omissions(format: Format, header: &Header, fields: &mut Value) {
+    (fields["omitted"], fields["left_out"]) = (json!(OMITTED), json!(header.left_out));
+    if format == Format::Text {
+        output::say(&format!("not part of a backup: {}", OMITTED.join(", ")));
+        for name in &header.left_out {
+            output::say(&format!("warning: the backup lacks collection {name}, which was being restored"));
+        }
+    }
+}
+
+fn report_protected(format: Format, protected: &[(Location, &str)], fields: &mut Value) {
+    let describe = |(file, reason): &(Location, _)| json!({"file": file.to_string(), "reason": reason});
+    fields["protected"] = protected.iter().map(describe).collect();
+    if format == Format::Text {
+        for (reason, newest) in BTreeMap::from_iter(protected.iter().map(|(file, reason)| (reason, file))) {
+            let count = protected.iter().filter(|(_, other)| other == reason).count() as u64;
+            output::say(&format!("kept {} (newest: {newest}): {reason}", counted(count, "more backup")));
+        }
+    }
 }
 
 /// Returns the tally of one collection of a backup.
@@ -69,19 +147,14 @@ pub(super) fn describe(header: &Header, sections: &[Section]) -> Value {
     });
     json!({
         "id": header.id,
+        "sources": header.sources,
         "created_unix_ms": header.created_unix_ms,
         "objects": sections.iter().map(|section| section.tally.objects).sum::<u64>(),
         "collections": Vec::from_iter(collections),
     })
 }
 
-/// Runs a blocking call on a location, and names the location in its error.
-pub(super) async fn blocking<T: Send + 'static>(
-    location: &Location,
-    call: impl FnOnce(&Location) -> std::io::Result<T> + Send + 'static,
-) -> Result<T, Failure> {
-    let owned = location.clone();
-    let done =
-        tokio::task::spawn_blocking(move || call(&owned)).await.unwrap_or_else(|error| Err(error.into()));
-    done.map_err(|error| Failure::Refused(format!("{location}: {error}")))
+/// Names a location in its error.
+pub(super) fn failed(location: &Location) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::Refused(format!("{location}: {error}"))
 }

@@ -4,115 +4,106 @@
 //! collection is filled again, and a complete one is skipped.
 
 mod fill;
+mod report;
 mod target;
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use odgm_shard_client::GridClient;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use self::report::Outcome;
 use self::target::{State, Target};
 use super::arguments::{Common, Restore};
-use super::backup::{blocking, contents, describe, tally_of};
+use super::backup::{failed, report_omissions};
 use super::progress::{self, Stream, Unit, counted};
 use super::session::Connected;
-use crate::backup::{self, Backup, Location};
-use crate::output::{self, Failure, Format};
+use crate::backup::{self, Backup, Catalog, Identities, Location, blocking};
+use crate::output::{self, Failure};
 
 pub(super) async fn run(common: &Common, arguments: Restore) -> Result<(), Failure> {
-    let started = Instant::now();
-    let file = blocking(&arguments.file, Location::newest).await?;
-    let backup = Arc::new(blocking(&file, verify).await?);
-    if arguments.check {
-        return report_check(common.output, started, &file, &backup);
+    let (started, mut identities) = (Instant::now(), Identities::default());
+    for path in &arguments.identity {
+        identities
+            .add(path)
+            .map_err(|error| Failure::Usage(format!("--identity {}: {error}", path.display())))?;
     }
-    let targets = Target::select(&backup.header, &arguments)?;
-    let targets = Connected::run(common, async |client| restore(client, &backup, targets).await).await?;
-    let described = targets.iter().map(|(target, state)| {
-        let objects = tally_of(&backup.sections, &target.source).objects;
-        json!({"name": target.name.as_str(), "objects": objects, "already_restored": *state == State::Complete})
-    });
-    let described: Vec<Value> = described.collect();
-    let objects = described.iter().filter_map(|collection| collection["objects"].as_u64()).sum();
-    let (what, of) = (counted(objects, "object"), counted(targets.len() as u64, "collection"));
-    let fields = json!({"file": file.to_string(), "id": backup.header.id, "objects": objects, "collections": described});
-    progress::summary(
-        common.output,
-        Stream::Stdout,
-        started,
-        &format!("restored {what} of {of} from {file}"),
-        fields,
-    )
+    let file = choose(&arguments).await.map_err(failed(&arguments.file))?;
+    let backup = Arc::new(verify(file.clone(), identities).await.map_err(failed(&file))?);
+    let (text, mut fields) = if arguments.check {
+        report::checked(common.output, &file, &backup)?
+    } else {
+        let targets = Target::select(&backup.header, &arguments)?;
+        let restore = async |client: &_| Box::pin(restore(client, &backup, targets)).await;
+        report::restored(&file, &backup, &Connected::run(common, restore).await?)
+    };
+    fields["file"] = json!(file.to_string());
+    report_omissions(common.output, &backup.header, &mut fields);
+    progress::summary(common.output, Stream::Stdout, started, &text, fields)
 }
 
-fn verify(file: &Location) -> std::io::Result<Backup> {
-    let file = file.open()?;
+/// Returns the backup that the arguments name, or chooses one in their directory.
+async fn choose(arguments: &Restore) -> std::io::Result<Location> {
+    if !arguments.file.is_directory() {
+        return Ok(arguments.file.clone());
+    }
+    let choice = Catalog::read(&arguments.file).await?.choose(&arguments.only)?;
+    if let Some(newest) = choice.skipped.last() {
+        let skipped = counted(choice.skipped.len() as u64, "newer backup");
+        output::say(&format!("skipped {skipped} without the objects to restore (newest: {newest})"));
+    }
+    if let Some(other) = choice.alternative {
+        output::say(&format!("the older backup {other} may hold other data; to restore it, name that file"));
+    }
+    Ok(choice.file)
+}
+
+async fn verify(file: Location, identities: Identities) -> std::io::Result<Backup> {
+    let file = blocking(move || file.open()).await?;
     let bar = progress::bar("verifying the backup", Some(file.metadata()?.len()), Unit::Bytes);
-    backup::verify(file, |offset| bar.set_position(offset))
+    blocking(move || backup::verify(file, identities, |offset| bar.set_position(offset))).await
 }
 
-/// Returns the targets with the states in which they were found.
 async fn restore(
     client: &GridClient,
     backup: &Arc<Backup>,
     targets: Vec<Target>,
-) -> Result<Vec<(Target, State)>, Failure> {
+) -> Result<Vec<Outcome>, Failure> {
     // All collections are checked before any is changed.
-    let mut found = Vec::new();
+    let mut outcomes = Vec::new();
     for mut target in targets {
-        let state = target.inspect(client).await?;
-        if state == State::Complete {
-            output::say(&format!("collection {} was already restored from this backup", target.name));
+        let state = target.inspect(client, backup).await?;
+        outcomes.push(Outcome { target, state, restored: None });
+    }
+    // Clients may already use the collections that an interrupted restore has opened.
+    let is_continued = outcomes.iter().any(|outcome| outcome.state == State::Closed);
+    for Outcome { target, .. } in outcomes.iter().filter(|outcome| outcome.state == State::Complete) {
+        if !is_continued && !fill::is_unchanged(client, backup, target).await? {
+            return Err(target.exists("and has changed since it was restored from this backup"));
         }
-        found.push((target, state));
     }
-    let open: Vec<_> = found.iter().filter(|(_, state)| *state != State::Complete).collect();
-    for (target, state) in &open {
-        target.close(client, *state).await?;
-    }
-    let targets: Vec<&Target> = open.iter().map(|(target, _)| target).collect();
-    let filled = async {
+    let mut pending = Vec::from_iter(outcomes.iter_mut().filter(|outcome| outcome.state != State::Complete));
+    let mut has_closed = is_continued;
+    let steps = async {
+        for outcome in &pending {
+            outcome.target.close(client, outcome.state).await?;
+            has_closed = true;
+        }
+        let targets = Vec::from_iter(pending.iter().map(|outcome| &outcome.target));
         fill::load(client, backup, &targets).await?;
-        fill::verify(client, backup, &targets).await
+        let tallies = fill::verify(client, backup, &targets).await?;
+        for (outcome, tally) in pending.iter_mut().zip(tallies) {
+            outcome.target.open(client).await?;
+            outcome.restored = Some(tally);
+        }
+        Ok(())
     };
-    if let Err(failure) = filled.await {
+    let done = steps.await;
+    if done.is_err() && has_closed {
         output::say(
-            "the restore is incomplete, and its collections stay closed: run it again, or delete them",
+            "the restore is incomplete, and its collections stay closed: fix the cause and run it again, or delete them",
         );
-        return Err(failure);
     }
-    for target in targets {
-        target.open(client).await?;
-    }
-    Ok(found)
-}
-
-fn report_check(format: Format, started: Instant, file: &Location, backup: &Backup) -> Result<(), Failure> {
-    let (header, sections) = (&backup.header, &backup.sections);
-    if format == Format::Text {
-        let rows = header.collections.iter().map(|collection| {
-            let (spec, tally) = (&collection.spec, tally_of(sections, &collection.spec.name));
-            let kind = json!(spec.replication).as_str().unwrap_or_default().to_owned();
-            vec![
-                spec.name.clone(),
-                kind,
-                spec.partitions.to_string(),
-                tally.objects.to_string(),
-                progress::size(tally.bytes),
-            ]
-        });
-        output::table(
-            &["NAME", "REPLICATION", "PARTITIONS", "OBJECTS", "SIZE"],
-            rows.collect(),
-            "no collections",
-        )?;
-    }
-    // The formatter accepts times up to the year 9999.
-    let created = std::time::Duration::from_millis(header.created_unix_ms.min(253_402_300_799_000));
-    let created = humantime::format_rfc3339_seconds(std::time::SystemTime::UNIX_EPOCH + created);
-    let mut fields = describe(header, sections);
-    fields["file"] = json!(file.to_string());
-    let text = format!("verified {} in {file}, taken at {created},", contents(header, sections));
-    progress::summary(format, Stream::Stdout, started, &text, fields)
+    done.map(|()| outcomes)
 }

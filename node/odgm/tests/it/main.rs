@@ -7,6 +7,7 @@ mod admin;
 mod architecture;
 mod backends;
 mod backup;
+mod backup_files;
 mod batches;
 mod cache;
 mod capture;

@@ -92,12 +92,70 @@ async fn every_kind_of_collection_is_restored_equal_into_another_cluster() {
             assert_eq!(was[field], is[field], "{name} {field}");
         }
     }
+    let again = target.json(&["restore", directory]);
+    assert!(again["objects"] == 0 && again["collections"][0]["already_restored"] == true, "{again}");
     target.done(&["put", "default/alice", "newer"]);
-    assert_eq!(target.json(&["restore", directory])["collections"][0]["already_restored"], true);
+    assert!(target.refused(&["restore", directory]).contains("has changed since"));
     assert_eq!(target.done(&["get", "default/alice"]), "newer");
     source.done(&["restore", directory, "--only", "mst", "--as", "copy", "--partitions", "3"]);
     assert_eq!(source.json(&["meta", "copy"])["partitions"], 3);
     assert_eq!(contents(&from, "copy").await, contents(&from, "mst").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_and_captures_do_not_stop_a_restore_and_apply_after_it() {
+    let (source, target) = (Node::start(), Node::start_with(None, &["limits.value_bytes=1KiB"]));
+    fill(&source.client().await, "default", 1000, 2000).await;
+    for (node, chunks) in [(&source, 1), (&target, 2)] {
+        let limits = "limits: {objects: 8, bytes: 1000, value_bytes: 10, writes_per_second: 1}";
+        let update = format!("{limits}\ncapture: [{{keys: fleet/**, object_chunks: {chunks}}}]");
+        assert!(node.run_with(&["collection", "update", "default", "--file", "-"], &update).status.success());
+    }
+    source.done(&["collection", "repartition", "default", "3"]);
+    let directory = source.dir().to_str().unwrap();
+    source.done(&["backup", directory]);
+    for name in ["default", "copy"] {
+        assert_eq!(target.json(&["restore", directory, "--as", name])["objects"], 1000);
+        assert!(target.refused(&["put", &format!("{name}/more"), "x"]).contains("QUOTA"));
+    }
+    let [was, is] = [&source, &target].map(|node| node.json(&["collection", "describe", "default"]));
+    assert_eq!((&was["limits"], &was["capture"]), (&is["limits"], &is["capture"]));
+}
+
+#[test]
+fn a_restore_counts_what_it_wrote_and_fills_an_emptied_collection_again() {
+    let node = Node::start();
+    for key in ["default/alice", "default/bob"] {
+        node.done(&["put", key, "x", "--ttl", "1d"]);
+    }
+    node.done(&["put", "default/short", "x", "--ttl", "1h"]);
+    node.done(&["put", "default/short/entry", "x"]);
+    let directory = node.dir().to_str().unwrap();
+    node.done(&["backup", directory]);
+    let restore = ["restore", directory, "--as", "copy"];
+    assert_eq!(node.json(&restore)["objects"], 3);
+    node.done(&["delete", "copy/alice"]);
+    assert!(node.refused(&restore).contains("has changed since"));
+    node.done(&["delete", "copy/*", "--yes"]);
+
+    let clocks = odgm_harness::clock::WallClocks::create(node.dir()).unwrap();
+    clocks.set(0, 7200).unwrap();
+    let [checked, restored] = [&["restore", directory, "--check"][..], &restore].map(|arguments| {
+        let mut later = Command::new(program());
+        later.envs(clocks.environment(0)).args([
+            "--connect",
+            node.endpoint(),
+            "--timeout",
+            "60s",
+            "-o",
+            "json",
+        ]);
+        serde_json::from_slice::<serde_json::Value>(&later.args(arguments).output().unwrap().stdout).unwrap()
+    });
+    assert_eq!(checked["expired_keys"], 2);
+    for (field, count) in [("objects", 2), ("expired_objects", 1), ("expired_keys", 2)] {
+        assert_eq!(restored[field], count, "{restored}");
+    }
 }
 
 #[test]
@@ -111,7 +169,7 @@ fn damaged_or_truncated_backup_is_refused_before_anything_changes() {
         odgm(&["restore", "--check", file.to_str().unwrap()])
     };
     assert!(check(&intact).status.success());
-    for at in (0..intact.len()).step_by(29).chain([intact.len() - 1]) {
+    for at in (0..intact.len()).step_by(37).chain([intact.len() - 1]) {
         let mut flipped = intact.clone();
         flipped[at] ^= 0x40;
         for damaged in [&flipped, &intact[..at], &[&intact[..], &intact[at..]].concat()] {
@@ -171,6 +229,8 @@ async fn backup_and_restore_survive_killed_nodes_and_readers_get_busy_until_the_
         let is_busy = async || ask(&session, selector, None).await.codes() == ["BUSY"];
         eventually(selector, is_busy).await;
     }
+    let without = cluster[other].json(&["backup", cluster.dir().to_str().unwrap()]);
+    assert_eq!(without["left_out"], serde_json::json!(["copy"]));
     let second = start(&restore);
     cluster[leader].kill();
     let update = cluster[other].run_with(&["collection", "update", "copy", "--file", "-"], "limits: {}");

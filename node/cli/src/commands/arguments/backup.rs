@@ -7,7 +7,7 @@ use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_server::cluster::collection::MAX_PARTITIONS;
 
 use super::keys::collection;
-use crate::backup::Location;
+use crate::backup::{Location, Recipient};
 
 /// `odgm backup`.
 #[derive(Debug, Args)]
@@ -20,9 +20,12 @@ pub struct Backup {
     /// Read the data directory of a stopped node instead of the cluster.
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Afterwards, delete all but this many backups from the directory.
+    /// Afterwards, delete all but this many backups of the same data from the directory.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
     pub keep: Option<u32>,
+    /// Encrypt the backup to this age public key (age1...). May be repeated.
+    #[arg(long, value_name = "RECIPIENT")]
+    pub encrypt_to: Vec<Recipient>,
 }
 
 /// `odgm restore`.
@@ -42,4 +45,7 @@ pub struct Restore {
     /// Only verify the backup and show its contents. Needs no cluster.
     #[arg(long, conflicts_with_all = ["only", "name", "partitions"])]
     pub check: bool,
+    /// Decrypt the backup with the age private keys in this file. May be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
 }

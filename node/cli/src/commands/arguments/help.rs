@@ -41,6 +41,7 @@ const EXAMPLES: &[&str] = &[
     "restore grid.backup",
     "restore grid.backup --only users --as users-old --partitions 16",
     "restore backups/ --check",
+    "restore grid.backup --identity backup.key",
     "mirror robots --to cloud",
     "recover --data odgm-data",
     "recover --data odgm-data --yes",

@@ -4,14 +4,14 @@ use std::io;
 
 use futures_util::{StreamExt, TryStreamExt};
 use indicatif::ProgressBar;
-use odgm_shard_client::copy::{CopyOptions, Reader};
-use odgm_shard_client::{ClientError, GridClient};
+use odgm_shard_client::copy::{CopyOptions, Reader, Retry};
+use odgm_shard_client::{ClientError, Consistency, GridClient, Selected};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use serde_json::Value;
 
-use crate::backup::{BackupWriter, Destination, Header, Section, SectionWriter};
+use crate::backup::{BackupWriter, Header, NewBackup, Section, SectionWriter, Source, blocking};
 use crate::commands::description;
 use crate::commands::progress::{self, Unit};
 use crate::output::{self, Failure};
@@ -25,15 +25,27 @@ const RESTARTS: usize = 10;
 pub(super) async fn copy(
     client: &GridClient,
     names: &[CollectionName],
-    destination: Destination,
+    mut backup: NewBackup,
 ) -> Result<(BackupWriter, Header, Vec<Section>), Failure> {
-    let collections = describe(client, names).await?;
-    let header = Header::new(collections.iter().map(|(_, description, _)| description.clone()).collect());
-    let first = header.clone();
-    let writer = write(move || BackupWriter::new(destination, &first)).await?;
+    let mut collections = Vec::new();
+    for described in describe(client, names).await? {
+        let (name, description) = parse(&described)?;
+        if described["restore"]["complete"] != false {
+            let source = inspect(client, &name, description.spec.partitions, &described).await?;
+            collections.push((name, description.spec.partitions, source.incarnation.clone()));
+            backup.header.add(description, source);
+        } else if names.is_empty() {
+            backup.header.left_out.push(name.to_string());
+        } else {
+            return Err(Failure::Refused(format!(
+                "collection {name} is being restored; name the other collections"
+            )));
+        }
+    }
+    let (writer, header) = write(|| BackupWriter::start(backup)).await?;
     let (mut partitions, bar) = (Vec::new(), progress::bar("backing up", Some(0), Unit::Items));
-    for (name, description, _) in &collections {
-        partitions.extend((0..description.spec.partitions).map(|partition| (name, Partition(partition))));
+    for (name, count, _) in &collections {
+        partitions.extend((0..*count).map(|partition| (name, Partition(partition))));
         if !bar.is_hidden() {
             bar.inc_length(client.collection(name.as_str())?.list("**").totals().await?.count);
         }
@@ -52,11 +64,8 @@ pub(super) async fn copy(
     Ok((writer, header, sections))
 }
 
-/// Returns the name, the description and the incarnation of each collection.
-async fn describe(
-    client: &GridClient,
-    names: &[CollectionName],
-) -> Result<Vec<(CollectionName, CollectionDescription, String)>, Failure> {
+/// Returns the named collections, or all, as the cluster describes them.
+async fn describe(client: &GridClient, names: &[CollectionName]) -> Result<Vec<Value>, Failure> {
     let mut described = Vec::new();
     if names.is_empty() {
         let all = client.admin("collections", None, &[], None).await?;
@@ -65,21 +74,50 @@ async fn describe(
     for name in std::collections::BTreeSet::from_iter(names) {
         described.push(client.admin(&format!("collections/{name}"), None, &[], None).await?);
     }
-    let parse = |described: &Value| {
-        let malformed = |problem: String| ClientError::Malformed(format!("invalid description: {problem}"));
-        let name = CollectionName::parse(described["name"].as_str().unwrap_or_default());
-        let name = name.map_err(|error| malformed(error.to_string()))?;
-        if described["restore"]["complete"] == false {
-            return Err(Failure::Refused(format!(
-                "collection {name} is being restored; name the other collections"
-            )));
-        }
-        let settings =
-            description::settings::<CollectionDescription>(&name, None, described.to_string().as_bytes())?;
-        let description = serde_json::from_slice(&settings).map_err(|error| malformed(error.to_string()))?;
-        Ok((name, description, described["incarnation"].as_str().unwrap_or_default().to_owned()))
+    Ok(described)
+}
+
+fn parse(described: &Value) -> Result<(CollectionName, CollectionDescription), Failure> {
+    let malformed = |problem: String| ClientError::Malformed(format!("invalid description: {problem}"));
+    let name = CollectionName::parse(described["name"].as_str().unwrap_or_default());
+    let name = name.map_err(|error| malformed(error.to_string()))?;
+    let settings =
+        description::settings::<CollectionDescription>(&name, None, described.to_string().as_bytes())?;
+    let description = serde_json::from_slice(&settings).map_err(|error| malformed(error.to_string()))?;
+    Ok((name, description))
+}
+
+/// Returns the identity and the state of a collection, for which it lists one key of each partition.
+async fn inspect(
+    client: &GridClient,
+    name: &CollectionName,
+    partitions: u32,
+    described: &Value,
+) -> Result<Source, Failure> {
+    let first_page = async |partition| {
+        let selected = Selected {
+            collection: name.clone(),
+            pattern: "**".to_owned(),
+            partition: Some(Partition(partition)),
+            values: false,
+            consistency: Consistency::Strongest,
+            page: 1,
+            find: None,
+        };
+        let list = async || client.list(selected.clone()).next_page().await;
+        Retry::copy(CopyOptions::default().max_outage).run(list).await
     };
-    described.iter().map(parse).collect()
+    let pages = futures_util::stream::iter(0..partitions).map(&first_page).buffer_unordered(PARTITIONS);
+    let pages: Vec<_> = pages.try_collect().await?;
+    let text = |field: &str| described[field].as_str().map(str::to_owned);
+    let incarnation = text("incarnation").unwrap_or_default();
+    Ok(Source {
+        cluster: text("cluster"),
+        origin: text("origin").unwrap_or_else(|| incarnation.clone()),
+        incarnation,
+        revisions: pages.iter().flatten().map(|page| page.revision).sum(),
+        has_objects: pages.iter().flatten().any(|page| !page.objects.is_empty()),
+    })
 }
 
 async fn copy_partition(
@@ -104,7 +142,7 @@ async fn copy_partition(
             Err(error) if error.code() == Some(Code::Compacted) && restarts < RESTARTS => {
                 bar.suspend(|| {
                     output::say(&format!(
-                        "{collection}/{partition} has a new serving replica; copying it again"
+                        "{collection}/{partition} has a new serving replica, or its view has expired; copying it again"
                     ))
                 });
                 bar.dec(std::mem::take(&mut keys));
@@ -125,6 +163,5 @@ fn add(mut section: SectionWriter, keys: Vec<odgm_shard_client::Listed>) -> io::
 async fn write<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, Failure> {
-    let written = tokio::task::spawn_blocking(call).await.unwrap_or_else(|error| Err(error.into()));
-    written.map_err(|error| Failure::Refused(format!("failed to write the backup: {error}")))
+    blocking(call).await.map_err(|error| Failure::Refused(format!("failed to write the backup: {error}")))
 }

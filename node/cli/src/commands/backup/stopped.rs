@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context;
 use odgm_node_daemon::health::availability::listed;
@@ -11,43 +12,53 @@ use odgm_shard_protocol::object::{CollectionName, Value};
 use odgm_shard_server::cluster::CollectionRecord;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::state::Selection;
+use tokio_util::sync::CancellationToken;
 
-use crate::backup::{BackupWriter, Destination, Header, Section};
+use crate::backup::{BackupWriter, Header, NewBackup, Section, Source};
 use crate::commands::progress::{self, Unit};
 use crate::output::Failure;
 
 const WRITE_FAILED: &str = "failed to write the backup";
+/// How long an interrupted copy may take to remove its temporary directory. It may be blocked on a pipe.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Copies the named collections, or all. Returns the unfinished backup with its contents. Blocks.
-pub(super) fn copy(
+/// Copies the named collections, or all, until `stop`. Returns the unfinished backup with its contents.
+pub(super) async fn copy(
     data: &Path,
     names: &[CollectionName],
-    destination: Destination,
+    backup: NewBackup,
+    stop: &CancellationToken,
 ) -> Result<(BackupWriter, Header, Vec<Section>), Failure> {
-    let copied = StoppedNode::open(data).and_then(|node| copy_node(&node, names, destination));
-    copied.map_err(|error| Failure::Refused(format!("{error:#}")))
+    let (data, names, stopping) = (data.to_owned(), names.to_vec(), stop.clone());
+    let mut copying =
+        tokio::task::spawn_blocking(move || copy_node(&StoppedNode::open(&data)?, &names, backup, &stopping));
+    let Some(copied) = stop.run_until_cancelled(&mut copying).await else {
+        drop(tokio::time::timeout(CLEANUP_TIMEOUT, copying).await);
+        return Err(Failure::Refused("interrupted".into()));
+    };
+    copied.unwrap_or_else(|error| Err(error.into())).map_err(|error| Failure::Refused(format!("{error:#}")))
 }
 
 fn copy_node(
     node: &StoppedNode,
     names: &[CollectionName],
-    destination: Destination,
+    mut backup: NewBackup,
+    stop: &CancellationToken,
 ) -> anyhow::Result<(BackupWriter, Header, Vec<Section>)> {
     let all = &node.map.collections;
-    let names: BTreeSet<_> = if names.is_empty() { all.keys().collect() } else { names.iter().collect() };
+    let mut names = BTreeSet::from_iter(names);
+    if names.is_empty() {
+        let closed;
+        (closed, names) = all.keys().partition(|name| all[*name].record.is_restoring());
+        backup.header.left_out = closed.iter().map(ToString::to_string).collect();
+    }
     let find = |name: &&CollectionName| {
         let found = all.get(*name).map(|collection| &collection.record);
         found.with_context(|| format!("the node knows no collection {name}"))
     };
     let collections = names.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
-    let keys = count_keys(node, &collections)?;
-
-    let describe = |collection: &&CollectionRecord| CollectionDescription {
-        spec: collection.spec.clone(),
-        capture: collection.capture.clone(),
-    };
-    let header = Header::new(collections.iter().map(describe).collect());
-    let writer = BackupWriter::new(destination, &header).context(WRITE_FAILED)?;
+    let keys = inspect(node, &collections, &mut backup.header, stop)?;
+    let (writer, header) = BackupWriter::start(backup).context(WRITE_FAILED)?;
     let (mut sections, bar) = (Vec::new(), progress::bar("backing up", Some(keys), Unit::Items));
     for collection in collections {
         let name = &collection.spec.name;
@@ -55,6 +66,7 @@ fn copy_node(
             let mut section = writer.section(name, partition);
             let holding = node.read(collection, partition as usize, |view| {
                 for row in view.list(&Selection::all(), None) {
+                    anyhow::ensure!(!stop.is_cancelled(), "interrupted");
                     let (key, record) = row.with_context(|| format!("failed to read {name}/{partition}"))?;
                     if record.value.encoding != Value::NONE_ENCODING {
                         let write =
@@ -74,13 +86,34 @@ fn copy_node(
     Ok((writer, header, sections))
 }
 
-/// Returns the number of keys in the collections, or explains why they cannot be copied from this node.
-fn count_keys(node: &StoppedNode, collections: &[&CollectionRecord]) -> anyhow::Result<u64> {
+/// Adds the collections to the header and returns their number of keys, or explains why this node cannot provide them.
+fn inspect(
+    node: &StoppedNode,
+    collections: &[&CollectionRecord],
+    header: &mut Header,
+    stop: &CancellationToken,
+) -> anyhow::Result<u64> {
     let partitions = collections.iter().map(|collection| collection.shards.len() as u64).sum();
     let bar = progress::bar("reading partitions", Some(partitions), Unit::Items);
     let (mut keys, mut problems) = (0, Vec::new());
     for collection in collections {
-        let holdings = node.holdings(collection, || bar.inc(1))?;
+        let mut holdings = Vec::new();
+        for partition in 0..collection.shards.len() {
+            anyhow::ensure!(!stop.is_cancelled(), "interrupted");
+            holdings.push(node.read(collection, partition, |_| Ok(()))?);
+            bar.inc(1);
+        }
+        let source = Source {
+            cluster: Some(node.cluster().to_string()),
+            origin: collection.incarnation.clone(),
+            incarnation: collection.incarnation.clone(),
+            revisions: holdings.iter().map(|holding| holding.revision).sum(),
+            has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),
+        };
+        header.add(
+            CollectionDescription { spec: collection.spec.clone(), capture: collection.capture.clone() },
+            source,
+        );
         keys += holdings.iter().map(|holding| holding.usage.keys).sum::<u64>();
         problems.extend(problems_of(collection, &holdings));
     }

@@ -10,7 +10,7 @@ use odgm_shard_client::copy::{Loader, Reader, Write};
 use odgm_shard_protocol::object::Partition;
 
 use super::target::{Target, restoring};
-use crate::backup::{Backup, Tally};
+use crate::backup::{Backup, Tally, blocking, now_unix_ms};
 use crate::commands::backup::tally_of;
 use crate::commands::progress::{self, Unit};
 use crate::output::Failure;
@@ -44,7 +44,7 @@ pub(super) async fn load(
         bar.inc(count);
     }
     let read = reading.await.unwrap_or_else(|error| Err(error.into()));
-    read.map_err(|error| Failure::Refused(format!("failed to read the backup again: {error}")))?;
+    read.map_err(unreadable)?;
     for loader in loaders.values_mut() {
         loader.flush().await?;
     }
@@ -76,27 +76,57 @@ impl OwnValueLast {
     }
 }
 
-/// Checks that each collection has the keys of the backup, by their number and digest.
-pub(super) async fn verify(client: &GridClient, backup: &Backup, targets: &[&Target]) -> Result<(), Failure> {
-    let bar = bar_of("verifying", backup, targets);
+/// Checks that each collection has the keys of the backup, by their number and digest. Returns what each has.
+pub(super) async fn verify(
+    client: &GridClient,
+    backup: &Backup,
+    targets: &[&Target],
+) -> Result<Vec<Tally>, Failure> {
+    let (bar, mut tallies) = (bar_of("verifying", backup, targets), Vec::new());
     for target in targets {
-        let partitions = futures_util::stream::iter(0..target.description.spec.partitions);
-        let tallies = partitions.map(|partition| tally(client, target, Partition(partition), &bar));
-        let tallies: Vec<Tally> = tallies.buffer_unordered(CONCURRENCY).try_collect().await?;
-        let (found, wanted) = (Tally::sum(&tallies), tally_of(&backup.sections, &target.source));
-        if (found.permanent_keys, found.digest) != (wanted.permanent_keys, wanted.digest)
-            || found.keys > wanted.keys
-        {
+        let (found, wanted) =
+            (tally(client, target, &bar).await?, tally_of(&backup.sections, &target.source));
+        if !is_equal_but_for_expiry(&found, &wanted) {
             return Err(Failure::Refused(format!(
                 "collection {} differs from the backup: it has {} keys with the digest {:032x}, instead of {} with {:032x}",
                 target.name, found.keys, found.digest, wanted.keys, wanted.digest
             )));
         }
+        tallies.push(found);
     }
-    Ok(())
+    Ok(tallies)
 }
 
-async fn tally(
+/// Returns whether a collection that was restored earlier still has the keys of the backup that have not expired.
+pub(super) async fn is_unchanged(
+    client: &GridClient,
+    backup: &Arc<Backup>,
+    target: &Target,
+) -> Result<bool, Failure> {
+    let found = tally(client, target, &bar_of("comparing", backup, &[target])).await?;
+    let (wanted, backup, name) =
+        (tally_of(&backup.sections, &target.source), backup.clone(), target.source.clone());
+    let expired = blocking(move || backup.expired_keys(Some(&name), now_unix_ms()));
+    Ok(is_equal_but_for_expiry(&found, &wanted)
+        && found.keys + expired.await.map_err(unreadable)? >= wanted.keys)
+}
+
+fn is_equal_but_for_expiry(found: &Tally, wanted: &Tally) -> bool {
+    (found.permanent_keys, found.digest) == (wanted.permanent_keys, wanted.digest)
+        && found.keys <= wanted.keys
+}
+
+fn unreadable(error: std::io::Error) -> Failure {
+    Failure::Refused(format!("failed to read the backup again: {error}"))
+}
+
+async fn tally(client: &GridClient, target: &Target, bar: &ProgressBar) -> Result<Tally, Failure> {
+    let partitions = futures_util::stream::iter(0..target.description.spec.partitions);
+    let tallies = partitions.map(|partition| tally_partition(client, target, Partition(partition), bar));
+    Ok(Tally::sum(&tallies.buffer_unordered(CONCURRENCY).try_collect::<Vec<_>>().await?))
+}
+
+async fn tally_partition(
     client: &GridClient,
     target: &Target,
     partition: Partition,

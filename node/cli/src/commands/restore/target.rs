@@ -10,8 +10,9 @@ use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_transport::session::Call;
 use serde_json::{Value, json};
 
-use crate::backup::Header;
+use crate::backup::{Backup, Header};
 use crate::commands::arguments::Restore;
+use crate::commands::backup::tally_of;
 use crate::output::{self, Failure};
 
 /// Interval at which the partitions are asked whether they have closed or opened.
@@ -33,6 +34,7 @@ pub(super) enum State {
     Empty,
     /// An earlier restore from the same backup was interrupted.
     Closed,
+    /// It was restored from the same backup, and has not been emptied since.
     Complete,
 }
 
@@ -72,6 +74,9 @@ impl Target {
             let (source, mut description) = (original.spec.name.clone(), original.clone());
             if let Some(name) = arguments.name.as_ref().filter(|name| name.as_str() != source) {
                 // The original collection may still capture the same keys.
+                if !original.capture.is_empty() {
+                    output::say(&format!("collection {name} does not get the captures of {source}"));
+                }
                 (description.spec.name, description.capture) = (name.to_string(), Vec::new());
             }
             description.spec.partitions = arguments.partitions.unwrap_or(description.spec.partitions);
@@ -84,7 +89,7 @@ impl Target {
     }
 
     /// Checks that the collection can be restored without losing data. An existing one keeps its partitions.
-    pub(super) async fn inspect(&mut self, client: &GridClient) -> Result<State, Failure> {
+    pub(super) async fn inspect(&mut self, client: &GridClient, backup: &Backup) -> Result<State, Failure> {
         let existing = match client.admin(&self.path(), None, &[], None).await {
             Err(error) if error.code() == Some(Code::NoCollection) => return Ok(State::Absent),
             existing => existing?,
@@ -93,10 +98,12 @@ impl Target {
         let wanted_partitions = spec.partitions;
         spec.partitions =
             existing["partitions"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(1);
-        let is_ours = restore["source"] == self.id;
-        if is_ours && restore["complete"] == true {
+        let (is_ours, is_closed) = (restore["source"] == self.id, restore["complete"] == false);
+        let has_objects = !is_closed && self.has_objects(client, CopyOptions::default()).await?;
+        if is_ours && !is_closed && (has_objects || tally_of(&backup.sections, &self.source).keys == 0) {
             return Ok(State::Complete);
         }
+        let spec = &self.description.spec;
         if existing["replication"] != json!(spec.replication) {
             return Err(self.exists("with another kind of replication"));
         }
@@ -109,13 +116,10 @@ impl Target {
                 self.name, spec.partitions
             ));
         }
-        match (is_ours, restore["complete"] == false) {
-            (true, _) => Ok(State::Closed),
+        match (is_ours, is_closed) {
+            (true, true) => Ok(State::Closed),
             (false, true) => Err(self.exists("and is being restored from another backup")),
-            _ if existing["capture"].is_array() => Err(self.exists("and captures keys")),
-            _ if self.has_objects(client, CopyOptions::default()).await? => {
-                Err(self.exists("and has objects"))
-            }
+            _ if has_objects => Err(self.exists("and has objects")),
             _ => Ok(State::Empty),
         }
     }
@@ -124,8 +128,8 @@ impl Target {
     pub(super) async fn close(&self, client: &GridClient, state: State) -> Result<(), Failure> {
         if state != State::Closed {
             let mut description = self.description.clone();
-            // The write rate is a limit on clients, and applies from `open` on.
-            description.spec.limits.writes_per_second = None;
+            // Limits apply to clients, from `open` on. Older nodes would apply them to the restore too.
+            description.spec.limits = Default::default();
             let mut closed = self.administer(client, "restore", Some(&self.id), json!(description)).await;
             if let Err(ClientError::Refused(refused)) = &closed
                 && let Some(Cause::TooFewNodes { .. }) = refused.cause()
@@ -144,6 +148,16 @@ impl Target {
         if state == State::Empty && self.has_objects(client, restoring()).await? {
             self.administer(client, "restored", None, json!({})).await?;
             return Err(self.exists("and has objects"));
+        }
+        self.lift_write_rate(client).await
+    }
+
+    /// Lifts the write rate of an existing collection if it is that of the backup, which `open` applies again. Any other
+    /// rate was chosen for this cluster, and paces the restore.
+    async fn lift_write_rate(&self, client: &GridClient) -> Result<(), Failure> {
+        let Some(rate) = self.description.spec.limits.writes_per_second else { return Ok(()) };
+        if client.admin(&self.path(), None, &[], None).await?["limits"]["writes_per_second"] == rate {
+            self.administer(client, "update", None, json!({"limits": {}})).await?;
         }
         Ok(())
     }
@@ -205,8 +219,8 @@ impl Target {
 
     async fn has_objects(&self, client: &GridClient, options: CopyOptions) -> Result<bool, Failure> {
         for partition in (0..self.description.spec.partitions).map(Partition) {
-            let page = Reader::new(client, &self.name, partition, "**", options).next_page().await?;
-            if page.is_some_and(|page| !page.objects.is_empty()) {
+            let tally = Reader::new(client, &self.name, partition, "**", options).next_tally().await?;
+            if tally.is_some_and(|tally| tally.keys > 0) {
                 return Ok(true);
             }
         }
@@ -217,7 +231,7 @@ impl Target {
         format!("collections/{}", self.name)
     }
 
-    fn exists(&self, how: &str) -> Failure {
+    pub(super) fn exists(&self, how: &str) -> Failure {
         let message =
             format!("collection {} exists {how}; delete it, or restore with --only and --as", self.name);
         ClientError::Refused(Refusal::new(Code::Exists, message)).into()

@@ -1,0 +1,59 @@
+//! The label of a backup: which data it holds, and its place among the backups of its directory. A label is
+//! readable without the key of an encrypted backup, so it has hashes instead of names.
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::contents::Header;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Label {
+    /// See [`Header::order`].
+    pub(super) order: u64,
+    /// `None` if the file is unreadable.
+    pub(super) collections: Option<Vec<Held>>,
+}
+
+/// A collection in a backup. The fields are those of its [`Source`](super::contents::Source).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Held {
+    pub(super) name: u64,
+    /// `None` if the backup does not record its sources.
+    pub(super) origin: Option<u64>,
+    pub(super) incarnation: u64,
+    pub(super) revisions: u64,
+    pub(super) has_objects: bool,
+}
+
+impl Label {
+    pub(super) fn of(header: &Header) -> Self {
+        let collections = header.collections.iter().map(|collection| {
+            let source = header.sources.get(&collection.spec.name);
+            Held {
+                name: hash(&collection.spec.name),
+                origin: source.map(|source| hash(&source.origin)),
+                incarnation: source.map_or(0, |source| hash(&source.incarnation)),
+                revisions: source.map_or(0, |source| source.revisions),
+                has_objects: source.is_none_or(|source| source.has_objects),
+            }
+        });
+        Label { order: header.order.max(header.created_unix_ms), collections: Some(collections.collect()) }
+    }
+
+    pub(super) fn held(&self) -> &[Held] {
+        self.collections.as_deref().unwrap_or_default()
+    }
+
+    /// Returns the collection of this backup that is known to be the same or a later state of `earlier`. Origins are
+    /// random, so equal origins imply the same cluster.
+    pub(super) fn successor_of(&self, earlier: &Held) -> Option<&Held> {
+        self.held().iter().find(|held| {
+            let is_rewound = held.incarnation == earlier.incarnation && held.revisions < earlier.revisions;
+            held.name == earlier.name && held.origin.is_some() && held.origin == earlier.origin && !is_rewound
+        })
+    }
+}
+
+pub(super) fn hash(text: &str) -> u64 {
+    xxh3_64(text.as_bytes())
+}
