@@ -39,6 +39,8 @@ accepted no-api --set access.enabled=true,access.quic=false,rbac.create=false,ac
 accepted token --set httpToken.name=grid-http,serviceMonitor.enabled=true
 
 accepted backup-s3 --set backup.enabled=true,backup.s3.location=s3://bucket/grid/,backup.s3.secret=grid-s3,access.enabled=true
+encrypted=backup.enabled=true,backup.claim=a,backup.identitySecret=backup-key,"backup.encryptTo={age1$(printf %058d 0)}"
+accepted backup-encrypted --set "$encrypted"
 accepted backup-claim --set backup.enabled=true,backup.claim=backups,backup.keep=30,backup.suspend=true
 
 accepted older --kube-version 1.27 --set preStopSeconds=5
@@ -53,6 +55,7 @@ refused --set listenAddress=everywhere
 refused --set 'access.users.admin={reader}'
 refused --set replicaCount=0
 refused --set backup.keep=0
+refused --set 'backup.encryptTo={AGE-SECRET-KEY-1}'
 refused --set backup.s3.location=s3://bucket/file
 refused --set config.clustre.name=x
 refused --set persistence.size=large
@@ -107,6 +110,10 @@ echo "rendered: \`helm test\` uses a collection that there is"
 helm template grid helm --set backup.enabled=true,backup.claim=a --show-only templates/backup.yaml |
     grep -cF '"--connect","tcp/grid-odgm:7447"' | grep -qx 2
 echo "rendered: the backup and the restore connect to the Service"
+
+[[ $(helm template grid helm --set "$encrypted" --show-only templates/backup.yaml |
+    grep -oE -e '--encrypt-to|--identity|backup-key' | paste -sd ' ') == '--encrypt-to --identity backup-key' ]]
+echo "rendered: the backup encrypts, and only the restore gets the private key"
 
 with_access() { helm template grid helm --set access.enabled=true; }
 [[ $(with_access) == "$(with_access)" ]]

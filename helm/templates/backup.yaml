@@ -4,8 +4,16 @@
 {{- fail "backup.enabled requires either backup.s3.location or backup.claim" }}
 {{- end }}
 {{- $location := default "/backups/" .s3.location }}
-{{- $jobs := dict "backup" (list "backup" $location "--keep" (toString .keep)) "restore" (list "restore" $location) }}
-{{- range $name, $arguments := $jobs }}
+{{- $backup := list "backup" $location "--keep" (toString .keep) }}
+{{- range .encryptTo }}
+{{- $backup = concat $backup (list "--encrypt-to" .) }}
+{{- end }}
+{{- $restore := list "restore" $location }}
+{{- if .identitySecret }}
+{{- $restore = concat $restore (list "--identity" "/etc/odgm-backup/identity") }}
+{{- end }}
+{{- range $name, $arguments := dict "backup" $backup "restore" $restore }}
+{{- $identity := and (eq $name "restore") $.Values.backup.identitySecret }}
 ---
 {{- if eq $name "restore" }}
 # Never scheduled: a template for `kubectl create job --from`.
@@ -44,6 +52,9 @@ spec:
               {{- end }}
               volumeMounts:
                 - { name: tmp, mountPath: /tmp }
+                {{- if $identity }}
+                - { name: identity, mountPath: /etc/odgm-backup, readOnly: true }
+                {{- end }}
                 {{- if $.Values.backup.claim }}
                 - { name: backups, mountPath: /backups }
                 {{- end }}
@@ -52,6 +63,9 @@ spec:
                 {{- end }}
           volumes:
             - { name: tmp, emptyDir: {} }
+            {{- with $identity }}
+            - { name: identity, secret: { secretName: {{ . | quote }}, defaultMode: 288 } }
+            {{- end }}
             {{- with $.Values.backup.claim }}
             - { name: backups, persistentVolumeClaim: { claimName: {{ . | quote }} } }
             {{- end }}
