@@ -82,7 +82,7 @@ groups:
         annotations: { summary: "Replicas on {{ $labels.instance }} differ." }
       - alert: OdgmCapturedSamplesDropped
         expr: >-
-          sum by (namespace, job, collection, reason) (increase(odgm_capture_dropped_total{job=~".*odgm.*"}[10m])) > 0
+          sum by (namespace, job, collection, reason) (increase(odgm_capture_dropped_total{job=~".*odgm.*",reason!="standby"}[10m])) > 0
         for: 1m
         labels: { severity: warning }
         annotations: { summary: "Samples for {{ $labels.collection }} were dropped: {{ $labels.reason }}." }

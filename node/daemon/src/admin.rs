@@ -99,6 +99,9 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         (["collections", name], Some("update" | "restored")) => {
             collections::update(admin, system, name, request).await
         }
+        (["collections", name], Some("promote" | "demote")) => {
+            collections::set_role(admin, system, name, request).await
+        }
         (["collections", name], Some("repartition")) => {
             collections::repartition(admin, system, name, request).await
         }
@@ -125,9 +128,10 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
             nodes::change(admin, system, request, state, |map, limits| moves::remove_node(map, name, limits))
                 .await
         }
-        (["collections", _], Some(op)) => {
-            Err(request::unknown_op(op, "create, update, delete, repartition, restore or restored"))
-        }
+        (["collections", _], Some(op)) => Err(request::unknown_op(
+            op,
+            "create, update, delete, repartition, promote, demote, restore or restored",
+        )),
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
         }

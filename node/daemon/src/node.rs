@@ -380,7 +380,11 @@ async fn join_cluster(
     tasks.spawn(
         context.member.stop.clone().run_until_cancelled_owned(admin::zones::follow(context.admin.clone())),
     );
-    tasks.spawn(meta::serve(context.member.clone(), context.host.client.clone()));
+    tasks.spawn(meta::serve(
+        context.member.clone(),
+        context.host.volume.clone(),
+        context.host.client.clone(),
+    ));
     is_announced.store(true, Ordering::Relaxed);
     spawn_membership(&context, &tasks, &membership, &system);
 }

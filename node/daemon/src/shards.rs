@@ -112,6 +112,7 @@ fn wanted(host: &ShardHost, map: &ClusterMap) -> BTreeMap<GroupId, WantedReplica
                 limits: Limits {
                     is_restoring: collection.is_restoring(),
                     is_rewound: collection.rewound || collection.restore.is_some(),
+                    role: collection.role(),
                     mode,
                     inherited: inherited[name].clone(),
                     ..host.limits_of(collection)

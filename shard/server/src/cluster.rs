@@ -24,6 +24,7 @@ pub mod recovery;
 pub mod repartition;
 mod replication;
 pub mod restore;
+pub mod standby;
 pub mod tombstones;
 pub mod transaction;
 pub mod votes;

@@ -17,7 +17,7 @@ use odgm_shard_protocol::object::{ObjectKey, Partition, partition_of};
 use odgm_shard_protocol::protocol::ShardAddress;
 
 use crate::replication::{MaintainedBy, ShardState};
-use crate::state::counters::{Counters, read_counters};
+use crate::state::counters::{Counters, Mirrored, read_counters};
 use crate::state::handoff::{MovedKey, Progress};
 use crate::state::outcome::Remembered;
 use crate::state::{Gate, Handoff, Mode, ObjectView, Record, Selection, requests};
@@ -165,6 +165,9 @@ impl Source {
         if is_final {
             self.announced = Some(counters.gate);
         }
+        if let Some(mirrored) = counters.mirrored() {
+            keys.iter_mut().try_for_each(|moved| mark_mirrored(&view, mirrored, moved))?;
+        }
         let handoffs = self.split(&counters, keys, &outcomes, is_first || is_final);
         Ok(Round { handoffs, is_complete, mark: is_exact.then(|| Mark::of(&view)).transpose()? })
     }
@@ -257,6 +260,14 @@ fn present(view: &ObjectView, key: ObjectKey, record: Record) -> Result<MovedKey
         value: Some((value, expires_unix_ms, time)),
         numbers: Some((revision, created_revision, version)),
     })
+}
+
+fn mark_mirrored(view: &ObjectView, mirrored: Mirrored, moved: &mut MovedKey) -> Result<()> {
+    if let Some((.., version)) = &mut moved.numbers {
+        let is_foreign = view.head(&moved.key.object)?.is_some_and(|head| mirrored.protects(&head));
+        *version |= MovedKey::MIRRORED | if is_foreign { MovedKey::FOREIGN } else { 0 };
+    }
+    Ok(())
 }
 
 fn current(view: &ObjectView, key: ObjectKey) -> Result<MovedKey> {

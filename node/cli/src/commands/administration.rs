@@ -79,6 +79,8 @@ pub(super) async fn collection(
         Collection::Repartition { name, partitions } => {
             return repartition::run(client, format, &name, partitions).await;
         }
+        Collection::Promote { name } => change_collection(client, &name, "promote", None, None).await?,
+        Collection::Demote { name } => change_collection(client, &name, "demote", None, None).await?,
         Collection::Describe { name } => {
             client.admin(&format!("collections/{name}"), None, &[], None).await?
         }

@@ -65,6 +65,7 @@ fn is_status(name: &str, key: &str, value: &Value) -> bool {
         "hash" => value == "crc32",
         "shards" => value.is_array(),
         "incarnation" | "rid_window_ms" | "restore" | "repartition" => true,
+        "cluster" | "origin" | "role" | "promotions" => true,
         _ => false,
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId};
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::collection::CollectionUpdate;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use odgm_shard_server::cluster::repartition::{self, Phase};
-use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, restore, transaction};
+use odgm_shard_server::cluster::{ClusterMap, CollectionRecord, restore, standby, transaction};
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::state::Operation;
 use odgm_storage::unpoisoned::Unpoisoned;
@@ -24,8 +25,8 @@ use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 
 /// How long a reply waits for the nodes to apply a change of the records.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for the other nodes to subscribe to newly captured keys, which they do not report.
-const SUBSCRIBE_DELAY: Duration = Duration::from_millis(250);
+/// Time for the other nodes to apply new captures or a new role, which they do not report.
+const APPLY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn list(admin: &Admin, map: &ClusterMap) -> Value {
     map.collections.iter().map(|(name, collection)| summary(admin, map, name, &collection.record)).collect()
@@ -176,11 +177,38 @@ pub(super) async fn update(
     });
     let changed = changed.await?;
     if update.capture.is_some() {
-        let revision = system.map().borrow().revision;
-        settled(admin, || admin.member.shards.reconciled() >= revision).await;
-        tokio::time::sleep(SUBSCRIBE_DELAY).await;
+        await_shards(admin, system).await;
     }
     reply(admin, system, name, changed)
+}
+
+/// Gives the shards time to apply a change of the records.
+async fn await_shards(admin: &Admin, system: &SystemShard) {
+    let revision = system.map().borrow().revision;
+    settled(admin, || admin.member.shards.reconciled() >= revision).await;
+    tokio::time::sleep(APPLY_DELAY).await;
+}
+
+/// Makes a collection a standby or, with `op=promote`, writable.
+pub(super) async fn set_role(
+    admin: &Admin,
+    system: &SystemShard,
+    name: &str,
+    request: &AdminRequest,
+) -> Result<Value, Refusal> {
+    let parsed = collection_name(name)?;
+    let role = if request.op.as_deref() == Some("promote") {
+        CollectionRole::Promoted
+    } else {
+        CollectionRole::Standby
+    };
+    let idempotent = IdempotentRequest::of(request, admin.member.config.limits.rid_window.duration())?;
+    let changed = idempotent_request::change(system, idempotent.as_ref(), |map| {
+        Ok((standby::set_role(map, &parsed, role)?, Value::Null))
+    });
+    changed.await?;
+    await_shards(admin, system).await;
+    describe(admin, system, name)
 }
 
 /// Starts or cancels a repartition, and replies without waiting for it.

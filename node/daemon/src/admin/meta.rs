@@ -8,6 +8,7 @@ use bytes::Bytes;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord};
+use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
 use odgm_transport::{KeyExpr, Session};
 use serde_json::{Value, json};
@@ -16,13 +17,13 @@ use crate::clients::endpoint::refuse;
 use crate::member::Member;
 
 /// Serves until the node stops.
-pub(crate) async fn serve(member: Arc<Member>, client: Arc<dyn Session>) {
+pub(crate) async fn serve(member: Arc<Member>, volume: Arc<VolumeGuard>, client: Arc<dyn Session>) {
     let prefix = format!("{}/@meta/", member.config.cluster.root);
     let served = KeyExpr::try_from(format!("{prefix}*")).map_err(|error| error.to_string());
     let answering = member.clone();
     // The records are in memory and a reply takes microseconds, so the handler can run on the receiving
     // thread.
-    let handler: QueryHandler = Arc::new(move |query| answer(&answering, &prefix, query));
+    let handler: QueryHandler = Arc::new(move |query| answer(&answering, &volume, &prefix, query));
     let declared =
         served.and_then(|key| client.serve(&key, true, handler).map_err(|error| error.to_string()));
     let lives = announce(&member, &*client);
@@ -39,12 +40,26 @@ fn announce(member: &Member, client: &dyn Session) -> Result<Box<dyn Declaration
     client.announce(&key).map_err(|error| error.to_string())
 }
 
-fn answer(member: &Member, prefix: &str, query: Query) {
-    let asked = query.key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
-    if let Some(parameter) = query.parameters.split(';').find(|parameter| !parameter.is_empty()) {
-        let message = format!("@meta accepts no parameters, got {parameter:?}");
-        return refuse(query, Refusal::new(Code::InvalidParameter, message));
+/// Returns the fields that describe the replying node.
+fn of_node(member: &Member, volume: &VolumeGuard, parameters: &str) -> Result<Value, Refusal> {
+    let mut fields = json!({"node": member.config.node.name.as_str(), "lineage": volume.lineage()});
+    for parameter in parameters.split(';').filter(|parameter| !parameter.is_empty()) {
+        let diverged =
+            parameter.strip_prefix("lineage=").and_then(|earlier| volume.has_diverged_from(earlier));
+        let message = || {
+            format!("@meta accepts only the lineage of an earlier reply as a parameter, got {parameter:?}")
+        };
+        fields["diverged"] = diverged.ok_or_else(|| Refusal::new(Code::InvalidParameter, message()))?.into();
     }
+    Ok(fields)
+}
+
+fn answer(member: &Member, volume: &VolumeGuard, prefix: &str, query: Query) {
+    let asked = query.key.as_str().strip_prefix(prefix).unwrap_or_default().to_owned();
+    let node = match of_node(member, volume, &query.parameters) {
+        Ok(node) => node,
+        Err(refused) => return refuse(query, refused),
+    };
     let Some(map) = member.system().map(|system| system.map().borrow().clone()) else {
         return refuse(query, Refusal::new(Code::Unavailable, "the node has not joined a cluster yet"));
     };
@@ -62,7 +77,7 @@ fn answer(member: &Member, prefix: &str, query: Query) {
         let matching: Vec<Sample> = map
             .collections
             .iter()
-            .filter_map(|(name, collection)| sample(member, &map, prefix, name, &collection.record))
+            .filter_map(|(name, collection)| sample(member, &node, &map, prefix, name, &collection.record))
             .filter(|sample| odgm_transport::intersects(&sample.key, &root))
             .collect();
         let stream = query.stream();
@@ -74,7 +89,8 @@ fn answer(member: &Member, prefix: &str, query: Query) {
         return;
     }
     let known = map.collections.iter().find(|(name, _)| name.as_str() == asked);
-    let found = known.and_then(|(name, collection)| sample(member, &map, prefix, name, &collection.record));
+    let found =
+        known.and_then(|(name, collection)| sample(member, &node, &map, prefix, name, &collection.record));
     match found {
         Some(sample) => query.respond(Ok(sample)),
         None => {
@@ -86,13 +102,14 @@ fn answer(member: &Member, prefix: &str, query: Query) {
 
 fn sample(
     member: &Member,
+    node: &Value,
     map: &ClusterMap,
     prefix: &str,
     name: &CollectionName,
     collection: &CollectionRecord,
 ) -> Option<Sample> {
     let mut description = describe(member, map, name, collection);
-    description["node"] = member.config.node.name.as_str().into();
+    description.as_object_mut()?.extend(node.as_object()?.clone());
     if !collection.capture.is_empty() {
         description["capture"] = json!(collection.capture);
     }
@@ -124,15 +141,21 @@ pub(crate) fn describe(
             json!({"partition": partition, "serving": serving, "replicas": replicas})
         })
         .collect();
-    json!({
+    let mut description = json!({
         "collection": name.as_str(),
         "partitions": collection.spec.partitions,
         "hash": "crc32",
         "replication": collection.spec.replication,
         "incarnation": collection.incarnation,
+        "cluster": member.links.cluster(),
+        "origin": collection.origin(),
         "shards": shards,
         // For clients that retry commands: after this time a request id expires, and a retry would execute
         // the command again.
         "rid_window_ms": u64::try_from(member.config.limits.rid_window.duration().as_millis()).ok(),
-    })
+    });
+    if let Some(standby) = collection.standby {
+        (description["role"], description["promotions"]) = (json!(standby.role), json!(standby.promotions));
+    }
+    description
 }

@@ -48,7 +48,8 @@ fn status_of(code: Code) -> StatusCode {
 
 impl From<Refusal> for HttpError {
     fn from(refusal: Refusal) -> Self {
-        let status = status_of(refusal.code);
+        let is_standby = refusal.facts.contains_key("standby");
+        let status = if is_standby { StatusCode::CONFLICT } else { status_of(refusal.code) };
         let is_temporary = matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
         HttpError {
             status,

@@ -46,6 +46,11 @@ pub(crate) async fn before_system_shard(host: &ShardHost) -> anyhow::Result<()> 
         let _ = tokio::time::timeout(FIRST_COMPARISON, asking).await;
     }
     host.volume.quarantine(std::future::ready(())).await;
+    // Clients tell the clones of a directory apart by this generation. A node with a full disk must still start.
+    host.volume.advance();
+    if let Err(error) = save(host).await {
+        tracing::warn!(error = format!("{error:#}"), "failed to save the generation of the data directory");
+    }
     for group in host.volume.recovery().discard {
         host.supervisor.discard(group).await?;
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use super::outcome::{Done, Outcome, Refusal, StepDone, TxnDone};
-use crate::model::{Gate, Handoff, Settings, Share};
+use crate::model::{Fence, Gate, Handoff, Settings, Share, Takeover};
 use crate::object::{ObjectId, ObjectKey, Value};
 
 /// The precondition of a command on one key.
@@ -191,6 +191,15 @@ pub enum Operation {
     Peek,
     /// Stores captured samples of distinct keys. The outcome has a result for each one that a lock rejects.
     Capture(Vec<Step>),
+    /// A mirror's puts and deletes of distinct keys, applied atomically. The outcome has no results for the steps.
+    Mirror {
+        /// The grant of the mirror's lock.
+        fence: Fence,
+        /// Set in the first command of the grant.
+        takeover: Option<Takeover>,
+        /// The changes. None may concern an object that another client has written since the first takeover.
+        steps: Vec<Step>,
+    },
 }
 
 /// Background maintenance. It is proposed like any other command, so all replicas apply it at the same log
@@ -306,6 +315,7 @@ impl Operation {
             Operation::Txn { .. }
             | Operation::Conditional { .. }
             | Operation::Load(_)
+            | Operation::Mirror { .. }
             | Operation::Capture(_) => self.steps().any(|step| !matches!(step, Step::Delete { .. })),
         }
     }
@@ -319,6 +329,7 @@ impl Operation {
             | Operation::Claim { .. }
             | Operation::Fail { .. }
             | Operation::Peek
+            | Operation::Mirror { .. }
             | Operation::Capture(_)
             | Operation::Load(_) => true,
             Operation::Put { condition, .. } => matches!(condition, Condition::Created(_)),
@@ -346,9 +357,10 @@ impl Operation {
             Operation::Txn { checks, .. } => {
                 checks.iter().map(|check| &check.key).chain(of_steps).cloned().collect()
             }
-            Operation::Conditional { .. } | Operation::Load(_) | Operation::Capture(_) => {
-                of_steps.cloned().collect()
-            }
+            Operation::Conditional { .. }
+            | Operation::Load(_)
+            | Operation::Capture(_)
+            | Operation::Mirror { .. } => of_steps.cloned().collect(),
             Operation::Claim { .. } | Operation::Peek | Operation::Upkeep(_) => Vec::new(),
         }
     }
@@ -358,7 +370,9 @@ impl Operation {
     pub fn steps(&self) -> impl Iterator<Item = &Step> {
         let (first, second): (&[Step], &[Step]) = match self {
             Operation::Txn { then, otherwise, .. } => (then, otherwise),
-            Operation::Capture(steps) | Operation::Load(steps) => (steps, &[]),
+            Operation::Capture(steps) | Operation::Load(steps) | Operation::Mirror { steps, .. } => {
+                (steps, &[])
+            }
             Operation::Conditional { step, .. } => (std::slice::from_ref(step), &[]),
             _ => (&[], &[]),
         };

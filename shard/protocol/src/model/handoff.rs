@@ -86,6 +86,10 @@ impl Handoff {
 impl MovedKey {
     /// The bit of the version that marks a lock. Locks are marked only once all nodes know it.
     pub const LOCK: u64 = 1 << 63;
+    /// The bit of the version that marks every object of a mirror's target.
+    pub const MIRRORED: u64 = 1 << 62;
+    /// The bit of the version that marks an object there which another client has written.
+    pub const FOREIGN: u64 = 1 << 61;
 
     /// Returns the approximate size in bytes.
     pub fn size(&self) -> usize {

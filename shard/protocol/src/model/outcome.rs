@@ -144,6 +144,10 @@ pub enum Refusal {
         /// The revision of the object.
         revision: u64,
     },
+    /// Another mirror has taken the partition over, or none has.
+    Fenced,
+    /// A mirror would change this object, which another client has written.
+    Foreign(ObjectId),
 }
 
 /// The outcome of a command that had a request id.

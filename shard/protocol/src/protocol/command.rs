@@ -9,7 +9,7 @@ use super::limits::{check_encoding, within};
 use super::parameters::{self, MAX_TIMEOUT, ParameterParser, hex_16, millis};
 use super::refusal::Refusal;
 use super::txn;
-use crate::model::{Command, Condition, LockRequest, Operation, Retries, Step, patch};
+use crate::model::{Command, Condition, Fence, LockRequest, Operation, Retries, Step, Takeover, patch};
 use crate::object::{ObjectKey, Value};
 use crate::text;
 
@@ -111,15 +111,10 @@ pub fn command(
         ("txn", CommandTarget::Partition) => {
             let (is_packed, payload) = (parser.flag("pack")?, body.payload.unwrap_or_default());
             restoring = parser.flag("restoring")?;
-            let is_load = is_packed
-                && parser.parsed("history", "none", |text| (text == "none").then_some(()))?.is_some();
-            parser.finish("op=txn")?;
             if is_packed {
-                match txn::parse_packed(&payload, shard, value_limit)? {
-                    steps if is_load => Operation::Load(steps),
-                    then => Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() },
-                }
+                packed(parser, || txn::parse_packed(&payload, shard, value_limit))?
             } else {
+                parser.finish("op=txn")?;
                 txn::parse(&payload, shard, value_limit)?
             }
         }
@@ -148,6 +143,24 @@ pub fn command(
         incarnation,
         restoring,
     }))
+}
+
+/// Parses a packed transaction.
+fn packed(
+    mut parser: ParameterParser,
+    steps: impl FnOnce() -> Result<Vec<Step>, Refusal>,
+) -> Result<Operation, Refusal> {
+    if let Some(fence) = parser.parsed("fence", "two integers with a dot between them", Fence::parse)? {
+        let takeover = parser.parsed("takeover", "keep or overwrite", Takeover::parse)?;
+        parser.finish("op=txn with a fence")?;
+        return Ok(Operation::Mirror { fence, takeover, steps: steps()? });
+    }
+    let is_load = parser.parsed("history", "none", |text| (text == "none").then_some(()))?.is_some();
+    parser.finish("op=txn")?;
+    Ok(match steps()? {
+        steps if is_load => Operation::Load(steps),
+        then => Operation::Txn { checks: Vec::new(), then, otherwise: Vec::new() },
+    })
 }
 
 /// Parses a command that changes one key.

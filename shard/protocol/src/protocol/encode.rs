@@ -49,19 +49,8 @@ pub fn encode_command(command: &Command, timeout: Option<Duration>) -> Encoded {
         Operation::Peek => (vec![op("peek")], Body::default()),
         // Clients may not send upkeep commands: a node rejects this operation name.
         Operation::Upkeep(_) | Operation::Capture(_) => (vec![op("upkeep")], Body::default()),
-        Operation::Load(steps) => {
-            let write = |step| match step {
-                Step::Put { key, value, ttl_ms } => {
-                    bulk::Write { key, value: Some(value), expiry_ms: ttl_ms.unwrap_or(0) }
-                }
-                step => bulk::Write { key: step.key().clone(), value: None, expiry_ms: 0 },
-            };
-            let payload = Some(bulk::encode(&Vec::from_iter(steps.into_iter().map(write))));
-            (
-                vec![op("txn"), ("pack", "1".to_owned()), ("history", "none".to_owned())],
-                Body { payload, ..Body::default() },
-            )
-        }
+        Operation::Load(steps) => packed(steps, [("history", "none".to_owned())]),
+        Operation::Mirror { fence, takeover, steps } => packed(steps, fence.parameters(takeover)),
         Operation::Txn { checks, then, otherwise } => {
             (vec![op("txn")], json(txn::encode(&checks, &then, &otherwise)))
         }
@@ -97,6 +86,23 @@ fn step(step: Step, condition: &Condition) -> (Vec<Pair>, Body) {
         Step::Merge { patch, ttl_ms, .. } => ("merge", ttl_ms.map(ttl), json(patch)),
     };
     ([Some(op(name)), argument, condition_parameter(condition)].into_iter().flatten().collect(), body)
+}
+
+fn packed(
+    steps: Vec<Step>,
+    parameters: impl IntoIterator<Item = (&'static str, String)>,
+) -> (Vec<(&'static str, String)>, Body) {
+    let write = |step| match step {
+        Step::Put { key, value, ttl_ms } => {
+            bulk::Write { key, value: Some(value), expiry_ms: ttl_ms.unwrap_or(0) }
+        }
+        step => bulk::Write { key: step.key().clone(), value: None, expiry_ms: 0 },
+    };
+    let payload = Some(bulk::encode(&Vec::from_iter(steps.into_iter().map(write))));
+    (
+        [op("txn"), ("pack", "1".to_owned())].into_iter().chain(parameters).collect(),
+        Body { payload, ..Body::default() },
+    )
 }
 
 fn op(name: &str) -> Pair {

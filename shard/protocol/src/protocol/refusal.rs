@@ -249,6 +249,13 @@ impl From<model::Refusal> for Refusal {
                 Refusal::parameter(reason)
             }
             model::Refusal::TooLarge { what, bytes, limit } => too_large(&what, bytes, limit),
+            model::Refusal::Fenced => {
+                Refusal::new(Code::Conflict, "this mirror is not the last one that took the partition over")
+            }
+            model::Refusal::Foreign(object) => {
+                let message = format!("object {object} was written by another client than the mirror");
+                Refusal::new(Code::Exists, message).with("object", object.as_str())
+            }
             model::Refusal::TooManyRewrites => {
                 Refusal::new(Code::Busy, "too many large values are being merged or touched")
             }

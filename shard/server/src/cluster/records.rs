@@ -10,6 +10,7 @@
 //! Every change is one transaction that checks the revisions of the records that it was computed from.
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::{CollectionName, GroupId, NodeId, ObjectId, ObjectKey, ReplicaId, Value};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,21 @@ pub struct CollectionRecord {
     /// Whether revisions have ever gone back, by a restore or a recovery.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rewound: bool,
+    /// Identifies the unbroken history of the data, if that is not `incarnation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
+    /// Present once the collection was demoted or promoted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyRecord>,
+}
+
+/// The part of a collection in a failover between clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct StandbyRecord {
+    /// Who may write.
+    pub role: CollectionRole,
+    /// The number of promotions. A mirror does not continue across one.
+    pub promotions: u64,
 }
 
 /// The repartitions of a collection.
@@ -157,6 +173,16 @@ impl CollectionRecord {
         self.restore.as_ref().is_some_and(|restore| !restore.complete)
     }
 
+    /// Returns the id of the data's history. A repartition keeps it; a restore and a loss of writes change it.
+    pub fn origin(&self) -> &str {
+        self.origin.as_ref().unwrap_or(&self.incarnation)
+    }
+
+    /// Returns who may write.
+    pub fn role(&self) -> CollectionRole {
+        self.standby.unwrap_or_default().role
+    }
+
     /// Returns the repartition in progress.
     pub fn repartitioning(&self) -> Option<&Repartition> {
         self.repartition.as_ref()?.running.as_ref()
@@ -173,7 +199,7 @@ impl CollectionRecord {
     /// Replaces the incarnation, because changes may have been lost and their revisions will be used again.
     pub(super) fn renew(&mut self, incarnation: [u8; 16]) {
         self.incarnation = hexadecimal(incarnation);
-        self.rewound = true;
+        (self.rewound, self.origin) = (true, None);
         self.repartition = self.repartition.take().map(|_| RepartitionRecord::default());
     }
 

@@ -90,6 +90,7 @@ pub fn enter(name: &CollectionName, collection: &Revised<CollectionRecord>, phas
         && let Some(running) = &mut repartition.running
     {
         if running.phase < Phase::Switched && phase >= Phase::Switched {
+            record.origin.get_or_insert_with(|| record.incarnation.clone());
             std::mem::swap(&mut running.shards, &mut record.shards);
             std::mem::swap(&mut running.incarnation, &mut record.incarnation);
             record.spec.partitions = record.shards.len() as u32;

@@ -1,5 +1,6 @@
 //! The transactions that begin and end the restore of a collection from a backup.
 
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::CollectionName;
 
 use super::collection::CollectionUpdate;
@@ -47,7 +48,15 @@ pub fn begin(
     if existing.record.repartitioning().is_some() {
         return Err(Refused::Exists(format!("collection {name}, which is being repartitioned,")));
     }
-    Ok(records::replace(&name, existing.revision, &CollectionRecord { restore, ..existing.record.clone() }))
+    if existing.record.role() == CollectionRole::Standby {
+        return Err(Refused::Exists(format!("collection {name}, which is a standby,")));
+    }
+    let origin = Some(records::hexadecimal(incarnation));
+    Ok(records::replace(
+        &name,
+        existing.revision,
+        &CollectionRecord { restore, origin, ..existing.record.clone() },
+    ))
 }
 
 /// Opens a collection to clients, and updates it in the same step. With a `source`, records that the restore

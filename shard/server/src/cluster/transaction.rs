@@ -100,8 +100,17 @@ pub(super) fn create(
     let shards = layout::place(map, &name, (spec.partitions, replicas), &mut next, replicas_per_node)?;
     let incarnation = hexadecimal(incarnation);
     let spec = CollectionSpec { replicas: Some(u32::try_from(replicas).unwrap_or(u32::MAX)), ..spec.clone() };
-    let record =
-        CollectionRecord { spec, incarnation, shards, capture, restore, repartition: None, rewound: false };
+    let record = CollectionRecord {
+        spec,
+        incarnation,
+        shards,
+        capture,
+        restore,
+        repartition: None,
+        rewound: false,
+        origin: None,
+        standby: None,
+    };
     Ok(txn(
         vec![
             records::unchanged(records::counters_key(), Some(counters.revision)),

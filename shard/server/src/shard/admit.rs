@@ -191,6 +191,7 @@ impl<R: Runtime> RequestHandler<R> {
         }
         let is_inherited = |wanted: &[u8; 16]| self.limits.borrow().inherited.contains(wanted);
         self.check_incarnation(request.incarnation.filter(|wanted| !is_inherited(wanted)))?;
+        self.check_writer(&request.command.operation)?;
         self.check_formats(&request.command)?;
         self.check_disk_space(&request.command)?;
         self.check_quota(&request.command)?;

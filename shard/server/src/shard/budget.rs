@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_storage::unpoisoned::Unpoisoned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -38,6 +39,8 @@ pub struct Limits {
     pub is_restoring: bool,
     /// Whether revisions have ever gone back, so that they cannot serve as fencing tokens.
     pub is_rewound: bool,
+    /// Who may write.
+    pub role: CollectionRole,
     /// The mode that the collection's record prescribes. It decides whether the shard declares its keys and
     /// stores captured samples; the [`Gate`](crate::state::Gate) decides on each request.
     pub mode: Mode,
@@ -54,6 +57,7 @@ impl Default for Limits {
             list_timeout: Duration::from_secs(60),
             is_restoring: false,
             is_rewound: false,
+            role: CollectionRole::Open,
             mode: Mode::Open,
             inherited: Arc::default(),
         }

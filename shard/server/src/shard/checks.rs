@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::protocol::{Code, Plane, Refusal};
 use odgm_storage::unpoisoned::Unpoisoned;
 
@@ -50,6 +51,29 @@ impl<R: Runtime> RequestHandler<R> {
             );
         }
         Ok(())
+    }
+
+    /// Rejects the commands of clients in a standby, and those of mirrors after a promotion.
+    pub(super) fn check_writer(&self, operation: &Operation) -> Result<(), Refusal> {
+        let role = self.limits.borrow().role;
+        match (role, operation) {
+            (CollectionRole::Promoted, Operation::Mirror { .. }) => {
+                Err(Refusal::new(Code::Conflict, "the collection was promoted, and accepts no mirror"))
+            }
+            (_, Operation::Mirror { .. }) if !self.share.upgrades() => Err(Refusal::new(
+                Code::Unsupported,
+                "a fence requires that the upgrade of the cluster is complete",
+            )),
+            (_, Operation::Mirror { .. } | Operation::Upkeep(_)) => Ok(()),
+            (CollectionRole::Standby, _) => {
+                let name = &self.encoder.shard().collection;
+                let message = format!(
+                    "collection {name} is a standby; `odgm collection promote {name}` makes it writable"
+                );
+                Err(Refusal::new(Code::ReadOnly, message).with("standby", true))
+            }
+            (CollectionRole::Open | CollectionRole::Promoted, _) => Ok(()),
+        }
     }
 
     /// Rejects a command that some node could not apply.

@@ -123,6 +123,7 @@ impl<R: Runtime> RequestHandler<R> {
 
     /// Like [`RequestHandler::write`], ahead of the commands that wait for captured samples.
     pub(super) async fn write_now(&self, command: Command) -> Result<Outcome, Refusal> {
+        self.check_writer(&command.operation)?;
         let has_rate = self.limits.borrow().quota.writes_per_second.is_some();
         let writes = if has_rate { quota::writes(&command.operation) } else { 0 };
         match self.propose(command).await.map_err(refusal::of)? {

@@ -2,11 +2,12 @@
 //! bounds of the history and of the remembered outcomes.
 
 use bytes::Bytes;
+use odgm_shard_protocol::model::Fence;
 use odgm_storage::data::{DataView, Keyspace};
 use serde::{Deserialize, Serialize};
 
 use super::coordination::Coordination;
-use super::layout::{self, COMBINED, RowFormat, VERSION, decode_record};
+use super::layout::{self, COMBINED, Head, RowFormat, VERSION, decode_record};
 use super::settings::Retain;
 use super::usage::{Share, Usage};
 use super::{Gate, Mode};
@@ -66,6 +67,10 @@ impl Counters {
         configured.filter(|_| self.gate.mode != Mode::Filling)
     }
 
+    pub(crate) fn mirrored(&self) -> Option<Mirrored> {
+        self.upgraded?.mirrored
+    }
+
     /// Returns whether entries of deleted objects remain to be removed.
     pub(crate) fn has_deletions(&self) -> bool {
         self.limits.is_some_and(|limits| limits.deletions > 0)
@@ -85,6 +90,23 @@ pub(crate) struct Limits {
 pub(crate) struct Upgraded {
     /// Whether fencing tokens are commit times instead of revisions.
     pub(crate) timed_tokens: bool,
+    /// Present once a mirror has taken the partition over.
+    pub(crate) mirrored: Option<Mirrored>,
+}
+
+/// The state of a partition that is the target of a mirror.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Mirrored {
+    pub(crate) fence: Fence,
+    /// The revision of the last takeover that may overwrite. The marks of earlier changes are void.
+    pub(crate) overwritten: u64,
+}
+
+impl Mirrored {
+    /// Returns whether the mirror must leave an object as it is.
+    pub(crate) fn protects(self, head: &Head) -> bool {
+        head.is_foreign && head.revision > self.overwritten
+    }
 }
 
 /// Consecutive changes whose size and age are tracked together, and which are dropped together.

@@ -5,6 +5,7 @@ mod adopt;
 mod claim;
 mod keys;
 mod lock;
+mod mirror;
 mod removal;
 mod rewrite;
 mod transaction;
@@ -44,6 +45,16 @@ impl Executor<'_, '_> {
         if let Operation::Upkeep(_) = operation {
             return self.operation(operation);
         }
+        let is_foreign = self.counters.mirrored().is_some() && !matches!(operation, Operation::Mirror { .. });
+        let first = self.changes.len();
+        let outcome = self.within_limits(operation)?;
+        if is_foreign {
+            self.mark_foreign(first)?;
+        }
+        Ok(outcome)
+    }
+
+    fn within_limits(&mut self, operation: Operation) -> Result<Outcome> {
         if self.counters.gate.mode != Mode::Open {
             return Ok(Outcome::Refused(Refusal::Closed));
         }
@@ -107,6 +118,9 @@ impl Executor<'_, '_> {
             }
             Operation::Load(steps) => {
                 return Ok(self.load(steps)?.map_or_else(Outcome::Refused, Outcome::Txn));
+            }
+            Operation::Mirror { fence, takeover, steps } => {
+                return Ok(self.mirror(fence, takeover, steps)?.map_or_else(Outcome::Refused, Outcome::Txn));
             }
             Operation::Capture(steps) => return self.capture(steps).map(Outcome::Txn),
             Operation::Peek => return Ok(Outcome::Refused(Refusal::NothingToClaim)),

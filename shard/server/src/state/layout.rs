@@ -19,7 +19,7 @@
 //!
 //! With `RowFormat::Combined`, some records share a row that starts with the byte 3: a head with a small
 //! own value, and the records of a sequence. Rows of both formats can coexist. The head row of a lock is preceded
-//! by the byte 4.
+//! by the byte 4. The byte 5 precedes that, in the target of a mirror, if another client has written the object.
 //!
 //! Order: an id has no control characters, so none of its bytes is 0, and `00` sorts below every byte that
 //! can follow a shorter id. Objects therefore sort by the bytes of their ids, and the rows of one object are
@@ -43,6 +43,8 @@ pub(super) const VERSION: u8 = 2;
 pub(super) const COMBINED: u8 = 3;
 /// The byte before the head row of a lock.
 const LOCK: u8 = 4;
+/// The first byte of the head row of a [foreign](Head::is_foreign) object.
+const FOREIGN: u8 = 5;
 /// Maximum size of a value in a head row. A larger value gets its own row, because each write reads its
 /// object's head.
 const COMBINED_VALUE_BYTES: usize = 2 << 10;
@@ -89,6 +91,9 @@ pub struct Head {
     /// Whether the object is a held lock.
     #[serde(skip)]
     pub is_lock: bool,
+    /// Whether another client has written the object in the target of a mirror.
+    #[serde(skip)]
+    pub is_foreign: bool,
 }
 
 impl Head {
@@ -239,17 +244,19 @@ pub(crate) fn encode_head_row(head: &Head, value: Option<&Stored>) -> Bytes {
         }
         None => encode_record(head),
     };
-    if head.is_lock { [&[LOCK][..], &row[..]].concat().into() } else { row }
+    let marks = &[FOREIGN, LOCK][usize::from(!head.is_foreign)..1 + usize::from(head.is_lock)];
+    if marks.is_empty() { row } else { [marks, &row[..]].concat().into() }
 }
 
 pub(crate) fn decode_head_row(row: &Bytes) -> Result<HeadRow> {
-    let is_lock = row.first() == Some(&LOCK);
-    let start = usize::from(is_lock);
+    let is_foreign = row.first() == Some(&FOREIGN);
+    let is_lock = row.get(usize::from(is_foreign)) == Some(&LOCK);
+    let start = usize::from(is_foreign) + usize::from(is_lock);
     let (head, value) = match row[start..].strip_prefix(&[COMBINED]).and_then(codec::decode_prefix) {
         Some((head, used)) => (head, Some(row.slice(start + 1 + used..))),
         None => (decode_record("object head", &row[start..])?, None),
     };
-    Ok(HeadRow { head: Head { is_lock, ..head }, value })
+    Ok(HeadRow { head: Head { is_lock, is_foreign, ..head }, value })
 }
 
 pub(crate) fn encode_record<T: Serialize>(record: &T) -> Bytes {

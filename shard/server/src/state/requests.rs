@@ -234,7 +234,9 @@ fn fingerprint(operation: &Operation) -> u128 {
 /// Clears what may differ between the attempts of one request: the time to wait for a lock, and the size limit
 /// of the node that accepted a merge.
 fn without_variable_parts(operation: &Operation) -> Cow<'_, Operation> {
-    if !operation.is_application_command() || matches!(operation, Operation::Load(_)) {
+    if !operation.is_application_command()
+        || matches!(operation, Operation::Load(_) | Operation::Mirror { .. })
+    {
         return Cow::Borrowed(operation);
     }
     let clear = |step: &mut Step| {

@@ -11,6 +11,7 @@ mod index;
 mod listing;
 mod locks;
 mod merge;
+mod mirror;
 mod model;
 mod requests;
 mod rows;

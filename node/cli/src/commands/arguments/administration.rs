@@ -63,6 +63,18 @@ pub enum Collection {
         #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS)))]
         partitions: u32,
     },
+    /// Make the target of a mirror writable, and lock all mirrors out.
+    Promote {
+        /// The name of the collection.
+        #[arg(value_parser = collection)]
+        name: CollectionName,
+    },
+    /// Make a collection a standby, to which only a mirror can write.
+    Demote {
+        /// The name of the collection.
+        #[arg(value_parser = collection)]
+        name: CollectionName,
+    },
     /// List the collections with their sizes.
     List,
     /// Show the settings and shards of a collection. `create --file` and `update --file` accept the output.

@@ -50,6 +50,8 @@ const EXAMPLES: &[&str] = &[
     "collection create fleet --capture 'fleet/**' --index battery=/battery",
     "collection update users --file users.yaml",
     "collection repartition users 16",
+    "collection promote robots",
+    "collection demote robots",
     "collection list",
     "collection describe users > users.yaml",
     "collection delete users",

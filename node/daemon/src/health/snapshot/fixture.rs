@@ -99,6 +99,8 @@ fn records(collection: &CollectionName) -> ClusterMap {
     let replicas = MEMBERS.map(|(id, _)| ReplicaRecord { replica: ReplicaId(id), node: NodeId(id) }).into();
     let record = CollectionRecord {
         rewound: false,
+        origin: None,
+        standby: None,
         spec: serde_json::from_str(r#"{"name": "x", "partitions": 1}"#).unwrap(),
         incarnation: String::new(),
         shards: vec![ShardRecord { group: DATA, founders: Vec::new(), replicas }],

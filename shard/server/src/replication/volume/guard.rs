@@ -192,6 +192,26 @@ impl VolumeGuard {
         !state.exposed
     }
 
+    /// Starts a generation that no earlier copy of the directory has. It counts from the next [`VolumeGuard::save`].
+    pub fn advance(&self) {
+        self.state().ledger.lineage.advance(self.run);
+    }
+
+    /// Returns the node and the saved generation of its directory, as a text for clients.
+    pub fn lineage(&self) -> Option<String> {
+        let Generation { sequence, run } = self.state().saved.lineage.current()?;
+        Some(format!("{:x}.{sequence:x}.{run:x}", self.links.me().0))
+    }
+
+    /// Returns whether an earlier [`VolumeGuard::lineage`] of this node names a state that this directory never
+    /// had, or `None` if the text is invalid.
+    pub fn has_diverged_from(&self, lineage: &str) -> Option<bool> {
+        let numbers: Option<Vec<_>> =
+            lineage.split('.').map(|part| u64::from_str_radix(part, 16).ok()).collect();
+        let [node, sequence, run] = numbers?[..] else { return None };
+        Some(node == self.links.me().0 && !self.state().ledger.lineage.contains(Generation { sequence, run }))
+    }
+
     /// Treats the directory as restored at an operator's request.
     pub fn declare_restored(&self) {
         self.set_restored(&mut self.state(), 0, "the operator has marked it as restored");

@@ -126,16 +126,18 @@ pub(super) enum DropReason {
     InvalidValue,
     Quota,
     DiskFull,
+    Standby,
     Overload,
     Unavailable,
 }
 
 impl DropReason {
-    pub(super) const ALL: [DropReason; 6] = [
+    pub(super) const ALL: [DropReason; 7] = [
         DropReason::KeyTooLong,
         DropReason::InvalidValue,
         DropReason::Quota,
         DropReason::DiskFull,
+        DropReason::Standby,
         DropReason::Overload,
         DropReason::Unavailable,
     ];
@@ -146,6 +148,7 @@ impl DropReason {
             DropReason::InvalidValue => "invalid_value",
             DropReason::Quota => "quota",
             DropReason::DiskFull => "disk_full",
+            DropReason::Standby => "standby",
             DropReason::Overload => "overload",
             DropReason::Unavailable => "unavailable",
         };

@@ -93,12 +93,13 @@ impl<R: Runtime> RequestHandler<R> {
     }
 
     fn admit_captured(&self, sample: &Step) -> Result<(), DropReason> {
+        let command = Command { rid: None, operation: operation(sample) };
+        self.check_writer(&command.operation).map_err(|_| DropReason::Standby)?;
         let Step::Put { value: Value { payload, encoding, attachment }, .. } = sample else { return Ok(()) };
         let limit = self.limits.borrow().value_bytes;
         within("the value", payload.len().max(attachment.as_ref().map_or(0, |bytes| bytes.len())), limit)
             .and_then(|()| check_encoding(encoding))
             .map_err(|_| DropReason::InvalidValue)?;
-        let command = Command { rid: None, operation: operation(sample) };
         self.check_disk_space(&command).map_err(|_| DropReason::DiskFull)?;
         self.check_quota(&command).map_err(|_| DropReason::Quota)
     }

@@ -12,6 +12,7 @@ use odgm_shard_protocol::object::Partition;
 
 use super::{Executor, Tried};
 use crate::Result;
+use crate::state::counters::Mirrored;
 use crate::state::handoff::{Handoff, MovedKey, Progress, Verdict};
 use crate::state::layout::{self, Head, Stored};
 use crate::state::{Done, Mode, Refusal};
@@ -71,8 +72,14 @@ impl Executor<'_, '_> {
         if let Some((revision, created_revision, version)) = numbers.filter(|_| is_exact)
             && let Some(head) = self.overlay.head(&key.object)?
         {
-            let (version, is_lock) = (version & !MovedKey::LOCK, version & MovedKey::LOCK != 0);
-            let head = Head { revision, created_revision, version, is_lock, ..head };
+            let [is_lock, is_mirrored, is_foreign] =
+                [MovedKey::LOCK, MovedKey::MIRRORED, MovedKey::FOREIGN].map(|bit| version & bit != 0);
+            if is_mirrored {
+                self.upgrade(false);
+                self.set_mirrored(Mirrored::default());
+            }
+            let version = version & !(MovedKey::LOCK | MovedKey::MIRRORED | MovedKey::FOREIGN);
+            let head = Head { revision, created_revision, version, is_lock, is_foreign, ..head };
             self.overlay.set_head(&key.object, Some(head), self.counters.format)?;
         }
         Ok(())

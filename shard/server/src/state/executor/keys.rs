@@ -6,6 +6,7 @@ use odgm_shard_protocol::object::{ObjectKey, Value};
 use super::Executor;
 use crate::Result;
 use crate::containment::planted_panic;
+use crate::state::counters::Counters;
 use crate::state::layout::{Head, Stored};
 use crate::state::{Change, ChangeKind, Done, expiry, usage};
 
@@ -15,9 +16,9 @@ impl Executor<'_, '_> {
         self.settle_deletion(&key)?;
         let replaced = if self.has_value(&key)? { self.overlay.summary(&key)? } else { None };
         let (is_new, deadline) = (replaced.is_none(), replaced.map_or(0, |value| value.expires_unix_ms));
-        let (revision, time) = self.next();
+        let (_, time) = self.next();
         let before = self.overlay.head(&key.object)?;
-        let mut head = next_head(before, revision);
+        let mut head = next_head(before, self.counters);
         let freed = replaced.map_or(0, |value| usage::key_bytes(&key, value.bytes));
         let usage = &mut self.counters.usage;
         usage.objects += u64::from(before.is_none());
@@ -44,8 +45,8 @@ impl Executor<'_, '_> {
     pub(crate) fn remove(&mut self, key: ObjectKey) -> Result<Done> {
         let removed = self.overlay.summary(&key)?;
         let deadline = removed.map_or(0, |value| value.expires_unix_ms);
-        let (revision, time) = self.next();
-        let mut head = next_head(self.overlay.head(&key.object)?, revision);
+        let (_, time) = self.next();
+        let mut head = next_head(self.overlay.head(&key.object)?, self.counters);
         match key.entry {
             None => (head.has_value, head.expires_unix_ms) = (false, 0),
             Some(_) => {
@@ -115,7 +116,10 @@ impl Executor<'_, '_> {
     }
 }
 
-fn next_head(head: Option<Head>, revision: u64) -> Head {
+/// Returns the head after the change that has the last revision.
+fn next_head(head: Option<Head>, counters: &Counters) -> Head {
+    let revision = counters.revision;
+    let is_foreign = counters.mirrored().zip(head).is_some_and(|(mirrored, head)| mirrored.protects(&head));
     let fresh = Head {
         revision,
         created_revision: revision,
@@ -125,8 +129,9 @@ fn next_head(head: Option<Head>, revision: u64) -> Head {
         expires_unix_ms: 0,
         expiring_entries: 0,
         is_lock: false,
+        is_foreign,
     };
-    head.map_or(fresh, |head| Head { revision, version: head.version + 1, ..head })
+    head.map_or(fresh, |head| Head { revision, version: head.version + 1, is_foreign, ..head })
 }
 
 fn done(head: &Head, expires_unix_ms: u64, time: u64) -> Done {

@@ -61,12 +61,12 @@ impl Executor<'_, '_> {
         Ok(Ok(self.nothing_done(None)))
     }
 
-    fn upgrade(&mut self, timed_tokens: bool) {
+    pub(super) fn upgrade(&mut self, timed_tokens: bool) {
         if let Some(upgraded) = &mut self.counters.upgraded {
             upgraded.timed_tokens |= timed_tokens;
             return;
         }
-        self.counters.upgraded = Some(Upgraded { timed_tokens });
+        self.counters.upgraded = Some(Upgraded { timed_tokens, mirrored: None });
         self.counters.history.dropped_until = self.counters.commit_time;
         let has_rows = self.counters.revision > 0 && !self.settings.indexes.is_empty();
         self.settings.numbers = if has_rows { Numbers::Converting(None) } else { Numbers::Exact };

@@ -227,9 +227,10 @@ fn deleted(operation: &Operation) -> Vec<ObjectKey> {
     };
     match operation {
         Operation::Delete { key, .. } => vec![key.clone()],
-        Operation::Txn { then, .. } | Operation::Load(then) | Operation::Capture(then) => {
-            then.iter().filter_map(of_step).collect()
-        }
+        Operation::Txn { then, .. }
+        | Operation::Load(then)
+        | Operation::Capture(then)
+        | Operation::Mirror { steps: then, .. } => then.iter().filter_map(of_step).collect(),
         Operation::Put { .. }
         | Operation::Increment { .. }
         | Operation::Touch { .. }

@@ -289,7 +289,11 @@ impl Model {
                 (self.revision, 0, 0, None)
             }
             Operation::Upkeep(_) => (self.revision, 0, 0, None),
-            Operation::Load(_) | Operation::Capture(_) | Operation::Fail { .. } | Operation::Peek => {
+            Operation::Load(_)
+            | Operation::Capture(_)
+            | Operation::Mirror { .. }
+            | Operation::Fail { .. }
+            | Operation::Peek => {
                 unreachable!("the generator of commands makes none of these")
             }
             Operation::Put { key, value, condition, ttl_ms } => self
