@@ -1,11 +1,12 @@
 //! Copies collections in bulk. Backup, restore, import, export and mirror are all built on the types here:
-//! [`Reader`] reads one consistent view of a partition, [`Follower`] reads the changes after it, and [`Loader`]
+//! [`Reader`] reads one consistent view of a partition, [`Feed`] follows the changes after it, and [`Loader`]
 //! writes to all partitions of a collection.
 //!
 //! They use bounded memory, adapt the size of their requests to the link, and wait out elections, restarts and
 //! limits on the write rate.
 
 mod batch;
+mod feed;
 mod follow;
 mod loader;
 mod pace;
@@ -13,6 +14,7 @@ mod reader;
 
 use std::time::Duration;
 
+pub use self::feed::{Fed, Feed};
 pub use self::follow::{Changes, Follower};
 pub use self::loader::Loader;
 pub use self::reader::Reader;
@@ -20,6 +22,7 @@ pub use crate::retry::Retry;
 use odgm_shard_protocol::object::Value;
 
 use super::{Found, Listed};
+pub use odgm_shard_protocol::model::{Fence, Takeover};
 pub use odgm_shard_protocol::protocol::bulk::Write;
 pub use odgm_shard_protocol::protocol::tally::Tally;
 
@@ -34,11 +37,13 @@ pub struct CopyOptions {
     /// Whether a [`Loader`] adds its writes to the history; the default. Without it they cost about a third
     /// less, but the earlier history is discarded, so watches and mirrors have to list again.
     pub history: bool,
+    /// The lock of the mirror that a [`Loader`] writes for. See [`Loader::take_over`]. Requires `history`.
+    pub fence: Option<Fence>,
 }
 
 impl Default for CopyOptions {
     fn default() -> Self {
-        CopyOptions { max_outage: Duration::from_secs(120), restoring: false, history: true }
+        CopyOptions { max_outage: Duration::from_secs(120), restoring: false, history: true, fence: None }
     }
 }
 

@@ -59,7 +59,7 @@ pub use error::{ClientError, Result};
 pub use grid::GridClient;
 pub use list::{Lister, Totals};
 pub use lock::{Lock, PendingLock};
-pub use meta::{CollectionMeta, ShardMeta};
+pub use meta::{CollectionMeta, Identity, ShardMeta};
 pub use odgm_shard_protocol::model::{Comparison, Condition, Failure, Number, Operator};
 pub use options::ClientOptions;
 pub use page::{Find, Listed, Page, Selected};

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
+use odgm_shard_protocol::protocol::{Code, parameters};
 use odgm_transport::session::Sample;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::ask::{Question, Repeats};
-use super::{CollectionMeta, GridClient, Result, wire};
+use super::{CollectionMeta, GridClient, Identity, Result, wire};
 
 /// The fields of `@meta` that do not describe the collection.
 #[derive(Deserialize)]
@@ -25,7 +26,23 @@ impl GridClient {
     /// # Errors
     /// `NO_COLLECTION` if the collection does not exist.
     pub async fn meta(&self, collection: &CollectionName) -> Result<Arc<CollectionMeta>> {
-        Ok(self.remember(collection, wire::json(&self.ask_meta(collection).await?)?))
+        Ok(self.remember(collection, wire::json(&self.ask_meta(collection, None).await?)?))
+    }
+
+    /// Fetches the identity of a collection, and compares the node with an earlier [`Identity::lineage`].
+    ///
+    /// # Errors
+    /// As [`GridClient::meta`].
+    pub async fn identity(&self, collection: &CollectionName, lineage: Option<&str>) -> Result<Identity> {
+        let answer = match self.ask_meta(collection, lineage).await {
+            // Nodes before version 0.3 accept no parameter.
+            Err(error) if error.code() == Some(Code::InvalidParameter) => {
+                self.ask_meta(collection, None).await?
+            }
+            answer => answer?,
+        };
+        self.remember(collection, wire::json(&answer)?);
+        wire::json(&answer)
     }
 
     /// Fetches the descriptions of a collection's captures. Nodes before version 0.3 report none.
@@ -37,7 +54,7 @@ impl GridClient {
         struct Captures<T> {
             capture: Option<Vec<T>>,
         }
-        let answer = self.ask_meta(collection).await?;
+        let answer = self.ask_meta(collection, None).await?;
         self.remember(collection, wire::json(&answer)?);
         Ok(wire::json::<Captures<T>>(&answer)?.capture.unwrap_or_default())
     }
@@ -62,16 +79,25 @@ impl GridClient {
         collection: &CollectionName,
         max_age: Duration,
     ) -> Result<u32> {
-        let known = self.lock().get(collection).filter(|(fetched, _)| fetched.elapsed() <= max_age).cloned();
-        let meta = match known {
-            Some((_, meta)) => meta,
-            None => self.meta(collection).await?,
-        };
-        Ok(meta.partitions.max(1))
+        Ok(self.recent_meta(collection, max_age).await?.partitions.max(1))
     }
 
-    async fn ask_meta(&self, collection: &CollectionName) -> Result<Sample> {
-        let call = self.meta_call(collection, self.options.attempt);
+    /// Returns the metadata as of less than `max_age` ago.
+    pub(super) async fn recent_meta(
+        &self,
+        collection: &CollectionName,
+        max_age: Duration,
+    ) -> Result<Arc<CollectionMeta>> {
+        let known = self.lock().get(collection).filter(|(fetched, _)| fetched.elapsed() < max_age).cloned();
+        match known {
+            Some((_, meta)) => Ok(meta),
+            None => self.meta(collection).await,
+        }
+    }
+
+    async fn ask_meta(&self, collection: &CollectionName, lineage: Option<&str>) -> Result<Sample> {
+        let mut call = self.meta_call(collection, self.options.attempt);
+        call.parameters = parameters::join(lineage.map(|lineage| ("lineage", lineage.to_owned())));
         let repeats = Repeats::Harmless;
         let question = Question { call, collection: None, rid: None, changes: false, repeats };
         let answer = self.ask(&question).await?;

@@ -1,5 +1,6 @@
 //! The metadata that `@meta` reports.
 
+use odgm_shard_protocol::model::CollectionRole;
 use serde::{Deserialize, Serialize};
 
 /// The metadata of a collection, as reported by `@meta`.
@@ -28,4 +29,28 @@ pub struct ShardMeta {
     pub serving: Option<String>,
     /// The nodes that hold a replica.
     pub replicas: Vec<String>,
+}
+
+/// Whose data a collection holds, as reported by `@meta`. Nodes before version 0.3 report only `meta`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct Identity {
+    /// The layout and the incarnation.
+    #[serde(flatten)]
+    pub meta: CollectionMeta,
+    /// The id of the cluster.
+    pub cluster: Option<String>,
+    /// The id of the data's history. A repartition keeps it; a restore and a loss of writes change it.
+    pub origin: Option<String>,
+    /// The state of the replying node's data directory.
+    pub lineage: Option<String>,
+    /// Whether that directory never had the lineage in the request, and is thus a clone or an earlier copy.
+    #[serde(default)]
+    pub diverged: bool,
+    /// Who may write.
+    #[serde(default)]
+    pub role: CollectionRole,
+    /// How often the collection was promoted.
+    #[serde(default)]
+    pub promotions: u64,
 }

@@ -4,7 +4,7 @@ use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::{Code, End, Plane};
 
 use super::error::invalid;
-use super::{ClientError, Collection, Event, GridClient, Result};
+use super::{ClientError, Collection, Event, GridClient, Place, Result};
 
 impl Collection<'_> {
     /// Returns the retained changes of a key, oldest first. [`Found::committed`](super::Found::committed) is
@@ -39,6 +39,25 @@ impl GridClient {
                     }
                 }
             }
+        }
+    }
+
+    /// Returns the change at a position, or `None` if the partition does not retain it.
+    ///
+    /// # Errors
+    /// [`ClientError::Unknown`] if no complete reply arrives.
+    pub async fn change_at(
+        &self,
+        collection: &CollectionName,
+        partition: Partition,
+        at: &Place,
+    ) -> Result<Option<Event>> {
+        let from = at.next.to_string();
+        let mut parameters = vec![("from", from.as_str()), ("limit", "1")];
+        parameters.extend(at.incarnation.as_deref().map(|incarnation| ("incarnation", incarnation)));
+        match self.replay(collection, partition, "**", &parameters).await {
+            Err(error) if matches!(error.code(), Some(Code::Compacted | Code::Unsupported)) => Ok(None),
+            replayed => Ok(replayed?.0.pop().filter(|event| event.found.revision == at.next)),
         }
     }
 

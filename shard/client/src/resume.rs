@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::{CollectionName, ObjectId, Partition, partition_of};
-use odgm_shard_protocol::protocol::{Code, End, Refusal};
+use odgm_shard_protocol::protocol::{Code, End, PartitionChunk, Refusal};
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;
 
@@ -34,10 +34,10 @@ pub struct Resumed<'a> {
     pages: Arc<Pages>,
     start: Start,
     meta: Arc<CollectionMeta>,
-    live: Watch,
+    pub(super) live: Watch,
     /// Changes when the client has moved to another node.
     moves: Option<tokio::sync::watch::Receiver<()>>,
-    tracks: BTreeMap<Partition, Track>,
+    pub(super) tracks: BTreeMap<Partition, Track>,
     requests: JoinSet<Result<(Reply, End), Failed>>,
     /// The request whose reply each partition awaits.
     awaited: HashMap<Partition, Id>,
@@ -153,7 +153,7 @@ impl GridClient {
 }
 
 impl Resumed<'_> {
-    async fn open(
+    pub(super) async fn open(
         client: &GridClient,
         collection: &CollectionName,
         pattern: &str,
@@ -161,8 +161,9 @@ impl Resumed<'_> {
         start: Start,
     ) -> Result<Self> {
         // Subscribe first, so that changes that a replay misses arrive as events.
-        let live = client.watch(collection, pattern)?;
-        let meta = client.meta(collection).await?;
+        let live = client.watch_in(collection, partition.map_or(PartitionChunk::Any, Into::into), pattern)?;
+        let max_age = if matches!(start, Start::Exact(_)) { Duration::MAX } else { Duration::ZERO };
+        let meta = client.recent_meta(collection, max_age).await?;
         let selected = Selected {
             collection: collection.clone(),
             pattern: pattern.to_owned(),
@@ -283,6 +284,7 @@ impl Resumed<'_> {
                     Ok(Some(event)) => self.receive(event),
                     Ok(None) => return Ok(Step::Closed),
                     Err(ClientError::Lagged) => self.check_now(),
+                    Err(error) if matches!(self.start, Start::Exact(_)) => return Err(error),
                     Err(error) => self.went_back(error)?,
                 },
                 Some(()) = async { self.moves.as_mut()?.changed().await.ok() } => self.check_now(),
@@ -341,6 +343,7 @@ impl Resumed<'_> {
                 self.advanced.push(partition);
                 Ok(())
             }
+            (_, Err((error, _))) if matches!(self.start, Start::Exact(_)) => return Err(error),
             (_, Err((_, Some(meta)))) if meta.incarnation != self.meta.incarnation => self.recreated(meta),
             (Some((partition, _)), Err((error, _))) => self.failed(partition, error),
         };

@@ -53,6 +53,8 @@ pub(super) enum Start {
     Values,
     /// At the current revision. Reports the loss and never lists, so it needs no permission to read.
     Now,
+    /// At a revision. Returns every error, and leaves the recovery to the caller.
+    Exact(u64),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -88,6 +90,10 @@ pub(super) struct Track {
     object: Option<Continuity>,
     /// Maximum number of changes in the next page of a replay.
     page: usize,
+    /// A further limit on that number.
+    pub(super) max_page: usize,
+    /// The last replay that was answered.
+    pub(super) replayed: Option<Replayed>,
     /// When the last request was sent.
     asked: Instant,
     /// The revision at which the last replay started.
@@ -98,6 +104,15 @@ pub(super) struct Track {
     pub(super) due: Instant,
     /// All changes that were acknowledged before this time are ready or returned.
     pub(super) synced: Option<Instant>,
+}
+
+/// What a replay has shown.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Replayed {
+    pub(super) asked: Instant,
+    pub(super) changes: usize,
+    /// The last revision of the partition, unless the events of a deleted object are still to follow it.
+    pub(super) head: Option<u64>,
 }
 
 /// What a track may hold in memory.
@@ -137,7 +152,7 @@ impl Track {
         now: Instant,
     ) -> Self {
         let (phase, next) = match start {
-            Start::Revision(revision) => (Phase::Following, revision),
+            Start::Revision(revision) | Start::Exact(revision) => (Phase::Following, revision),
             Start::Values => (Phase::Listing(None), 0),
             Start::Now => (Phase::Unplaced, 0),
         };
@@ -154,6 +169,8 @@ impl Track {
             keys: (start == Start::Values).then(KnownKeys::default),
             object: is_one_object.then(Continuity::default),
             page: if capacity.bytes < PAGE_BYTES { *PAGES.start() } else { PAGE },
+            max_page: usize::MAX,
+            replayed: None,
             asked: now,
             asked_from: 0,
             listed_at: now,
@@ -171,7 +188,10 @@ impl Track {
             Phase::Listed | Phase::Following => {
                 let next = self.place.next.max(self.lost_until);
                 self.asked_from = next;
-                Request::Replay(Place { next, incarnation: self.place.incarnation.clone() }, self.page)
+                Request::Replay(
+                    Place { next, incarnation: self.place.incarnation.clone() },
+                    self.page.min(self.max_page),
+                )
             }
         }
     }
@@ -263,6 +283,8 @@ impl Track {
             Reply::List(keys) => self.take_page(keys, end, ready),
             Reply::Replay(events) => {
                 let bytes = events.iter().map(|event| weight(event) - CHANGE_BYTES).sum();
+                let head = (end.deleting != Some(true)).then_some(end.revision);
+                self.replayed = Some(Replayed { asked: self.asked, changes: events.len(), head });
                 self.page = next_page(events.len(), bytes, self.capacity.bytes);
                 events.into_iter().for_each(|event| self.accept(Seen::Replayed, event, ready));
                 let next = end.next.and_then(|next| next.parse().ok()).unwrap_or(end.revision + 1);

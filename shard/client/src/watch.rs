@@ -63,11 +63,17 @@ impl GridClient {
     /// # Errors
     /// Fails if the pattern is invalid or the session fails.
     pub fn watch(&self, collection: &CollectionName, pattern: &str) -> Result<Watch> {
-        let key = self
-            .options
-            .keys
-            .matching(Plane::Event, collection, PartitionChunk::Any, pattern)
-            .map_err(invalid)?;
+        self.watch_in(collection, PartitionChunk::Any, pattern)
+    }
+
+    pub(super) fn watch_in(
+        &self,
+        collection: &CollectionName,
+        partition: PartitionChunk,
+        pattern: &str,
+    ) -> Result<Watch> {
+        let key =
+            self.options.keys.matching(Plane::Event, collection, partition, pattern).map_err(invalid)?;
         let (sender, events) = mpsc::channel(QUEUE);
         let lost = Arc::new(AtomicBool::new(false));
         let queued_bytes = Arc::new(AtomicUsize::new(0));

@@ -5,9 +5,12 @@
 //! either side is handled like a restart of the command.
 
 mod attempt;
+mod check;
 mod compare;
+mod continuity;
 mod end;
 mod partition;
+mod pools;
 mod prepare;
 mod problem;
 mod record;
@@ -43,6 +46,13 @@ const GRACE: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(common: &Common, arguments: Mirror) -> Result<(), Failure> {
     let (started, target) = (Instant::now(), target_of(common, &arguments)?);
+    if arguments.check {
+        let compare =
+            async |source: &GridClient, target: &GridClient| check::compare(source, target, &arguments).await;
+        let compared =
+            Box::pin(with_sessions(common, &target, compare)).await.map_err(|problem| *problem.failure)?;
+        return compared.report(common.output, started, &arguments);
+    }
     let (status, stop) = (Arc::new(Status::default()), CancellationToken::new());
     let signalled = stop.clone();
     let _signals = AbortOnDropHandle::new(tokio::spawn(async move {
@@ -103,10 +113,11 @@ async fn persist(source: &Common, target: &Common, plan: &Plan<'_>) -> Result<()
     let (mut delay, mut failures) = (RETRY_DELAYS.0, 0);
     loop {
         let started = Instant::now();
-        let Err(problem) = connect_and_mirror(source, target, plan).await else { return Ok(()) };
+        let attempt = async |source: &GridClient, target: &GridClient| mirror(source, target, plan).await;
+        let Err(problem) = with_sessions(source, target, attempt).await else { return Ok(()) };
         failures += u32::from(plan.arguments.once);
         let may_retry = match problem.retry {
-            Retry::Always => true,
+            Retry::Always | Retry::Anew => true,
             Retry::AfterStart => plan.status.has_started(),
             Retry::Never => false,
         };
@@ -122,11 +133,15 @@ async fn persist(source: &Common, target: &Common, plan: &Plan<'_>) -> Result<()
     }
 }
 
-async fn connect_and_mirror(source: &Common, target: &Common, plan: &Plan<'_>) -> Result<(), Problem> {
+async fn with_sessions<T>(
+    source: &Common,
+    target: &Common,
+    work: impl AsyncFnOnce(&GridClient, &GridClient) -> Result<T, Problem>,
+) -> Result<T, Problem> {
     let (source, target) = tokio::join!(connect(source, Side::Source), connect(target, Side::Target));
     let (sessions, mirrored) = match (source, target) {
         (Ok(source), Ok(target)) => {
-            let mirrored = Box::pin(mirror(&source.client, &target.client, plan)).await;
+            let mirrored = Box::pin(work(&source.client, &target.client)).await;
             (vec![source, target], mirrored)
         }
         (Ok(open), Err(problem)) | (Err(problem), Ok(open)) => (vec![open], Err(problem)),

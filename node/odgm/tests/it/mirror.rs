@@ -1,5 +1,7 @@
 //! `odgm mirror` between real clusters, with cut links, killed commands and killed nodes.
 
+mod protection;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
@@ -83,6 +85,12 @@ impl Running {
         self.await_status(text, |status| {
             status["problem"].as_str().is_some_and(|problem| problem.contains(text))
         });
+    }
+
+    #[track_caller]
+    fn await_refusal(mut self) {
+        until("the mirror exits", || self.0.try_wait().unwrap().is_some());
+        assert_eq!(self.0.wait().unwrap().code(), Some(1));
     }
 
     /// Sends SIGTERM, and returns the summary.
@@ -240,7 +248,7 @@ async fn mirror_resumes_after_outages_of_the_link_of_itself_and_of_both_sides() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mirror_starts_over_when_the_history_is_gone_or_a_collection_is_created_again() {
+async fn mirror_starts_over_when_the_history_is_gone_and_stops_when_the_source_is_created_again() {
     let (near, far) = (Node::start(), Node::start());
     let (source, target, site) =
         (near.client().await, far.client().await, Site::new(near.endpoint(), far.endpoint()));
@@ -259,6 +267,10 @@ async fn mirror_starts_over_when_the_history_is_gone_or_a_collection_is_created_
     assert_eq!(contents(&target, "robots").await.len(), 60);
     create(&source, "robots", "{partitions: 3}").await;
     write(&source, "robots", numbered(90..120), Some("second")).await;
+    mirror.await_refusal();
+    assert!(site.refused(&["robots"]).contains("the source was created again"));
+    assert_eq!(contents(&target, "robots").await.len(), 60);
+    let _mirror = site.start("log", &["robots", "--overwrite"]);
     await_equal("the new source is mirrored", &source, &target, "robots").await;
 
     drop_collection(&target, "robots").await;

@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::batch::Batch;
 use super::pace::Pace;
-use super::{CopyOptions, Write};
+use super::{CopyOptions, Takeover, Write};
 use crate::retry::Retry;
 use crate::write::Request;
 use crate::{ClientError, GridClient, Result, wire};
@@ -84,6 +84,18 @@ impl Loader {
             lanes: (0..partitions).map(Partition).map(lane).collect(),
             batch_bytes: BATCH_BYTES.min(BUFFERED_BYTES / partitions as usize),
         })
+    }
+
+    /// Makes all partitions accept the writes with [`CopyOptions::fence`], and refuse those with an earlier one.
+    ///
+    /// # Errors
+    /// `CONFLICT` if a later mirror has taken over or the collection was promoted. Otherwise as [`Loader::write`].
+    pub async fn take_over(&self, takeover: Takeover) -> Result<()> {
+        let of_partition = async |partition| {
+            let _permit = self.target.in_flight.acquire().await;
+            self.target.store(Partition(partition), &Batch::default(), Some(takeover)).await
+        };
+        futures_util::future::try_join_all((0..self.target.partitions).map(of_partition)).await.map(drop)
     }
 
     /// Returns the number of writes that are acknowledged.
@@ -167,7 +179,7 @@ impl Target {
             let split = (partitions != self.partitions).then(|| batch.split(partitions));
             let whole = split.is_none().then_some((&lane, batch));
             for (partition, part) in split.iter().flatten().chain(whole) {
-                match self.store(*partition, part).await {
+                match self.store(*partition, part, None).await {
                     Err(error) if error.is_misdirected() => {
                         retry.after(Some(repartitioning())).await.map_err(|_| error)?;
                         continue 'layouts;
@@ -180,7 +192,7 @@ impl Target {
     }
 
     /// Sends a batch until it is acknowledged.
-    async fn store(&self, partition: Partition, batch: &Batch) -> Result<()> {
+    async fn store(&self, partition: Partition, batch: &Batch, takeover: Option<Takeover>) -> Result<()> {
         let options = self.client.options();
         // A transfer over a slow link must be able to finish within one attempt.
         let attempt = options.attempt + odgm_transport::link::longest_way(batch.bytes());
@@ -196,6 +208,7 @@ impl Target {
             let mut parameters = vec![("op", "txn".to_owned()), ("pack", "1".to_owned())];
             parameters.extend(self.options.restoring.then(|| ("restoring", "1".to_owned())));
             parameters.extend((!self.options.history).then(|| ("history", "none".to_owned())));
+            parameters.extend(self.options.fence.into_iter().flat_map(|fence| fence.parameters(takeover)));
             let body =
                 Body { payload: Some(payload.clone()), encoding: pack::ENCODING.into(), attachment: None };
             let request = Request { parameters, body, wait: Duration::ZERO };

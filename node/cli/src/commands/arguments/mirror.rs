@@ -28,6 +28,12 @@ pub struct Mirror {
     /// Ignore the stored position, compare all keys, and replace whatever the target collection holds.
     #[arg(long)]
     pub overwrite: bool,
+    /// Make the target read-only for all other clients, until `odgm collection promote`.
+    #[arg(long)]
+    pub standby: bool,
+    /// Compare the collections without writing. Exit with 1 if they differ.
+    #[arg(long, conflicts_with_all = ["overwrite", "standby"])]
+    pub check: bool,
     /// The collection of the target cluster that stores the positions and locks of mirrors.
     #[arg(long, default_value = "odgm-mirrors", value_parser = collection, value_name = "COLLECTION")]
     pub positions: CollectionName,
@@ -40,7 +46,8 @@ pub struct Mirror {
 }
 
 const NOTES: &str = "The global connection options and ODGM_* variables select the source. The target is reached only \
- with the settings of its context. Keys that exist only in the target collection are deleted.";
+ with the settings of its context. Without --overwrite, the mirror stops rather than replace data of another source \
+ or another client.";
 
 impl Mirror {
     /// Returns the name of the collection in the target cluster.

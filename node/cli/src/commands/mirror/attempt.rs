@@ -1,17 +1,26 @@
 //! Mirrors all partitions while the lock is held, and stores their positions regularly.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, TryStreamExt};
 use odgm_shard_client::Lock;
 use odgm_shard_protocol::object::Partition;
+use tokio::sync::watch;
 
-use super::partition::{Pools, Track};
+use super::partition::Track;
+use super::pools::Pools;
 use super::prepare::{Plan, Prepared, release};
 use super::problem::{Problem, Retry, Side};
 
-/// Interval at which the incarnations are checked and the positions are stored.
+/// Interval at which each partition is checked for missed changes: while the source changes, and at most.
+const CHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(10));
+/// With many partitions, these intervals grow in proportion.
+const CHECKED_PARTITIONS: u32 = 200;
+/// Number of checks after which an idle mirror stores its lag.
+const CHECKS_PER_REFRESH: u32 = 6;
+/// Interval at which changed positions are stored.
 const CHECKPOINT: Duration = Duration::from_secs(2);
 /// Timeout for storing the positions when an attempt is cut short.
 const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
@@ -19,7 +28,11 @@ const LAST_CHECKPOINT: Duration = Duration::from_secs(1);
 /// Returns when the command is stopped or, with `--once`, when the target has caught up.
 pub(super) async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Result<(), Problem> {
     let (pools, Prepared { source, store, .. }) = (Pools::new(), prepared);
-    let track = |partition| Track::new(Partition(partition), prepared, plan, &pools).run();
+    let [busy, idle] = [CHECKS.0, plan.arguments.interval.clamp(CHECKS.0, CHECKS.1)]
+        .map(|interval| interval.max(interval * source.partitions() / CHECKED_PARTITIONS));
+    let checks = watch::Sender::new(idle);
+    let track =
+        |partition| Track::new(Partition(partition), prepared, plan, &pools, checks.subscribe()).run();
     let tracks: FuturesUnordered<_> = (0..source.partitions()).map(track).collect();
     let (caught_up, finished) = tokio::sync::oneshot::channel();
     let mirror = async {
@@ -29,29 +42,48 @@ pub(super) async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Res
         Ok::<_, Problem>(())
     };
     let checkpoints = async {
-        let mut finished = finished;
+        let (mut finished, presence) = (finished, prepared.target.presence(Partition(0))?);
         while tokio::time::timeout(CHECKPOINT, &mut finished).await.is_err() {
-            check_incarnations(prepared).await?;
-            store.update(plan.status).await?;
+            let has_moved = presence.changed.notified().now_or_never().is_some();
+            if has_moved || store.is_outdated(plan.status, idle * CHECKS_PER_REFRESH).await {
+                checkpoint(prepared, plan).await?;
+            }
         }
-        check_incarnations(prepared).await?;
-        store.store(plan.status).await
+        checkpoint(prepared, plan).await
     };
     let ended = tokio::select! {
         // After a pause of this process, nothing may be written before the lock is checked.
         biased;
         () = lock.lost() => return Err(Side::Target.problem(Retry::Always, "the lock was lost")),
         () = plan.stop.cancelled() => Ok(()),
+        never = pace_checks(&checks, plan, [busy, idle]) => match never {},
         ended = futures_util::future::try_join(mirror, checkpoints) => ended.map(drop),
     };
     if ended.is_err() || plan.stop.is_cancelled() {
         // If this fails, the next attempt repeats the changes since the last checkpoint.
-        let _ = tokio::time::timeout(LAST_CHECKPOINT, store.store(plan.status)).await;
+        let _ = tokio::time::timeout(LAST_CHECKPOINT, store.store(plan.status, source)).await;
     }
     release(lock).await;
     ended
 }
 
-async fn check_incarnations(Prepared { source, target, .. }: &Prepared) -> Result<(), Problem> {
-    tokio::try_join!(source.check_incarnation(), target.check_incarnation()).map(drop)
+async fn checkpoint(
+    Prepared { source, target, store, .. }: &Prepared,
+    plan: &Plan<'_>,
+) -> Result<(), Problem> {
+    tokio::try_join!(source.check_identity(), target.check_identity())?;
+    store.store(plan.status, source).await
+}
+
+/// Checks often while any partition changes, because the oldest check of all partitions bounds the lag.
+async fn pace_checks(
+    checks: &watch::Sender<Duration>,
+    plan: &Plan<'_>,
+    [busy, idle]: [Duration; 2],
+) -> Infallible {
+    loop {
+        let written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()).await;
+        let interval = if written.is_ok() { busy } else { idle };
+        checks.send_if_modified(|present| std::mem::replace(present, interval) != interval);
+    }
 }

@@ -55,6 +55,10 @@ impl Wanted {
         self.keys.iter().any(|listed| listed.key.entry.is_some())
     }
 
+    fn needs_page(&self) -> bool {
+        self.keys.is_empty() && !self.is_finished
+    }
+
     async fn fetch(&mut self) -> Result<(), Problem> {
         match next_page(&mut self.reader).await.at(Side::Source)? {
             Some(page) => {
@@ -96,9 +100,18 @@ struct Content {
     expires_unix_ms: u64,
 }
 
+/// What is read of the target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reading {
+    Keys,
+    Values,
+    /// The values, unless rewriting them transfers less.
+    Cheapest,
+}
+
 impl Present {
     /// Selects the keys that belong to a partition of the source.
-    pub(super) fn of_partition(source: &End, target: &End, partition: Partition) -> Self {
+    pub(super) fn of_partition(source: &End, target: &End, partition: Partition, reading: Reading) -> Self {
         // Both sides take the remainder of the same hash, so the remainders agree modulo the common divisor.
         let (sources, targets) = (source.partitions(), target.partitions());
         let divisor =
@@ -107,7 +120,8 @@ impl Present {
         let count = (targets / divisor) as usize;
         // A target partition that serves several source partitions is read for each. Rewriting its values then
         // transfers less than reading them.
-        let pages = |related| match divisor == sources && count <= VALUE_READERS {
+        let is_cheap = divisor == sources && count <= VALUE_READERS;
+        let pages = |related| match reading == Reading::Values || (reading == Reading::Cheapest && is_cheap) {
             true => Pages::Values(target.reader(related, "**")),
             false => Pages::Keys(target.keys(related, (LISTED_KEYS / count).min(1024))),
         };
@@ -173,6 +187,23 @@ fn digest(found: &Found) -> u128 {
     hasher.digest128()
 }
 
+/// How a key of the target differs from the source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Difference {
+    None,
+    /// The value or the deadline differs, or was not read.
+    Content,
+    Missing,
+    Extra,
+}
+
+/// A key of either side.
+#[expect(clippy::large_enum_variant, reason = "returned and unpacked at once")]
+enum Pair {
+    Wanted(Listed, Option<Content>),
+    Extra(ObjectKey),
+}
+
 /// A comparison in progress.
 pub(super) struct Comparison {
     wanted: Wanted,
@@ -196,25 +227,45 @@ impl Comparison {
         mut examined: impl FnMut(&Listed),
     ) -> Result<Option<Vec<Write>>, Problem> {
         let mut writes = Vec::new();
-        while writes.len() < WRITES {
-            if self.wanted.keys.is_empty() && !self.wanted.is_finished {
-                if !writes.is_empty() {
-                    break;
-                }
-                self.wanted.fetch().await?;
-                continue;
-            }
-            let wanted = self.wanted.keys.front().map(|listed| &listed.key);
-            match self.present.take_up_to(wanted).await? {
-                Some((key, _)) if Some(&key) != wanted => writes.extend(self.delete(key)),
-                present => {
-                    let Some(listed) = self.wanted.keys.pop_front() else { break };
+        // The writes of a page are returned before the next page is read, which bounds their size.
+        while writes.len() < WRITES && (writes.is_empty() || !self.wanted.needs_page()) {
+            match self.next_pair().await? {
+                Some(Pair::Extra(key)) => writes.extend(self.delete(key)),
+                Some(Pair::Wanted(listed, present)) => {
                     examined(&listed);
-                    writes.extend(self.put(listed, present.map(|(_, content)| content)));
+                    writes.extend(self.put(listed, present));
                 }
+                None => break,
             }
         }
         Ok((!writes.is_empty()).then_some(writes))
+    }
+
+    /// Returns the next key of either side, or `None` at the end.
+    pub(super) async fn next_difference(&mut self) -> Result<Option<(ObjectKey, Difference)>, Problem> {
+        Ok(self.next_pair().await?.map(|pair| match pair {
+            Pair::Extra(key) => (key, Difference::Extra),
+            Pair::Wanted(listed, None) => (listed.key, Difference::Missing),
+            Pair::Wanted(listed, Some(present)) if present.equals(&listed.found) => {
+                (listed.key, Difference::None)
+            }
+            Pair::Wanted(listed, Some(_)) => (listed.key, Difference::Content),
+        }))
+    }
+
+    async fn next_pair(&mut self) -> Result<Option<Pair>, Problem> {
+        while self.wanted.needs_page() {
+            self.wanted.fetch().await?;
+        }
+        let wanted = self.wanted.keys.front().map(|listed| &listed.key);
+        Ok(match self.present.take_up_to(wanted).await? {
+            Some((key, _)) if Some(&key) != wanted => Some(Pair::Extra(key)),
+            present => self
+                .wanted
+                .keys
+                .pop_front()
+                .map(|listed| Pair::Wanted(listed, present.map(|(_, content)| content))),
+        })
     }
 
     fn delete(&mut self, key: ObjectKey) -> Option<Write> {

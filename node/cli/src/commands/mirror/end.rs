@@ -1,24 +1,43 @@
 //! The source or the target collection, in the incarnation that an attempt works with.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
-use odgm_shard_client::copy::{CopyOptions, Loader, Reader};
-use odgm_shard_client::{ClientError, CollectionMeta, Consistency, GridClient, Lister, Page, Selected};
+use odgm_shard_client::copy::{CopyOptions, Feed, Fence, Loader, Reader, Takeover};
+use odgm_shard_client::{
+    ClientError, Consistency, GridClient, Identity, Lister, Lock, Page, Place, Selected,
+};
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
+use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::session::Declaration;
+use tokio::sync::Notify;
 
 use super::problem::{At, Problem, Retry, Side};
 
 /// How long a copy waits for an unavailable partition before the problem is reported.
 const MAX_OUTAGE: Duration = Duration::from_secs(30);
+/// Size of the events that wait to be written, for all partitions together.
+const FEED_BYTES: usize = 32 << 20;
 
 #[derive(Debug)]
 pub(super) struct End {
     side: Side,
     pub(super) client: GridClient,
     pub(super) name: CollectionName,
-    pub(super) meta: Arc<CollectionMeta>,
+    pub(super) identity: Identity,
+    /// The lock under which the target is written, if its cluster supports that.
+    pub(super) fence: Option<Fence>,
+    /// When the last successful check of the identity began. Held during a check.
+    checked: tokio::sync::Mutex<Instant>,
+    /// The lineage that the check returned.
+    lineage: Mutex<Option<String>>,
+}
+
+/// Reports that a partition appears or disappears, as it does when its node restarts or the link fails.
+pub(super) struct Presence {
+    pub(super) changed: Arc<Notify>,
+    _watch: Box<dyn Declaration>,
 }
 
 impl End {
@@ -26,20 +45,81 @@ impl End {
         side: Side,
         client: &GridClient,
         name: &CollectionName,
-    ) -> Result<Self, ClientError> {
-        Ok(End { side, client: client.clone(), name: name.clone(), meta: client.meta(name).await? })
+    ) -> Result<Self, Problem> {
+        let checked = Instant::now().into();
+        let identity = client.identity(name, None).await.at(side)?;
+        let lineage = identity.lineage.clone().into();
+        Ok(End { side, client: client.clone(), name: name.clone(), identity, fence: None, checked, lineage })
     }
 
     pub(super) fn partitions(&self) -> u32 {
-        self.meta.partitions.max(1)
+        self.identity.meta.partitions.max(1)
     }
 
-    /// Fails if the collection is gone or has another incarnation.
-    pub(super) async fn check_incarnation(&self) -> Result<(), Problem> {
-        if self.client.meta(&self.name).await.at(self.side)?.incarnation == self.meta.incarnation {
+    pub(super) fn lineage(&self) -> Option<String> {
+        self.lineage.lock().unpoisoned().clone()
+    }
+
+    /// Fails if this is the same collection as `source`.
+    pub(super) fn check_is_not(&self, source: &End) -> Result<(), Problem> {
+        if (&self.name, &self.identity.meta.incarnation) != (&source.name, &source.identity.meta.incarnation)
+        {
             return Ok(());
         }
-        Err(self.side.problem(Retry::Always, &format!("collection {} has a new incarnation", self.name)))
+        let message = format!("collection {} is the source itself; use another context, or --as", self.name);
+        Err(self.side.problem(Retry::Never, &message))
+    }
+
+    /// Fails if the collection is gone or has changed its identity. The next attempt then decides how to go on.
+    /// Concurrent callers share a request.
+    pub(super) async fn check_identity(&self) -> Result<(), Problem> {
+        let called = Instant::now();
+        let mut checked = self.checked.lock().await;
+        if *checked > called {
+            return Ok(());
+        }
+        let (began, known) = (Instant::now(), &self.identity);
+        let now = self.client.identity(&self.name, self.lineage().as_deref()).await.at(self.side)?;
+        let change = if now.diverged {
+            "is on another copy of its disk"
+        } else if now.meta.incarnation != known.meta.incarnation {
+            "has a new incarnation"
+        } else if now.origin.is_some() && now.origin != known.origin {
+            "has a new origin"
+        } else if self.side == Side::Target && now.promotions != known.promotions {
+            "was promoted"
+        } else {
+            *checked = began;
+            *self.lineage.lock().unpoisoned() = now.lineage;
+            return Ok(());
+        };
+        Err(self.side.problem(Retry::Anew, &format!("collection {} {change}", self.name)))
+    }
+
+    pub(super) fn presence(&self, partition: Partition) -> Result<Presence, Problem> {
+        let (key, changed) =
+            (self.client.options().keys.live_shard(&self.name, partition), Arc::new(Notify::new()));
+        let notify = changed.clone();
+        let watch = self.client.session().watch(&key, Arc::new(move |_, _| notify.notify_one()));
+        Ok(Presence { changed, _watch: watch.map_err(ClientError::from).at(self.side)? })
+    }
+
+    pub(super) async fn feed(&self, partition: Partition, from: Place) -> Result<Feed, Problem> {
+        let client = self.client.clone().with_buffer(FEED_BYTES / self.partitions().max(8) as usize);
+        Feed::open(&client, &self.name, partition, from).await.at(self.side)
+    }
+
+    /// Ends the writes of earlier mirrors. Leaves `fence` unset if the cluster does not support that.
+    pub(super) async fn take_over(&mut self, lock: &Lock, takeover: Takeover) -> Result<(), Problem> {
+        let sequence = u128::from_be_bytes(lock.incarnation()) as u64;
+        self.fence = Some(Fence { sequence, token: lock.token() });
+        match self.loader().await?.take_over(takeover).await {
+            Err(error) if matches!(error.code(), Some(Code::Unsupported | Code::InvalidParameter)) => {
+                self.fence = None;
+                Ok(())
+            }
+            taken => taken.at(self.side),
+        }
     }
 
     pub(super) async fn is_empty(&self) -> Result<bool, Problem> {
@@ -70,7 +150,9 @@ impl End {
     }
 
     pub(super) async fn loader(&self) -> Result<Loader, Problem> {
-        Loader::new(&self.client, &self.name, options()).await.at(self.side)
+        let mut options = options();
+        options.fence = self.fence;
+        Loader::new(&self.client, &self.name, options).await.at(self.side)
     }
 }
 

@@ -3,94 +3,36 @@
 //! A position advances only after the target has acknowledged the writes before it. Repeating changes from an
 //! earlier position leads to the same state, so the stored position may be older than the target.
 
-use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use odgm_shard_client::copy::{Changes, Follower, Loader, Write};
-use odgm_shard_client::{Listed, Place};
+use odgm_shard_client::Listed;
+use odgm_shard_client::copy::{Fed, Loader, Write};
 use odgm_shard_protocol::object::{ObjectId, Partition};
 use odgm_shard_protocol::protocol::Code;
-use odgm_storage::unpoisoned::Unpoisoned;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use odgm_shard_protocol::protocol::parameters::millis;
+use tokio::sync::watch;
 
-use super::compare::{Comparison, Present, Wanted};
-use super::end::End;
+use super::compare::{Comparison, Present, Reading, Wanted};
+use super::continuity::{Break, NewReplica};
+use super::pools::Pools;
 use super::prepare::{Plan, Prepared};
 use super::problem::{At, Problem, Retry, Side};
 use super::repair::Repairs;
 use super::status::{Position, now_unix_ms};
 
-/// Number of partitions that are copied, and of those whose changes are written, at the same time.
-const COPIES: usize = 4;
-const FOLLOWERS: usize = 8;
 /// Number of objects of a partition that are repaired at the same time.
 const REPAIRS: usize = 8;
-/// The delay before the next request for changes: after a change, and at most.
-const POLL_DELAYS: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// With many partitions, the longest delay grows to this much per partition.
-const POLL_DELAY_PER_PARTITION: Duration = Duration::from_millis(5);
-
-/// Bounds the memory of all partitions. Long copies do not delay the partitions that are followed.
-pub(super) struct Pools {
-    copying: Pool,
-    following: Pool,
-}
-
-struct Pool {
-    turns: Semaphore,
-    /// Loaders without pending writes.
-    idle: Mutex<Vec<Loader>>,
-}
-
-impl Pools {
-    pub(super) fn new() -> Self {
-        let pool = |size| Pool { turns: Semaphore::new(size), idle: Mutex::default() };
-        Pools { copying: pool(COPIES), following: pool(FOLLOWERS) }
-    }
-}
-
-impl Pool {
-    async fn turn(&self) -> SemaphorePermit<'_> {
-        self.turns.acquire().await.expect("the semaphore is never closed")
-    }
-
-    /// Lends a loader, and waits until its writes are acknowledged. It also waits after a problem of the source,
-    /// because those writes must not overtake later ones.
-    async fn write(
-        &self,
-        target: &End,
-        write: impl AsyncFnOnce(&mut Loader) -> Result<(), Problem>,
-    ) -> Result<(), Problem> {
-        let idle = self.idle.lock().unpoisoned().pop();
-        let mut loader = match idle {
-            Some(loader) => loader,
-            None => target.loader().await?,
-        };
-        let written = write(&mut loader).await;
-        if !written.as_ref().is_err_and(|problem| problem.side == Side::Target) {
-            loader.flush().await.at(Side::Target)?;
-            self.idle.lock().unpoisoned().push(loader);
-        }
-        written
-    }
-}
-
-/// What remains after a step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Step {
-    /// The source has further changes.
-    Behind,
-    Changed,
-    Unchanged,
-}
+/// The delay after a problem of the source.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) struct Track<'a> {
     partition: Partition,
     prepared: &'a Prepared,
     plan: &'a Plan<'a>,
     pools: &'a Pools,
-    follower: Follower,
+    /// The interval at which the partition is checked for missed changes.
+    checks: watch::Receiver<Duration>,
     repairs: Repairs,
     /// A revision that the source had reached at a time, in Unix milliseconds. Passing it bounds the lag.
     mark: Option<(u64, u64)>,
@@ -107,15 +49,15 @@ impl<'a> Track<'a> {
         prepared: &'a Prepared,
         plan: &'a Plan<'a>,
         pools: &'a Pools,
+        checks: watch::Receiver<Duration>,
     ) -> Self {
-        let source = &prepared.source;
         Track {
             partition,
             prepared,
             plan,
             pools,
-            follower: Follower::new(&source.client, &source.name, partition),
-            repairs: Repairs::new(source),
+            checks,
+            repairs: Repairs::new(&prepared.source),
             mark: None,
             has_caught_up: false,
             copied_at: None,
@@ -125,84 +67,168 @@ impl<'a> Track<'a> {
 
     /// Returns only with `--once`, or with a problem. An unavailable source partition does not stop the others.
     pub(super) async fn run(mut self) -> Result<(), Problem> {
-        let (once, mut delay) = (self.plan.arguments.once, POLL_DELAYS.0);
-        let longest = POLL_DELAYS.1.max(POLL_DELAY_PER_PARTITION * self.prepared.source.partitions());
-        loop {
-            let (step, problem) = match Box::pin(self.step()).await {
-                Ok(_) if once && self.has_caught_up => return Ok(()),
-                Ok(step) => (step, None),
-                Err(problem) if !once && problem.side == Side::Source && problem.retry == Retry::Always => {
-                    // It has noted changes that will be repeated.
-                    self.repairs = Repairs::new(&self.prepared.source);
-                    (Step::Unchanged, Some(format!("partition {}: {}", self.partition, problem.failure)))
-                }
-                Err(problem) => return Err(problem),
-            };
-            self.plan.status.with(self.partition, |progress| progress.problem = problem);
-            delay = if step == Step::Unchanged { (delay * 2).min(longest) } else { POLL_DELAYS.0 };
-            if step != Step::Behind {
-                tokio::time::sleep(delay).await;
+        while !self.is_finished() {
+            let Err(problem) = Box::pin(self.follow_and_copy()).await else { continue };
+            if self.plan.arguments.once || problem.side == Side::Target || problem.retry != Retry::Always {
+                return Err(problem);
             }
+            // It has noted changes that will be repeated.
+            self.repairs = Repairs::new(&self.prepared.source);
+            let problem = format!("partition {}: {}", self.partition, problem.failure);
+            self.plan.status.with(self.partition, |progress| progress.problem = Some(problem));
+            tokio::time::sleep(RETRY_DELAY).await;
+            // If the whole source is gone, a new attempt connects again.
+            self.prepared.source.check_identity().await?;
+        }
+        Ok(())
+    }
+
+    fn is_finished(&self) -> bool {
+        self.plan.arguments.once && self.has_caught_up
+    }
+
+    fn position(&self) -> Option<Position> {
+        self.plan.status.with(self.partition, |progress| progress.position.clone())
+    }
+
+    async fn follow_and_copy(&mut self) -> Result<(), Problem> {
+        if let Some(position) = self.position() {
+            self.follow(position).await?;
+        }
+        if self.is_finished() { Ok(()) } else { self.copy().await }
+    }
+
+    /// Writes the changes until the partition must be copied again.
+    async fn follow(&mut self, mut position: Position) -> Result<(), Problem> {
+        let (partition, source) = (self.partition, &self.prepared.source);
+        let presence = source.presence(partition)?;
+        let mut feed = source.feed(partition, position.place(position.next)).await?;
+        feed.check_every(*self.checks.borrow_and_update());
+        let (mut is_verified, mut is_replaying) = (false, false);
+        while !self.is_finished() {
+            let fed = tokio::select! {
+                biased;
+                () = presence.changed.notified() => {
+                    is_verified = false;
+                    None
+                }
+                Ok(()) = self.checks.changed() => None,
+                fed = feed.next() => Some(fed),
+            };
+            match fed {
+                None => feed.check_every(*self.checks.borrow()),
+                Some(Ok(fed)) => {
+                    // After an interruption, another source may be answering.
+                    if !is_verified || (fed.was_replayed && !is_replaying) {
+                        self.verify(&position).await?;
+                    }
+                    is_verified = true;
+                    is_replaying = fed.was_replayed && fed.head.is_none_or(|(head, _)| head >= fed.next);
+                    self.apply(fed, &mut position).await?;
+                }
+                Some(Err(error)) if error.code() == Some(Code::Compacted) => {
+                    source.check_identity().await?;
+                    self.plan
+                        .status
+                        .note(format!("partition {partition} cannot continue from its position: {error}"));
+                    break;
+                }
+                Some(Err(error)) if error.code() == Some(Code::Unsupported) => {
+                    drop(feed);
+                    return self.await_change(&position).await;
+                }
+                Some(Err(error)) => return Err(Side::Source.failed(error)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until a partition without events has changed, and may be compared again.
+    async fn await_change(&mut self, position: &Position) -> Result<(), Problem> {
+        loop {
+            let asked_unix_ms = now_unix_ms();
+            let page = self.prepared.source.keys(self.partition, 1).next_page().await.at(Side::Source)?;
+            if page.is_none_or(|page| {
+                page.revision + 1 != position.next || page.incarnation != position.incarnation
+            }) {
+                let since = self.copied_at.map_or(Duration::MAX, |at| at.elapsed());
+                tokio::time::sleep(self.plan.arguments.interval.saturating_sub(since)).await;
+                return Ok(());
+            }
+            self.synced(asked_unix_ms);
+            if self.is_finished() {
+                return Ok(());
+            }
+            let interval = *self.checks.borrow_and_update();
+            let _ = tokio::time::timeout(interval, self.checks.changed()).await;
         }
     }
 
-    async fn step(&mut self) -> Result<Step, Problem> {
-        let (partition, status) = (self.partition, self.plan.status);
-        let Some(position) = status.with(partition, |progress| progress.position.clone()) else {
-            return self.copy().await;
-        };
-        let turn = self.pools.following.turn().await;
-        let place = Place { next: position.next, incarnation: Some(position.incarnation.clone()) };
-        let asked_unix_ms = now_unix_ms();
-        match self.follower.changes(&place).await {
-            Ok(changes) => return self.apply(changes, position, asked_unix_ms).await,
-            Err(error) if error.code() == Some(Code::Compacted) => {
-                self.prepared.source.check_incarnation().await?;
-                status.note(format!("partition {partition} is copied again: {error}"));
-            }
-            Err(error) if error.code() == Some(Code::Unsupported) => {
-                let page = self.prepared.source.keys(partition, 1).next_page().await.at(Side::Source)?;
-                if page.is_some_and(|page| {
-                    (page.revision + 1, page.incarnation) == (position.next, position.incarnation)
-                }) {
-                    self.synced(asked_unix_ms);
-                    return Ok(Step::Unchanged);
-                }
-                if self.copied_at.is_some_and(|at| at.elapsed() < self.plan.arguments.interval) {
-                    return Ok(Step::Unchanged);
-                }
-            }
-            Err(error) => return Err(Side::Source.failed(error)),
+    /// Fails unless the source still has the history that led to a position.
+    async fn verify(&self, position: &Position) -> Result<(), Problem> {
+        self.prepared.source.check_identity().await?;
+        let Some(known) = position.time else { return Ok(()) };
+        match self.time_before(position).await? {
+            Some(time) if time != known => Err(Break::SourceDiverged.into()),
+            _ => Ok(()),
         }
-        drop(turn);
-        self.copy().await
+    }
+
+    async fn time_before(&self, position: &Position) -> Result<Option<u64>, Problem> {
+        if position.next <= 1 {
+            return Ok(None);
+        }
+        let (source, last) = (&self.prepared.source, position.place(position.next - 1));
+        let change = source.client.change_at(&source.name, self.partition, &last).await.at(Side::Source)?;
+        Ok(change.and_then(|change| Some(change.found.timestamp?.time)))
+    }
+
+    /// Fails unless a view of the source follows the position that the target has reached.
+    async fn verify_view(&self, view: &Wanted, reached: &Position) -> Result<(), Problem> {
+        self.verify(reached).await?;
+        if view.incarnation == reached.incarnation {
+            return if view.revision + 1 < reached.next { Err(Break::SourceDiverged.into()) } else { Ok(()) };
+        }
+        let Prepared { source, target, .. } = self.prepared;
+        let present = Present::of_partition(source, target, self.partition, Reading::Keys);
+        let mut keys = Comparison::new(Wanted::open(source, self.partition, "**").await?, present);
+        let mut replica = NewReplica::default();
+        replica.is_alone = source.identity.meta.shards.iter().all(|shard| shard.replicas.len() == 1);
+        while keys.next_difference().await?.is_some_and(|(_, difference)| replica.note(difference)) {}
+        Ok(replica.check()?)
     }
 
     /// Makes the target equal to a view of the partition.
-    async fn copy(&mut self) -> Result<Step, Problem> {
+    async fn copy(&mut self) -> Result<(), Problem> {
         let Track { partition, pools, .. } = *self;
         let (Prepared { source, target, store, .. }, status) = (self.prepared, self.plan.status);
         let turn = pools.following.turn().await;
         let to_copy = source.keys(partition, 1).totals().await.at(Side::Source)?.count;
-        status.with(partition, |progress| (progress.copied, progress.to_copy) = (0, to_copy));
+        status.with(partition, |progress| {
+            (progress.copied, progress.to_copy, progress.problem) = (0, to_copy, None)
+        });
         drop(turn);
         let _turn = pools.copying.turn().await;
         let asked_unix_ms = now_unix_ms();
         let wanted = Wanted::open(source, partition, "**").await?;
         // The keys of another collection of the same name must not replace those in the target unchecked.
-        source.check_incarnation().await?;
-        // The old position could become valid again, when its replica serves again, and would not undo this copy.
-        if status.with(partition, |progress| progress.position.take()).is_some() {
-            store.update(status).await?;
+        if let Some(reached) = self.position() {
+            self.verify_view(&wanted, &reached).await?;
+            // The old position could become valid again, when its replica serves again, and would not undo this copy.
+            status.with(partition, |progress| progress.position = None);
+            store.store(status, source).await?;
+        } else {
+            source.check_identity().await?;
         }
         let mut position = Position {
             next: wanted.revision + 1,
             incarnation: wanted.incarnation.clone(),
             ..Position::default()
         };
+        position.time = self.time_before(&position).await?;
         let present = match std::mem::take(&mut self.is_target_empty) {
             true => Present::default(),
-            false => Present::of_partition(source, target, partition),
+            false => Present::of_partition(source, target, partition, Reading::Cheapest),
         };
         let (mut comparison, mut repairs) = (Comparison::new(wanted, present), Repairs::new(source));
         let write = async |loader: &mut Loader| {
@@ -220,24 +246,28 @@ impl<'a> Track<'a> {
         status.finish_copy(partition, position);
         (self.repairs, self.mark, self.copied_at) = (repairs, None, Some(Instant::now()));
         self.synced(asked_unix_ms);
-        Ok(Step::Changed)
+        Ok(())
     }
 
-    /// Writes a page of changes.
-    async fn apply(
-        &mut self,
-        changes: Changes,
-        mut position: Position,
-        asked_unix_ms: u64,
-    ) -> Result<Step, Problem> {
-        let Changes { events, next, revision, is_deleting, .. } = changes;
-        let (status, step) =
-            (self.plan.status, if events.is_empty() { Step::Unchanged } else { Step::Changed });
-        let behind = |next: u64| (revision + 1).saturating_sub(next);
-        status.with(self.partition, |progress| progress.behind = behind(position.next));
+    /// Writes a batch of changes.
+    async fn apply(&mut self, fed: Fed, position: &mut Position) -> Result<(), Problem> {
+        let (Fed { events, next, head, .. }, status) = (fed, self.plan.status);
+        let head = head.map(|(revision, age)| (revision, now_unix_ms().saturating_sub(millis(age))));
+        let end = status.with(self.partition, |progress| {
+            let end = head.map_or(position.next + progress.behind, |(revision, _)| revision + 1).max(next);
+            (progress.behind, progress.problem) = (end.saturating_sub(position.next), None);
+            end
+        });
+        let last = events.last().map(|event| &event.found);
+        let committed = last.and_then(|last| last.committed()?.duration_since(SystemTime::UNIX_EPOCH).ok());
+        if next != position.next {
+            position.time =
+                last.filter(|last| last.revision + 1 == next).and_then(|last| Some(last.timestamp?.time));
+        }
         if !events.is_empty() {
+            let _turn = self.pools.following.turn().await;
             self.is_target_empty = false;
-            events.iter().for_each(|event| self.repairs.note_change(event, &mut position));
+            events.iter().for_each(|event| self.repairs.note_change(event, position));
             let writes: Vec<Write> = events.into_iter().map(Write::from).collect();
             status.count_writes(&writes);
             let write = async |loader: &mut Loader| loader.write(writes).await.at(Side::Target);
@@ -246,16 +276,17 @@ impl<'a> Track<'a> {
             self.repair(objects, &position.incarnation).await?;
         }
         position.next = next;
+        // A commit time in the future shows that the clocks disagree, and says nothing about the lag.
+        let committed = committed.map(millis).filter(|unix_ms| *unix_ms <= now_unix_ms());
         status.with(self.partition, |progress| {
-            (progress.position, progress.behind) = (Some(position), behind(next))
+            (progress.position, progress.behind) = (Some(position.clone()), end - next);
+            progress.synced_unix_ms = progress.synced_unix_ms.max(committed);
         });
-        if !is_deleting && (self.mark.is_none() || behind(next) == 0) {
-            self.mark = Some((revision, asked_unix_ms));
-        }
+        self.mark = head.filter(|(revision, _)| *revision < next).or(self.mark).or(head);
         if let Some((_, unix_ms)) = self.mark.take_if(|(revision, _)| *revision < next) {
             self.synced(unix_ms);
         }
-        Ok(if behind(next) > 0 { Step::Behind } else { step })
+        Ok(())
     }
 
     /// Makes objects equal to their current state. Any older changes of them that follow are harmless.
@@ -285,6 +316,8 @@ impl<'a> Track<'a> {
 
     fn synced(&mut self, unix_ms: u64) {
         self.has_caught_up = true;
-        self.plan.status.with(self.partition, |progress| progress.synced_unix_ms = Some(unix_ms));
+        self.plan.status.with(self.partition, |progress| {
+            (progress.synced_unix_ms, progress.problem) = (Some(unix_ms), None)
+        });
     }
 }

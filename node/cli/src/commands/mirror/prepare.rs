@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
-use odgm_shard_client::{ClientError, GridClient, Lock};
+use odgm_shard_client::copy::Takeover;
+use odgm_shard_client::{ClientError, GridClient, Identity, Lock};
+use odgm_shard_protocol::model::CollectionRole;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::Code;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
+use super::continuity::{self, Break};
 use super::end::End;
 use super::problem::{At, Problem, Retry, Side};
 use super::record::{Origin, Record, Slot, Store};
@@ -44,7 +47,6 @@ pub(super) struct Prepared {
 struct Inspected {
     source: End,
     target: End,
-    origin: Origin,
     is_target_empty: bool,
     slot: Slot,
     /// The record of an earlier mirror of the same source.
@@ -62,6 +64,11 @@ impl<'a> Plan<'a> {
         let address = format!("{} under {} from {}", source.connect.join(","), source.root, host.trim());
         Plan { arguments, status, stop, address, holder: format!("{}:{}", host.trim(), std::process::id()) }
     }
+
+    /// `--overwrite` concerns only what the target holds at the start of the command.
+    fn overwrites(&self) -> bool {
+        self.arguments.overwrite && !self.status.has_started()
+    }
 }
 
 /// Returns `None` if the command is stopped while it waits for the lock.
@@ -73,7 +80,7 @@ pub(super) async fn prepare(
     // A mistake is reported without waiting for the lock. Anything may change during the wait.
     inspect(source, target, plan).await?;
     let Some(lock) = lock(target, plan).await? else { return Ok(None) };
-    let claimed = async { claim(inspect(source, target, plan).await?, plan).await };
+    let claimed = async { claim(inspect(source, target, plan).await?, &lock, plan).await };
     match claimed.await {
         Ok(prepared) => Ok(Some((prepared, lock))),
         Err(problem) => {
@@ -89,52 +96,49 @@ pub(super) async fn release(lock: Lock) {
 }
 
 async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> Result<Inspected, Problem> {
-    let Mirror { collection, positions, overwrite, .. } = plan.arguments;
-    let (name, is_first) = (plan.arguments.target_name(), !plan.status.has_started());
+    let (Mirror { collection, positions, .. }, name) = (plan.arguments, plan.arguments.target_name());
     let refuse = |message: String| Err(Side::Target.problem(Retry::Never, &message));
-    let source = End::find(Side::Source, source, collection).await.at(Side::Source)?;
-    let origin = origin_of(&source, plan).await?;
+    let mut source = End::find(Side::Source, source, collection).await?;
     // A target that is deleted later is not created again, because its owner may be about to do so.
-    if is_first && !exists(client, name).await? {
+    if !plan.status.has_started() && !exists(client, name).await? {
         create(client, name, &description_of(&source).await?, plan.status).await?;
     }
-    let target = End::find(Side::Target, client, name).await.at(Side::Target)?;
-    if (&target.name, &target.meta.incarnation) == (&source.name, &source.meta.incarnation) {
-        return refuse(format!("collection {name} is the source itself; use another context, or --as"));
+    let target = End::find(Side::Target, client, name).await?;
+    target.check_is_not(&source)?;
+    if target.identity.role == CollectionRole::Promoted {
+        return refuse(format!(
+            "collection {name} was promoted, and accepts no mirror. To make it a standby again, run \
+             `odgm collection demote {name}` in its cluster"
+        ));
     }
     // The record is read second, because another mirror stores its record before its first key.
     let is_target_empty = target.is_empty().await?;
-    let (overwrites, has_positions) = (*overwrite && is_first, exists(client, positions).await?);
-    let unrelated = |origin: &str| {
-        format!(
-            "collection {name} has objects{origin}; use --as for another name, or --overwrite to replace them"
-        )
-    };
-    if !has_positions {
-        if !is_target_empty && !overwrites {
-            return refuse(unrelated(" and is not a mirror"));
+    if !exists(client, positions).await? {
+        if !is_target_empty && !plan.overwrites() {
+            return Err(Break::NotAMirror.into());
         }
         create(client, positions, &json!({"partitions": 1, "events": {"enabled": false}}), plan.status)
             .await?;
     }
     let (slot, stored) = Slot::read(client, positions, name).await?;
-    let earlier = match stored {
-        _ if overwrites => None,
-        Some(Ok(record)) if record.source.is_same_as(&origin) => Some(record),
-        Some(Err(error)) => {
+    let record = match stored.filter(|_| !plan.overwrites()).transpose() {
+        Ok(record) => record,
+        Err(error) => {
             return refuse(format!(
                 "{positions}/{name} is not the position of a mirror ({error}); use --positions or --overwrite"
             ));
         }
-        _ if is_target_empty => None,
-        Some(Ok(Record { source: Origin { collection, address, .. }, .. })) => {
-            return refuse(unrelated(&format!(
-                " from another source (collection {collection} at {address})"
-            )));
-        }
-        None => return refuse(unrelated(" and is not a mirror")),
     };
-    Ok(Inspected { source, target, origin, is_target_empty, slot, earlier })
+    if let Some(lineage) = record.as_ref().and_then(|record| record.source.lineage.as_deref()) {
+        source.identity.diverged =
+            source.client.identity(collection, Some(lineage)).await.at(Side::Source)?.diverged;
+    }
+    let earlier = match continuity::check(record.as_ref(), &source.identity, &target.identity) {
+        Ok(()) => record,
+        Err(_) if is_target_empty || plan.overwrites() => None,
+        Err(cause) => return Err(cause.into()),
+    };
+    Ok(Inspected { source, target, is_target_empty, slot, earlier })
 }
 
 async fn lock(client: &GridClient, plan: &Plan<'_>) -> Result<Option<Lock>, Problem> {
@@ -157,19 +161,34 @@ async fn lock(client: &GridClient, plan: &Plan<'_>) -> Result<Option<Lock>, Prob
     }
 }
 
+/// Locks other writers out of the target.
+async fn take_over(target: &mut End, lock: &Lock, plan: &Plan<'_>) -> Result<(), Problem> {
+    let name = plan.arguments.target_name();
+    if plan.arguments.standby && target.identity.role == CollectionRole::Open {
+        let demoted = target.client.admin(&format!("collections/{name}"), Some("demote"), &[], None).await;
+        demoted.map_err(|error| failed_to(&format!("make collection {name} a standby"), error))?;
+        plan.status.note(format!("collection {name} is now a standby in the target cluster"));
+    }
+    target.take_over(lock, if plan.overwrites() { Takeover::Overwrite } else { Takeover::Keep }).await?;
+    if target.fence.is_none() {
+        let note =
+            "the target cluster is not upgraded, so the mirror may replace what other clients write there";
+        plan.status.note(note.to_owned());
+    }
+    Ok(())
+}
+
 /// Stores the record of this mirror, with the earlier positions if they still apply.
-async fn claim(inspected: Inspected, plan: &Plan<'_>) -> Result<Prepared, Problem> {
-    let Inspected { source, target, origin, is_target_empty, slot, earlier } = inspected;
-    let partitions = source.partitions() as usize;
+async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
+    let Inspected { source, mut target, is_target_empty, slot, earlier } = inspected;
+    take_over(&mut target, lock, plan).await?;
+    let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);
     let earlier = earlier.filter(|record| {
-        let is_source_new =
-            record.source.incarnation != origin.incarnation || record.positions.len() != partitions;
-        let is_target_new = record.target_incarnation != target.meta.incarnation;
-        if is_source_new || is_target_new {
-            let side = if is_source_new { "source" } else { "target" };
-            plan.status.note(format!("the {side} collection has a new incarnation; starting over"));
+        let applies = record.source.incarnation == origin.incarnation && record.positions.len() == partitions;
+        if !applies {
+            plan.status.note("the source collection was repartitioned; comparing all keys".to_owned());
         }
-        !is_source_new && !is_target_new
+        applies
     });
     let synced_unix_ms =
         earlier.as_ref().and_then(|record| record.updated_unix_ms.checked_sub(record.lag_ms?));
@@ -178,7 +197,9 @@ async fn claim(inspected: Inspected, plan: &Plan<'_>) -> Result<Prepared, Proble
     let updated_unix_ms = now_unix_ms();
     let record = Record {
         source: origin,
-        target_incarnation: target.meta.incarnation.clone(),
+        target_incarnation: target.identity.meta.incarnation.clone(),
+        target_origin: target.identity.origin.clone(),
+        target_promotions: target.identity.promotions,
         updated_unix_ms,
         lag_ms: synced_unix_ms.map(|synced| updated_unix_ms.saturating_sub(synced)),
         changes_behind,
@@ -189,29 +210,27 @@ async fn claim(inspected: Inspected, plan: &Plan<'_>) -> Result<Prepared, Proble
     Ok(Prepared { source, target, store, was_target_empty: is_target_empty })
 }
 
-async fn origin_of(source: &End, plan: &Plan<'_>) -> Result<Origin, Problem> {
-    let cluster = read_if_permitted(source, "cluster").await?;
-    Ok(Origin {
-        collection: source.name.to_string(),
-        incarnation: source.meta.incarnation.clone(),
-        cluster: cluster.and_then(|cluster| Some(cluster["id"].as_str()?.to_owned())),
+fn origin_of(source: &End, plan: &Plan<'_>) -> Origin {
+    let Identity { meta, cluster, origin, lineage, .. } = source.identity.clone();
+    Origin {
+        collection: meta.collection,
+        incarnation: meta.incarnation,
+        cluster,
+        origin,
+        lineage,
         address: plan.address.clone(),
-    })
+    }
 }
 
 /// Returns the description for a new target. Without the permission `admin`, only `@meta` is known.
 async fn description_of(source: &End) -> Result<Value, Problem> {
-    let described = read_if_permitted(source, &format!("collections/{}", source.name)).await?;
-    let described = described.unwrap_or_else(|| json!(*source.meta));
+    let described = match source.client.admin(&format!("collections/{}", source.name), None, &[], None).await
+    {
+        Err(error) if error.code() == Some(Code::Forbidden) => json!(source.identity.meta),
+        described => described.at(Side::Source)?,
+    };
     let inherited = INHERITED.into_iter().filter_map(|field| Some((field, described.get(field)?.clone())));
     Ok(inherited.collect())
-}
-
-async fn read_if_permitted(source: &End, path: &str) -> Result<Option<Value>, Problem> {
-    match source.client.admin(path, None, &[], None).await {
-        Err(error) if error.code() == Some(Code::Forbidden) => Ok(None),
-        read => read.map(Some).at(Side::Source),
-    }
 }
 
 async fn exists(target: &GridClient, name: &CollectionName) -> Result<bool, Problem> {
@@ -231,11 +250,14 @@ async fn create(
     match target.admin(&path, Some("create"), &[], Some(body.into())).await {
         Ok(_) => status.note(format!("created collection {name} in the target cluster")),
         Err(error) if error.code() == Some(Code::Exists) => {}
-        Err(ClientError::Refused(mut refused)) => {
-            refused.message = format!("failed to create collection {name}: {}", refused.message);
-            return Err(Side::Target.failed(ClientError::Refused(refused)));
-        }
-        Err(error) => return Err(Side::Target.failed(error)),
+        Err(error) => return Err(failed_to(&format!("create collection {name}"), error)),
     }
     Ok(())
+}
+
+fn failed_to(action: &str, mut error: ClientError) -> Problem {
+    if let ClientError::Refused(refused) = &mut error {
+        refused.message = format!("failed to {action}: {}", refused.message);
+    }
+    Side::Target.failed(error)
 }

@@ -16,6 +16,8 @@ pub(super) enum Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Retry {
     Always,
+    /// Only in a new attempt, which inspects both collections first.
+    Anew,
     /// Only if the mirror has worked before in this process. At the start, the cause is probably a mistake.
     AfterStart,
     Never,
@@ -37,6 +39,14 @@ impl Side {
     /// Classifies a request that failed.
     pub(super) fn failed(self, error: ClientError) -> Problem {
         let (retry, failure) = match error {
+            ClientError::Refused(refused) if refused.code == Code::Exists => {
+                let message = format!(
+                    "stopped to keep data: {}. `odgm mirror --check` lists the differences. Delete such objects in \
+                     the target, or use --overwrite to replace them",
+                    refused.message
+                );
+                (Retry::Never, Failure::Refused(self.label(&message)))
+            }
             ClientError::Refused(refused) => {
                 let retry = match refused.code {
                     Code::NoCollection if self == Side::Source => Retry::AfterStart,

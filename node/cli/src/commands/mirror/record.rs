@@ -8,16 +8,17 @@ use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::end::End;
 use super::problem::{At, Problem, Side};
 use super::status::{Position, Status, now_unix_ms};
-
-/// Interval at which the lag is stored while the positions do not change.
-const REFRESH: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) source: Origin,
     pub(super) target_incarnation: String,
+    pub(super) target_origin: Option<String>,
+    #[serde(default)]
+    pub(super) target_promotions: u64,
     pub(super) updated_unix_ms: u64,
     /// The lag at the time of the update.
     pub(super) lag_ms: Option<u64>,
@@ -31,21 +32,12 @@ pub(super) struct Record {
 pub(super) struct Origin {
     pub(super) collection: String,
     pub(super) incarnation: String,
-    /// The id of the cluster, if the login may read it.
+    /// These three are `None` if the mirror or the source is older than version 0.3.
     pub(super) cluster: Option<String>,
-    /// The endpoints and the root of the cluster, and the host that the mirror runs on.
+    pub(super) origin: Option<String>,
+    pub(super) lineage: Option<String>,
+    /// The endpoints and the root of the cluster, and the host that the mirror runs on. Used only in messages.
     pub(super) address: String,
-}
-
-impl Origin {
-    /// Returns whether both are the same collection of the same cluster, possibly in different incarnations.
-    pub(super) fn is_same_as(&self, other: &Origin) -> bool {
-        let is_same_cluster = match (&self.cluster, &other.cluster) {
-            (Some(own), Some(other)) => own == other,
-            _ => self.address == other.address,
-        };
-        self.collection == other.collection && (is_same_cluster || self.incarnation == other.incarnation)
-    }
 }
 
 /// The key of a record, and the revision at which it was last read or written.
@@ -104,21 +96,16 @@ impl Store {
         Ok(Store(tokio::sync::Mutex::new(Stored { slot, record, at: Instant::now() })))
     }
 
-    /// Stores the status if a position has changed, or if the stored lag is old.
-    pub(super) async fn update(&self, status: &Status) -> Result<(), Problem> {
-        self.store_unless_newer_than(REFRESH, status).await
+    /// Returns whether a position has changed, or the stored lag is older than `max_age`.
+    pub(super) async fn is_outdated(&self, status: &Status, max_age: Duration) -> bool {
+        let stored = self.0.lock().await;
+        status.positions() != stored.record.positions || stored.at.elapsed() >= max_age
     }
 
-    pub(super) async fn store(&self, status: &Status) -> Result<(), Problem> {
-        self.store_unless_newer_than(Duration::ZERO, status).await
-    }
-
-    async fn store_unless_newer_than(&self, age: Duration, status: &Status) -> Result<(), Problem> {
+    pub(super) async fn store(&self, status: &Status, source: &End) -> Result<(), Problem> {
         let mut stored = self.0.lock().await;
+        stored.record.source.lineage = source.lineage();
         let (summary, positions) = (status.summary(), status.positions());
-        if positions == stored.record.positions && stored.at.elapsed() < age {
-            return Ok(());
-        }
         let (lag_ms, changes_behind) = (summary.lag_ms, summary.changes_behind);
         let record = Record {
             updated_unix_ms: now_unix_ms(),

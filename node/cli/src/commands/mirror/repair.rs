@@ -33,7 +33,7 @@ pub(super) struct Repairs {
 impl Repairs {
     pub(super) fn new(source: &End) -> Self {
         Repairs {
-            is_divergent: matches!(source.meta.replication.as_str(), "mst" | "eventual"),
+            is_divergent: matches!(source.identity.meta.replication.as_str(), "mst" | "eventual"),
             capacity: DEADLINES / source.partitions() as usize,
             deadlines: HashMap::new(),
             replaced: BTreeMap::new(),

@@ -3,10 +3,12 @@
 use std::sync::{Mutex, MutexGuard};
 use std::time::SystemTime;
 
+use odgm_shard_client::Place;
 use odgm_shard_client::copy::Write;
 use odgm_shard_protocol::object::Partition;
 use odgm_storage::unpoisoned::Unpoisoned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 /// Maximum number of messages that wait to be printed. Further ones are dropped.
 const MAX_NOTES: usize = 64;
@@ -22,6 +24,15 @@ pub(super) struct Position {
     pub(super) has_entries: bool,
     /// Whether any object's own value with a deadline was.
     pub(super) has_deadlines: bool,
+    /// The commit time of the change before `next`, if it is known. Another history has another time there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) time: Option<u64>,
+}
+
+impl Position {
+    pub(super) fn place(&self, next: u64) -> Place {
+        Place { next, incarnation: Some(self.incarnation.clone()) }
+    }
 }
 
 /// The progress in one partition of the source.
@@ -65,7 +76,11 @@ pub(super) struct Summary {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Status(Mutex<Inner>);
+pub(super) struct Status {
+    inner: Mutex<Inner>,
+    /// Notified by every write to the target.
+    pub(super) written: Notify,
+}
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -116,6 +131,7 @@ impl Status {
         let mut inner = self.lock();
         inner.puts += (writes.len() - deletes) as u64;
         inner.deletes += deletes as u64;
+        self.written.notify_one();
     }
 
     /// Records that a partition is copied. The progress of the copies is cleared with the last of them.
@@ -166,7 +182,7 @@ impl Status {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unpoisoned()
+        self.inner.lock().unpoisoned()
     }
 }
 

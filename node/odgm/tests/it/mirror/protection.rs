@@ -1,0 +1,116 @@
+//! What a mirror must not destroy: the copy of an earlier source, and the writes of other clients.
+
+use std::path::Path;
+use std::process::Command;
+
+use odgm_harness::Node;
+use serde_json::{Value, json};
+
+use super::{Site, await_equal, contents, create, numbered, write};
+
+fn replace_directory(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    assert!(Command::new("cp").args(["-a", "--sparse=always"]).args([from, to]).status().unwrap().success());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_copy_of_the_disk_does_not_continue_the_mirror() {
+    let (mut near, far) = (Node::start(), Node::start());
+    let (source, target, site) =
+        (near.client().await, far.client().await, Site::new(near.endpoint(), far.endpoint()));
+    let (image, snapshot) = (near.dir().join("image"), near.dir().join("snapshot"));
+    create(&source, "silent", "{partitions: 1, events: {enabled: false}}").await;
+    create(&source, "logs", "{partitions: 1}").await;
+    near.terminate();
+    replace_directory(near.data_dir(), &image);
+    near.restart();
+    near.freeze();
+    replace_directory(near.data_dir(), &snapshot);
+    near.thaw();
+    for name in ["silent", "logs"] {
+        write(&source, name, numbered(0..10), Some("first")).await;
+        site.once(&[name]);
+    }
+    // A snapshot of the running node has its lineage, and is recognized by its revisions and commit times.
+    for (copy, name) in [(&image, "silent"), (&snapshot, "logs")] {
+        near.kill();
+        replace_directory(copy, near.data_dir());
+        near.restart();
+        let mirrored = contents(&target, name).await;
+        for behind_level_and_ahead in [20..25, 25..30, 30..35] {
+            write(&source, name, numbered(behind_level_and_ahead), Some("second")).await;
+            assert!(site.refused(&[name]).contains("same disk image"), "{name}");
+            assert_eq!(contents(&target, name).await, mirrored);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_of_other_clients_stop_the_mirror_also_after_repartitions() {
+    let node = Node::start();
+    let (client, site) = (node.client().await, Site::new(node.endpoint(), node.endpoint()));
+    let mirror = ["orders", "--as", "copy"];
+    create(&client, "orders", "{partitions: 1}").await;
+    write(&client, "orders", numbered(0..20), Some("main")).await;
+    site.once(&mirror);
+    write(&client, "copy", ["before"], Some("other")).await;
+    node.done(&["collection", "repartition", "copy", "2"]);
+    write(&client, "copy", ["robot-1"], Some("other")).await;
+    write(&client, "orders", ["robot-2"], Some("changed")).await;
+    assert_eq!(site.once(&mirror)["puts"], 1);
+    write(&client, "orders", ["robot-1", "new"], Some("changed")).await;
+
+    let checked = site.command(&mirror).arg("--check").output().unwrap();
+    let found: Value = serde_json::from_slice(&checked.stdout).unwrap();
+    let keys = [("before", "extra"), ("new", "missing"), ("robot-1", "different")];
+    assert_eq!(
+        found["keys"],
+        json!(keys.map(|(key, difference)| json!({"key": key, "difference": difference})))
+    );
+    assert_eq!((checked.status.code(), &found["equal"]), (Some(1), &json!(19)));
+
+    assert!(site.refused(&mirror).contains("object robot-1 was written by another client"));
+    assert_eq!(node.done(&["get", "copy/robot-1"]), "other");
+    write(&client, "copy", ["robot-1"], None).await;
+    node.done(&["collection", "repartition", "orders", "3"]);
+    assert!(site.refused(&mirror).contains("object before was written by another client"));
+    site.once(&["orders", "--as", "copy", "--overwrite"]);
+    assert_eq!(site.once(&["orders", "--as", "copy", "--check"])["equal"], 21);
+}
+
+/// The drill of `docs/mirror.md`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_is_promoted_and_fails_back() {
+    let (main, spare) = (Node::start(), Node::start());
+    let (forth, back) =
+        (Site::new(main.endpoint(), spare.endpoint()), Site::new(spare.endpoint(), main.endpoint()));
+    let is_standby = |node: &Node| node.refused(&["delete", "default/a"]).contains("is a standby");
+    let mut mirror = forth.start("log", &["default", "--standby"]);
+    mirror.await_status("it follows", |status| status["state"] == "following");
+    main.done(&["put", "default/a", "main"]);
+    await_equal("the write arrives", &main.client().await, &spare.client().await, "default").await;
+    assert!(is_standby(&spare));
+
+    spare.done(&["collection", "promote", "default"]);
+    spare.done(&["put", "default/b", "spare"]);
+    main.done(&["delete", "default/a"]);
+    mirror.await_refusal();
+    assert!(forth.refused(&["default", "--standby", "--overwrite"]).contains("was promoted"));
+
+    assert!(back.refused(&["default", "--standby"]).contains("not a mirror"));
+    main.done(&["put", "default/c", "a refused mirror demotes nothing"]);
+    back.once(&["default", "--standby", "--overwrite"]);
+    spare.done(&["collection", "demote", "default"]);
+    assert!(is_standby(&main) && is_standby(&spare));
+    back.once(&["default"]);
+    main.done(&["collection", "promote", "default"]);
+    assert!(forth.refused(&["default", "--standby"]).contains("promoted since"));
+    forth.once(&["default", "--standby", "--overwrite"]);
+    main.done(&["put", "default/b", "main again"]);
+    forth.once(&["default", "--standby"]);
+    assert_eq!(forth.once(&["default", "--check"])["equal"], 2);
+    assert_eq!(
+        [spare.done(&["get", "default/a"]), spare.done(&["get", "default/b"])],
+        ["main", "main again"]
+    );
+}
