@@ -105,7 +105,7 @@ fn inspect(
         }
         let source = Source {
             cluster: Some(node.cluster().to_string()),
-            origin: collection.incarnation.clone(),
+            origin: collection.origin().to_owned(),
             incarnation: collection.incarnation.clone(),
             revisions: holdings.iter().map(|holding| holding.revision).sum(),
             has_objects: holdings.iter().any(|holding| holding.usage.keys > 0),
