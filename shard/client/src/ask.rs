@@ -73,7 +73,7 @@ impl GridClient {
                 }
                 Attempt::Refused(refusal) => {
                     pending.refused(refusal.code);
-                    Some(refusal)
+                    Some(self.name_older_node(refusal, question.collection.as_ref(), key.as_str()).await)
                 }
                 Attempt::Nothing => {
                     retry.unanswered();
@@ -94,6 +94,35 @@ impl GridClient {
             }
             retry.after(refusal).await?;
         }
+    }
+
+    /// Rewords the refusal of a node that is too old for the request. Its own message names a parameter that the
+    /// caller may never have seen.
+    pub(super) async fn name_older_node(
+        &self,
+        refusal: Refusal,
+        collection: Option<&CollectionName>,
+        key: &str,
+    ) -> Refusal {
+        if !refusal.is_from_older_version() {
+            return refusal;
+        }
+        let serving = async {
+            let collection = collection?;
+            let mut chunks = key.strip_prefix(self.options.keys.root())?.split('/');
+            chunks.find(|chunk| *chunk == collection.as_str())?;
+            let partition: usize = chunks.next()?.parse().ok()?;
+            self.refresh(collection, REFRESH_TIMEOUT).await.ok()??;
+            self.lock().get(collection)?.1.shards.get(partition)?.serving.clone()
+        };
+        // Boxed, so that this rare case does not enlarge the future of every request.
+        let node = Box::pin(serving)
+            .await
+            .map_or_else(|| "the serving node".to_owned(), |name| format!("node {name}"));
+        refusal.reworded(format!(
+            "{node} runs an older version that does not support this request; upgrade it first (`odgm node list` \
+             shows the versions)"
+        ))
     }
 
     /// Returns how long a request may be retried with the same id. A quarter of the nodes' window is reserved

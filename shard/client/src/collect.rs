@@ -56,7 +56,7 @@ impl GridClient {
                 }
                 Collected::Refused(refusal) => {
                     pending.refused(refusal.code);
-                    Some(refusal)
+                    Some(self.name_older_node(refusal, Some(collection), call.key.as_str()).await)
                 }
                 Collected::Nothing => {
                     match self.permissions.current_refusal(Action::Query, &call.key).await {

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey};
+use odgm_shard_protocol::object::{CollectionName, ObjectId, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::{Attachment, Code, Refusal};
 use odgm_transport::session::{ErrorReply, Query, Sample};
 use odgm_transport::sim::{SimNetwork, SimSession};
@@ -12,7 +12,7 @@ use odgm_transport::timer::TokioTimer;
 use odgm_transport::{KeyExpr, Session};
 use uuid::Uuid;
 
-use super::copy::{CopyOptions, Loader, Write};
+use super::copy::{CopyOptions, Loader, Reader, Write};
 use super::{ClientError, ClientOptions, GridClient, Put, Selected};
 
 /// How the server handles one command.
@@ -62,7 +62,7 @@ fn grid_that_remembers(window_ms: &'static str, steps: &'static [Step], deadline
                 return query.respond(Err(Refusal::new(Code::NoCollection, "no collection").encode()));
             }
             let payload = format!(
-                r#"{{"collection":"users","partitions":1,"hash":"crc32","replication":"raft","incarnation":"","shards":[],"rid_window_ms":{window_ms}}}"#
+                r#"{{"collection":"users","partitions":1,"hash":"crc32","replication":"raft","incarnation":"","shards":[{{"partition":0,"serving":"old","replicas":["old"]}}],"rid_window_ms":{window_ms}}}"#
             );
             let reply = sample(&query, Bytes::from(payload));
             query.respond(Ok(reply));
@@ -278,4 +278,33 @@ async fn bulk_load_into_many_silent_partitions_sends_few_requests_at_a_time() {
     // The attempts time out together after three seconds.
     assert!(tokio::time::timeout(Duration::from_millis(1500), &mut flush).await.is_err());
     assert_eq!(count("@meta"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_of_version_0_1_is_copied_by_plain_lists_and_named_in_refusals() {
+    let grid = grid(&[Step::Silent], Duration::from_secs(30));
+    let revisions = Mutex::new([7, 7, 8, 8].into_iter());
+    let list = move |query: Query| {
+        if let Some(name) = ["pack", "tally"].into_iter().find(|name| query.parameters.contains(name)) {
+            let message = format!("{name:?} is no parameter of a read, allowed are limit");
+            return query.respond(Err(Refusal::new(Code::InvalidParameter, message).encode()));
+        }
+        let end = serde_json::json!({
+            "code": "END", "collection": "users", "partition": 0, "partitions": 1, "incarnation": "",
+            "revision": revisions.lock().unwrap().next(), "count": 0, "next": "more",
+        });
+        query.respond(Err(ErrorReply {
+            payload: end.to_string().into(),
+            encoding: "application/json".into(),
+        }));
+    };
+    let _served = grid.server.serve(&KeyExpr::try_from("odgm/users/0/**").unwrap(), false, Arc::new(list));
+    let users = CollectionName::parse("users").unwrap();
+    let mut reader = Reader::new(&grid.client, &users, Partition(0), "**", CopyOptions::default());
+    for expected in [Ok(7), Ok(7), Err(Some(Code::Compacted)), Ok(8)] {
+        let page = reader.next_page().await;
+        assert_eq!(page.map(|page| page.unwrap().revision).map_err(|error| error.code()), expected);
+    }
+    let refused = reader.next_tally().await.unwrap_err().to_string();
+    assert!(refused.contains("node old runs an older version") && !refused.contains("tally"), "{refused}");
 }

@@ -52,7 +52,7 @@ impl AdminRequest {
                     "unknown parameter {name:?}; expected one of: op, rid, {}",
                     PARAMETERS.join(", ")
                 );
-                return Err(Refusal::new(Code::InvalidParameter, message));
+                return Err(Refusal::unknown(message));
             }
         }
         let (bytes, limit) = (query.payload.as_ref().map_or(0, Bytes::len), yaml_limits::MAX_BYTES);
@@ -86,7 +86,7 @@ impl AdminRequest {
             .map_err(|problem| Refusal::new(Code::InvalidParameter, format!("the payload {problem}")))?;
         Document::read_named(name, None, payload).map(|(body, _)| body).map_err(|error| {
             let what = if error.key.is_empty() { "the payload " } else { "" };
-            Refusal::new(Code::InvalidParameter, format!("{what}{error}"))
+            Refusal::unknown(format!("{what}{error}"))
         })
     }
 }
@@ -129,7 +129,7 @@ pub(crate) async fn serve(
 
 /// Returns the refusal for an unknown `op`.
 pub(crate) fn unknown_op(op: &str, allowed: &str) -> Refusal {
-    Refusal::new(Code::InvalidParameter, format!("unknown op={op} for this key; expected {allowed}"))
+    Refusal::unknown(format!("unknown op={op} for this key; expected {allowed}"))
 }
 
 /// Returns a handler that enqueues queries, and rejects them when the queue is full.

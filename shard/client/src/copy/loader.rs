@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime};
 use odgm_shard_protocol::object::{CollectionName, Partition, partition_of};
 use odgm_shard_protocol::protocol::parameters::millis;
 use odgm_shard_protocol::protocol::refusal::repartitioning;
-use odgm_shard_protocol::protocol::{Body, Cause, Plane, bulk, pack};
+use odgm_shard_protocol::protocol::{Body, Plane, bulk, pack};
 use tokio::sync::Semaphore;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -215,13 +215,6 @@ impl Target {
             match client.send(&self.collection, key.clone(), request, &rid).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.is_misdirected() => return Err(error),
-                Err(ClientError::Refused(mut refused))
-                    if matches!(refused.cause(), Some(Cause::UnknownParameter(_))) =>
-                {
-                    refused.message =
-                        "a node runs a version that cannot write in bulk; upgrade it".to_owned();
-                    return Err(ClientError::Refused(refused));
-                }
                 Err(error) => retry.after_error(error).await?,
             }
             unanswered = retry.is_unknown().then_some((rid, payload));

@@ -1,10 +1,13 @@
 //! Reads a partition page by page, from one view that its serving replica holds.
+//!
+//! Nodes of version 0.1 hold no views. They are read by plain lists, whose pages form one view only if they have the
+//! same revision.
 
 use std::time::Instant;
 
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::tally::Tally;
-use odgm_shard_protocol::protocol::{Cause, Code, End};
+use odgm_shard_protocol::protocol::{Cause, Code, End, Refusal};
 
 use super::CopyOptions;
 use super::pace::Pace;
@@ -14,6 +17,8 @@ use crate::{ClientError, Consistency, GridClient, Listed, Page, Result, Selected
 
 /// Maximum number of keys per page. The node also ends a page after 4 MiB.
 const MAX_KEYS: usize = 16_384;
+/// The same for a plain list. Most partitions fit into one page, which concurrent writes cannot interrupt.
+const MAX_PLAIN_KEYS: usize = 1 << 18;
 
 /// Reads all keys of a partition in key order: objects by id, each with its own value before its entries.
 #[derive(Debug)]
@@ -23,6 +28,8 @@ pub struct Reader {
     options: CopyOptions,
     pace: Pace,
     view: Option<String>,
+    /// The incarnation and the revision of the view.
+    viewed: Option<(String, u64)>,
     cursor: Option<String>,
     is_finished: bool,
 }
@@ -46,7 +53,7 @@ impl Reader {
             find: None,
         };
         let (pages, pace) = (Pages::new(client.clone(), selected), Pace::up_to(MAX_KEYS));
-        Reader { pages, partition, options, pace, view: None, cursor: None, is_finished: false }
+        Reader { pages, partition, options, pace, view: None, viewed: None, cursor: None, is_finished: false }
     }
 
     /// Returns the next page, or `None` at the end. The first page may be empty. An object may span pages.
@@ -54,7 +61,8 @@ impl Reader {
     ///
     /// # Errors
     /// `COMPACTED` if the view was lost, because another replica is serving or no page was requested for two
-    /// minutes. Call [`Reader::restart`] for a consistent copy; otherwise the next call continues after the
+    /// minutes, or because the partition changed between two pages on a node of version 0.1.
+    /// Call [`Reader::restart`] for a consistent copy; otherwise the next call continues after the
     /// last key in a new view. Other errors are those of [`Lister::next_page`](crate::Lister::next_page).
     pub async fn next_page(&mut self) -> Result<Option<Page>> {
         let partition = self.partition;
@@ -64,7 +72,15 @@ impl Reader {
             incarnation: end.incarnation,
             objects,
         };
-        Ok(self.fetch("pack").await?.map(page))
+        let fetched = match self.fetch("pack").await {
+            Err(ClientError::Refused(refused))
+                if refused.cause() == Some(Cause::UnknownParameter("pack")) =>
+            {
+                self.fetch_plain().await.map(Some)
+            }
+            fetched => fetched,
+        };
+        Ok(fetched?.map(page))
     }
 
     /// Like [`Reader::next_page`], but the node sends only the tally of the keys. Each page has its own view.
@@ -93,16 +109,12 @@ impl Reader {
                 Ok((objects, end)) => {
                     let count = end.tally.as_ref().map_or(objects.len(), |tally| tally.keys as usize);
                     self.pace.record(count, started.elapsed());
-                    (self.is_finished, self.cursor, self.view) =
-                        (end.next.is_none(), end.next.clone(), end.view.clone());
+                    self.advance(&end);
                     return Ok(Some((objects, end)));
                 }
-                Err(ClientError::Refused(mut refused)) => {
+                Err(ClientError::Refused(refused)) => {
                     if refused.code == Code::Compacted {
-                        self.view = None;
-                    } else if matches!(refused.cause(), Some(Cause::UnknownParameter(_))) {
-                        refused.message =
-                            "a node runs a version that cannot copy partitions; upgrade it".to_owned();
+                        (self.view, self.viewed) = (None, None);
                     }
                     return Err(ClientError::Refused(refused));
                 }
@@ -115,8 +127,31 @@ impl Reader {
         Ok(None)
     }
 
+    async fn fetch_plain(&mut self) -> Result<(Vec<Listed>, End)> {
+        let (mut retry, mut keys) = (Retry::copy(self.options.max_outage), MAX_PLAIN_KEYS);
+        let (objects, end) = loop {
+            match self.pages.fetch(self.partition, self.cursor.as_deref(), keys, &[]).await {
+                Ok(page) => break page,
+                Err(error) => retry.after_error(error).await?,
+            }
+            keys /= 8;
+        };
+        if self.viewed.take().is_some_and(|viewed| viewed != (end.incarnation.clone(), end.revision)) {
+            let message = "the partition changed while it was read from a node that runs an older version; \
+                           pause the writes, or upgrade the node";
+            return Err(ClientError::Refused(Refusal::new(Code::Compacted, message)));
+        }
+        self.advance(&end);
+        Ok((objects, end))
+    }
+
+    fn advance(&mut self, end: &End) {
+        (self.is_finished, self.cursor) = (end.next.is_none(), end.next.clone());
+        (self.view, self.viewed) = (end.view.clone(), Some((end.incarnation.clone(), end.revision)));
+    }
+
     /// Starts again at the first key, in a new view.
     pub fn restart(&mut self) {
-        (self.view, self.cursor, self.is_finished) = (None, None, false);
+        (self.view, self.viewed, self.cursor, self.is_finished) = (None, None, None, false);
     }
 }

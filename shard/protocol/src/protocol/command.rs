@@ -130,7 +130,7 @@ pub fn command(
         }
         _ => {
             let given = parameters::shown(&op);
-            return Err(Refusal::parameter(format!(
+            return Err(Refusal::unknown(format!(
                 "invalid parameter op={given}, expected one of {OPERATIONS}"
             )));
         }

@@ -154,7 +154,7 @@ impl ParameterParser {
     pub(crate) fn finish(self, of: &str) -> Result<(), Refusal> {
         match self.left.keys().next() {
             None => Ok(()),
-            Some(unknown) => Err(Refusal::parameter(format!(
+            Some(unknown) => Err(Refusal::unknown(format!(
                 "{} for {of}, expected one of {}",
                 Cause::UnknownParameter(unknown),
                 self.asked.join(", ")
