@@ -173,6 +173,7 @@ async fn ask(connected: &session::Connected, common: &Common, mut command: Comma
         Command::Cluster(Cluster::Status(arguments)) | Command::Status(arguments) => {
             status::run(client, format, arguments).await
         }
+        Command::Cluster(Cluster::Finalize) => administration::finalize(client, format).await,
         Command::Node(command) => administration::node(client, format, command).await,
         Command::Shard(command) => administration::shard(client, format, command).await,
         Command::Snapshot(Snapshot::List { shard }) => snapshot::list(client, format, &shard).await,

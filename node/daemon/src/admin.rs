@@ -106,6 +106,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
             collections::repartition(admin, system, name, request).await
         }
         (["cluster"], None | Some("status")) => Ok(nodes::cluster(admin).await),
+        (["cluster"], Some("finalize")) => nodes::finalize(&admin.member, system).await,
         (["system"], Some("check")) => {
             check::check(&admin.consistency, SYSTEM_GROUP, request.parameter("rid")).await
         }
@@ -135,7 +136,7 @@ async fn answer(admin: &Arc<Admin>, system: &SystemShard, request: &AdminRequest
         (["nodes", _], op) => {
             Err(request::unknown_op(op.unwrap_or_default(), "drain, undrain, remove or replace"))
         }
-        (["cluster"], Some(op)) => Err(request::unknown_op(op, "status")),
+        (["cluster"], Some(op)) => Err(request::unknown_op(op, "status or finalize")),
         (["collections" | "nodes"], Some(op)) => Err(request::unknown_op(op, "list")),
         (["shards", collection, partition], _) => {
             Err(Refusal::new(Code::NoCollection, format!("no shard {collection}/{partition}")))

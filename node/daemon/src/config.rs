@@ -222,6 +222,19 @@ pub struct ClusterOptions {
     /// Interval between background comparisons of the replicas of each Raft shard; `0s` disables them.
     /// Default 6 h.
     pub check_interval: Period,
+    /// When the cluster switches to the formats of a new version, after which it cannot be rolled back. The
+    /// variable `ODGM_UPGRADE` sets this key too, and earlier versions ignore it. Default `automatic`.
+    pub upgrade: Upgrade,
+}
+
+/// When an upgrade is finalized.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Upgrade {
+    /// As soon as all nodes run the new version.
+    Automatic,
+    /// When an operator runs `odgm cluster finalize`.
+    Manual,
 }
 
 impl Default for ClusterOptions {
@@ -236,6 +249,7 @@ impl Default for ClusterOptions {
             auto_join: false,
             secret_file: String::new(),
             check_interval: Period::from_secs(6 * 3600),
+            upgrade: Upgrade::Automatic,
         }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
-use odgm_shard_server::cluster::ClusterMap;
+use odgm_shard_server::cluster::program::{FORMATS, Program};
+use odgm_shard_server::cluster::{ClusterMap, formats};
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::runtime::CoreRuntime;
 use odgm_shard_server::supervision::{Condition, Supervisor};
@@ -16,7 +17,7 @@ use odgm_transport::link::Links;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, Upgrade};
 use crate::membership::system::{SYSTEM_GROUP, SystemShard};
 use crate::peers::messages::ReplicaReport;
 use crate::peers::reports::PeerReports;
@@ -85,6 +86,13 @@ impl Member {
     /// Returns this node's copy of the cluster records, which is empty until the node is a member.
     pub(crate) fn records(&self) -> Arc<ClusterMap> {
         self.system().map(|system| system.map().borrow().clone()).unwrap_or_default()
+    }
+
+    /// Returns the program that this node reports. The node holds back an upgrade itself, because a leader of an
+    /// earlier version records the report unchanged.
+    pub(crate) fn program(&self) -> Program {
+        let manual = (self.config.cluster.upgrade == Upgrade::Manual).then_some(FORMATS);
+        formats::hold(&self.records(), Program { manual, ..Program::this() })
     }
 
     /// Returns the last reports of the nodes.

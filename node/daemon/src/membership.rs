@@ -11,4 +11,5 @@ pub(crate) mod restore_status;
 pub(crate) mod succession;
 pub(crate) mod survey;
 pub(crate) mod system;
+pub(crate) mod upgrade;
 pub(crate) mod vote_promise;

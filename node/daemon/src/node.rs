@@ -430,13 +430,12 @@ fn spawn_membership(
     membership: &Membership,
     system: &Arc<SystemShard>,
 ) {
-    let (links, stop, node) = (&context.member.links, &context.member.stop, context.member.node);
+    let (links, stop) = (&context.member.links, &context.member.stop);
     tasks.spawn(bootstrap::follow_new_members(
         system.clone(),
         links.clone(),
         membership.cluster,
         stop.clone(),
     ));
-    let configured = context.member.config.node.clone();
-    tasks.spawn(names::follow(system.clone(), links.clone(), node, configured, stop.clone()));
+    tasks.spawn(names::follow(context.member.clone(), system.clone()));
 }

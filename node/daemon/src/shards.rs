@@ -28,6 +28,7 @@ use odgm_shard_server::shard::Limits;
 use tokio::task::{JoinError, JoinSet};
 
 use self::start::{WantedReplica, start};
+use crate::membership::upgrade;
 use crate::shards::host::ShardHost;
 use crate::shards::table::RunningReplica;
 
@@ -43,6 +44,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
     let mut disk_is_known = false;
     while restore::before_reconcile(&host, &system).await {
         let present = map.borrow_and_update().clone();
+        let is_marked = upgrade::mark_directory(&host.member, &host.enrolment).await;
         let complete = if host.supervisor.condition(GroupId::SYSTEM).needs_source() {
             // These records may be wrong, so they must not cause a replica to be stopped or deleted.
             let wanted = wanted(&host, &present);
@@ -60,7 +62,7 @@ pub(crate) async fn follow(host: Arc<ShardHost>) {
             host.member.shards.reconciled.store(present.revision, Ordering::Relaxed);
         }
         let complete = restore::after_reconcile(&host, &system, &present).await && complete;
-        let pause = if complete { Duration::from_secs(3600) } else { RETRY_INTERVAL };
+        let pause = if complete && is_marked { Duration::from_secs(3600) } else { RETRY_INTERVAL };
         tokio::select! {
             () = host.member.stop.cancelled() => return,
             changed = map.changed() => if changed.is_err() { return },

@@ -150,6 +150,14 @@ async fn change_collection(
     Ok(client.admin(&format!("collections/{name}"), Some(op), &parameters, body).await?)
 }
 
+pub(super) async fn finalize(client: &GridClient, format: Format) -> Result<(), Failure> {
+    let done = client.admin("cluster", Some("finalize"), &[], None).await?;
+    Ok(output::line(match format {
+        Format::Text => format!("the upgrade is finalized: the cluster uses format {}", done["formats"]),
+        Format::Json => done.to_string(),
+    })?)
+}
+
 pub(super) async fn node(client: &GridClient, format: Format, command: Node) -> Result<(), Failure> {
     let may_be_gone = matches!(command, Node::Remove { ignore_not_found: true, .. });
     let (name, op, with, rid) = match command {

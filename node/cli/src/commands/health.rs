@@ -77,8 +77,14 @@ pub(super) async fn explain(client: &GridClient, failure: Failure) -> Failure {
 }
 
 /// Members come before other nodes, and a majority before a minority. Among equal views, the one with more problems wins.
-fn rank(view: &Availability) -> (bool, bool, usize, usize) {
-    (!view.present.is_empty(), !view.lacks_majority(), view.present.len(), view.problems.len())
+fn rank(view: &Availability) -> (bool, bool, usize, usize, usize) {
+    (
+        !view.present.is_empty(),
+        !view.lacks_majority(),
+        view.present.len(),
+        view.problems.len(),
+        view.risks.len(),
+    )
 }
 
 /// Returns the overview of the nearest node.

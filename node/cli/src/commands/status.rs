@@ -208,11 +208,16 @@ fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Names the nodes that prevent the use of newer formats. Nodes of earlier versions do not report this.
+/// Describes what prevents the use of newer formats. Nodes of earlier versions do not report this.
 fn formats(cluster: &Value) -> Option<String> {
     let waits_for: Vec<&str> =
         cluster["formats_wait_for"].as_array()?.iter().filter_map(Value::as_str).collect();
     let names = waits_for.join(", ");
+    if names.is_empty() && !cluster["formats_pending"].is_null() {
+        return Some(
+            "the upgrade can still be rolled back: newer formats wait for `odgm cluster finalize`".into(),
+        );
+    }
     (!names.is_empty())
         .then(|| format!("newer formats are not used yet: these nodes cannot read them: {names}"))
 }

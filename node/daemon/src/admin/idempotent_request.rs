@@ -104,10 +104,15 @@ pub(crate) async fn change(
         let operation = answers::remember(map.answers.as_ref(), operation, answered, idempotent.window_ms);
         Ok((Some(operation), result.map(Changed::Now)))
     };
-    match system.change_if(compute_once).await {
-        Ok(result) => result,
-        Err(ChangeError::Refused(refused)) => Err(refusal(refused)),
-        Err(ChangeError::Shard(error)) => Err(error.into()),
+    system.change_if(compute_once).await?
+}
+
+impl From<ChangeError> for Refusal {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::Refused(refused) => refusal(refused),
+            ChangeError::Shard(error) => error.into(),
+        }
     }
 }
 

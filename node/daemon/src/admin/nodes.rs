@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_protocol::protocol::{Code, Refusal};
-use odgm_shard_server::cluster::formats::{check_new_member, common_formats, held_back_by};
+use odgm_shard_server::cluster::formats::{self, check_new_member, common_formats, held_back_by};
 use odgm_shard_server::cluster::moves::{self, PlacementLimits};
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::transaction::Refused;
@@ -73,7 +73,16 @@ pub(super) fn describe_cluster(member: &Member, id: Option<Uuid>, met: &[OtherCl
     json!({
         "id": id, "name": config.name, "root": config.root, "others_met": met,
         "formats": common_formats(&map), "formats_wait_for": held_back_by(&map),
+        "formats_pending": formats::pending(&map),
     })
+}
+
+/// Switches the cluster to the newest formats. Idempotent.
+pub(super) async fn finalize(member: &Member, system: &SystemShard) -> Result<Value, Refusal> {
+    let others = hello_all(&member.links).await.into_iter().map(|hello| (hello.node, hello.program));
+    let running = others.chain([(member.node, member.program())]).collect();
+    let formats = system.change_if(|map| formats::finalize(map, &running)).await?;
+    Ok(json!({"formats": formats}))
 }
 
 pub(super) async fn list(admin: &Admin, map: &ClusterMap) -> Vec<ListedNode> {

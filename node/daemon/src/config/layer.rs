@@ -44,6 +44,8 @@ impl Layer {
     /// services, and so may users.
     pub(super) fn variable(name: &str, value: &str, shape: &Value) -> Option<Self> {
         let key = name.strip_prefix(PREFIX).filter(|_| !slips::is_service_link(name, value))?;
+        // Earlier versions reject the full name, which would prevent a rollback. They ignore the short one.
+        let key = if key == "UPGRADE" { "CLUSTER__UPGRADE" } else { key };
         let path: Vec<String> = key.split("__").map(str::to_ascii_lowercase).collect();
         let layer = Layer::single(format!("environment variable {name}"), &path, value, shape);
         // `access` has no default, and ignoring it would leave the port open.

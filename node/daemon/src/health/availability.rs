@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use odgm_shard_protocol::object::{GroupId, NodeId};
-use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, zones};
+use odgm_shard_server::cluster::{ClusterMap, ReplicaRecord, Replication, formats, zones};
 use odgm_shard_server::replication::Role;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,7 @@ pub struct Availability {
     pub problems: Vec<String>,
     /// Errors in applying this node's users, roles and certificates. Each starts with the node name.
     pub access_problems: Vec<String>,
-    /// The stalled disks of other nodes, and the zones whose loss would stop a shard.
+    /// The stalled disks of other nodes, the zones whose loss would stop a shard, and the nodes that are too old.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<Problem>,
 }
@@ -118,6 +118,10 @@ impl Availability {
         }
         view.problems = view.describe();
         view.risks = risks(node);
+        view.risks.extend(formats::outdated(map).into_iter().map(|name| {
+            let message = format!("{name} runs an older version that cannot read the cluster's formats");
+            Problem::warning(message, "Upgrade it. A finalized upgrade cannot be rolled back.")
+        }));
         view
     }
 

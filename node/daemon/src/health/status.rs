@@ -1,7 +1,7 @@
 //! The node status returned by `/status`, and its sections.
 
 use odgm_shard_protocol::object::{GroupId, ReplicaId};
-use odgm_shard_server::cluster::formats::{common_formats, held_back_by};
+use odgm_shard_server::cluster::formats::{common_formats, held_back_by, pending};
 use odgm_shard_server::replication::mst::MstShard;
 use odgm_shard_server::replication::raft::RaftShard;
 use odgm_shard_server::replication::{Opened, ShardState};
@@ -190,6 +190,7 @@ pub(crate) fn status(context: &NodeContext) -> Value {
             "versions": versions,
             "formats": common_formats(map),
             "formats_wait_for": held_back_by(map),
+            "formats_pending": pending(map),
         },
         "ready": reasons.is_empty(),
         "reasons": reasons,

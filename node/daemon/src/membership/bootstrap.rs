@@ -161,10 +161,10 @@ fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<
             holder.name
         ));
     }
-    let mut by_name: BTreeMap<&str, (NodeId, &str)> = BTreeMap::new();
-    by_name.insert(&config.node.name, (me, &config.node.zone));
+    let mut by_name: BTreeMap<&str, (NodeId, &str, Program)> = BTreeMap::new();
+    by_name.insert(&config.node.name, (me, &config.node.zone, Program::this()));
     for other in others {
-        if by_name.insert(&other.name, (other.node, &other.zone)).is_some() {
+        if by_name.insert(&other.name, (other.node, &other.zone, other.program.clone())).is_some() {
             return Err(format!("two nodes are named {}", other.name));
         }
     }
@@ -174,13 +174,14 @@ fn initial_members(config: &NodeConfig, me: NodeId, others: &[Hello]) -> Result<
     }
     Ok((1..)
         .zip(by_name)
-        .map(|(replica, (name, (id, zone)))| NodeRecord {
+        .map(|(replica, (name, (id, zone, program)))| NodeRecord {
             id,
             name: name.to_owned(),
             zone: zone.to_owned(),
             system_replica: ReplicaId(replica),
             drained: false,
-            program: Program::default(),
+            // A new cluster has no earlier version to return to, so it starts with the newest formats.
+            program: Program { manual: None, ..program },
         })
         .collect())
 }

@@ -77,6 +77,17 @@ impl Enrolment {
         self.save(Membership { cluster, system_replica: record.system_replica, initial_members: Vec::new() })
     }
 
+    /// Keeps programs that cannot read these formats from starting on the directory. Blocks on disk I/O.
+    pub(crate) fn require_formats(&self, formats: u32) -> anyhow::Result<()> {
+        // The lock is not held during the write, which may hang. Nothing else changes the identity of a member.
+        let identity = self.identity.lock().unpoisoned().clone();
+        if identity.format < formats {
+            Identity { format: formats, ..identity }.save(&self.disk, &self.dir)?;
+            self.identity.lock().unpoisoned().format = formats;
+        }
+        Ok(())
+    }
+
     fn save(&self, membership: Membership) -> Result<(), String> {
         let mut identity = self.identity.lock().unpoisoned();
         match &identity.membership {

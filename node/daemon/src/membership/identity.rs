@@ -10,19 +10,21 @@ use std::sync::Arc;
 use anyhow::Context;
 use odgm_shard_protocol::object::{NodeId, ReplicaId};
 use odgm_shard_server::cluster::NodeRecord;
+use odgm_shard_server::cluster::program::FORMATS;
 use odgm_storage::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// The name of the identity file in the data directory.
 pub const FILE: &str = "node.json";
-const FORMAT: u32 = 1;
+/// The only format that versions before 0.3 accept.
+const FIRST_FORMAT: u32 = 1;
 
 /// The contents of the identity file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Identity {
-    /// The format version of this file.
+    /// The cluster format that a program must read to use the directory. Formats up to 5 are recorded as 1.
     pub(crate) format: u32,
     /// The node id.
     pub(crate) node: NodeId,
@@ -66,7 +68,7 @@ impl Identity {
     pub(crate) fn random(membership: Option<Membership>) -> Self {
         // Use 63 bits, because the id appears in JSON and some JSON parsers support only signed integers.
         let node = NodeId((Uuid::new_v4().as_u128() as u64) >> 1);
-        Identity { format: FORMAT, node, membership, recovering: false }
+        Identity { format: FIRST_FORMAT, node, membership, recovering: false }
     }
 
     /// Deletes the identity, so that the next [`Identity::open`] creates a new one. Durable when it returns.
@@ -91,8 +93,8 @@ impl Identity {
         let identity: Identity = serde_json::from_slice(&bytes)
             .with_context(|| format!("{} is damaged: restore it, or replace this node", path.display()))?;
         anyhow::ensure!(
-            identity.format == FORMAT,
-            "{} has format {}, this build reads {FORMAT}",
+            (FIRST_FORMAT..=FORMATS).contains(&identity.format),
+            "{} has format {}, this build reads {FORMATS}: start the version that the cluster was upgraded to",
             path.display(),
             identity.format
         );

@@ -7,28 +7,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odgm_shard_protocol::object::NodeId;
-use odgm_shard_server::cluster::formats::held_back_by;
+use odgm_shard_server::cluster::formats::{self, held_back_by};
 use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::cluster::{NodeRecord, recovery, transaction};
 use odgm_shard_server::replication::ShardState;
-use odgm_transport::link::Links;
-use tokio_util::sync::CancellationToken;
 
-use crate::config::NodeOptions;
+use crate::member::Member;
 use crate::membership::system::SystemShard;
+use crate::membership::upgrade;
 use crate::peers::messages::hello_all;
 
 /// Interval at which the other nodes are queried.
 const ASK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Updates the records until the node stops.
-pub(crate) async fn follow(
-    system: Arc<SystemShard>,
-    links: Arc<Links>,
-    node: NodeId,
-    configured: NodeOptions,
-    stop: CancellationToken,
-) {
+pub(crate) async fn follow(member: Arc<Member>, system: Arc<SystemShard>) {
+    let (node, configured) = (member.node, &member.config.node);
     let (mut map, mut status) = (system.map(), system.raft.status());
     let mut refused = BTreeSet::new();
     let mut has_warned = false;
@@ -46,15 +40,17 @@ pub(crate) async fn follow(
             has_warned = true;
         }
         if system.serves() {
-            let mut nodes = vec![(node, configured.name.clone(), configured.zone.clone(), Program::this())];
+            let mut nodes = vec![(node, configured.name.clone(), configured.zone.clone(), member.program())];
             // A new member is assumed to run the first version until its program is recorded, so query it
             // immediately.
             let members: BTreeSet<NodeId> = map.borrow().nodes.keys().copied().collect();
             if asks || members != asked {
                 asked = members;
-                let hellos = hello_all(&links).await.into_iter();
+                let hellos = hello_all(&member.links).await.into_iter();
                 nodes.extend(hellos.map(|hello| (hello.node, hello.name, hello.zone, hello.program)));
             }
+            // A node that holds back the formats is recorded before one that could complete the upgrade.
+            nodes.sort_by_key(|(.., program)| (program.manual.is_none(), program.formats));
             for (node, name, zone, program) in nodes {
                 if program.is_unknown() {
                     oldest.insert(node);
@@ -62,10 +58,13 @@ pub(crate) async fn follow(
                 update(&system, node, (name, zone, program), &mut refused).await;
             }
             log_format_blockers(&system, &oldest, &mut waits_for);
+            upgrade::mark_records(&system).await;
             fix_replica_counts(&system).await;
+        } else {
+            asked.clear();
         }
         asks = tokio::select! {
-            () = stop.cancelled() => return,
+            () = member.stop.cancelled() => return,
             changed = status.changed() => if changed.is_err() { return } else { false },
             changed = map.changed() => if changed.is_err() { return } else { false },
             () = tokio::time::sleep(ASK_INTERVAL) => true,
@@ -83,7 +82,7 @@ async fn update(
 ) {
     let map = system.map().borrow().clone();
     let Some(known) = map.nodes.get(&node).map(|node| &node.record) else { return };
-    let mut reported = NodeRecord { name, zone, program, ..known.clone() };
+    let mut reported = NodeRecord { name, zone, program: formats::hold(&map, program), ..known.clone() };
     if map.node_named(&reported.name).is_some_and(|named| named.id != node) {
         if refused.insert((node, reported.name.clone())) {
             tracing::warn!(
@@ -127,6 +126,9 @@ fn log_format_blockers(system: &SystemShard, oldest: &BTreeSet<NodeId>, told: &m
     let names: Vec<String> = held_back_by(&map).into_iter().filter(is_known).map(str::to_owned).collect();
     if names != *told {
         match names.is_empty() {
+            true if formats::pending(&map).is_some() => {
+                tracing::info!("all nodes are upgraded; newer formats wait for `odgm cluster finalize`");
+            }
             true => tracing::info!("all nodes support the newest formats"),
             false => tracing::warn!(
                 nodes = names.join(", "),

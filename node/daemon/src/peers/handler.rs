@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use odgm_shard_protocol::object::NodeId;
 use odgm_shard_server::cluster::ClusterMap;
-use odgm_shard_server::cluster::program::Program;
 use odgm_shard_server::replication::ShardState;
 use odgm_shard_server::replication::mst::MST_MESSAGE;
 use odgm_shard_server::replication::raft::RAFT_MESSAGE;
@@ -166,7 +165,7 @@ async fn hello(context: &NodeContext, from: PeerId, their_cluster: Uuid) -> Hell
         auto_join: cluster.is_none()
             && context.host.stores.old_data.is_none()
             && context.member.config.cluster.auto_join,
-        program: Program::this(),
+        program: context.member.program(),
     }
 }
 

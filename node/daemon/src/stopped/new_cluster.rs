@@ -81,7 +81,7 @@ impl StoppedNode {
 
         disk.remove(&dir.join(RESTORED))?;
         installation::cancel_reset(&disk, dir)?;
-        new.save(&disk, dir)?;
+        Identity { format: self.identity.format, ..new }.save(&disk, dir)?;
         Ok(cluster)
     }
 }

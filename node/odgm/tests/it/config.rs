@@ -240,6 +240,7 @@ const WRONG: &[(&str, &str, Option<&str>)] = &[
     ("cluster.auto_join", "maybe", None),
     ("cluster.secret_file", "{}", None),
     ("cluster.check_interval", "60", None),
+    ("cluster.upgrade", "7", Some("never")),
     ("zenoh.mode", "7", Some("mesh")),
     ("zenoh.listen", "7", Some("[tcp/127.0.0.1]")),
     ("zenoh.connect", "{}", Some("[http/a:1]")),

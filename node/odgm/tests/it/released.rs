@@ -76,20 +76,26 @@ async fn locks_claims_and_indexes_of_format_5_keep_working() {
     command(format!("orders/0/z/claim?op=touch;ttl=1m;if_revision={revision}")).await.one();
 }
 
-/// Starts a node on the data twice; the second start reads what this version has written.
-async fn reopen(name: &str, written_unix_s: i64) -> (Cluster, Session, Value) {
+/// Prepares a node on the data, and returns it with the recorded replies.
+pub(crate) fn unpack(name: &str) -> (Cluster, Value) {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released").join(name);
     // Some records name the kind of a sample as Python prints it.
     let expected =
         std::fs::read_to_string(released.join("expected.json")).unwrap().replace("SampleKind.", "");
     let expected: Value = serde_json::from_str(&expected).unwrap();
     let settings = vec![format!("storage={}", expected["config"]["storage"])];
-    let mut node = Cluster::prepare(&Setup { nodes: 1, settings, ..Setup::default() });
+    let node = Cluster::prepare(&Setup { nodes: 1, settings, ..Setup::default() });
     let data = node[0].data_dir();
     std::fs::create_dir(data).unwrap();
     let mut tar = Command::new("tar");
     tar.arg("xzmf").arg(released.join("data.tar.gz")).arg("-C").arg(data);
     assert!(tar.status().unwrap().success());
+    (node, expected)
+}
+
+/// Starts a node on the data twice; the second start reads what this version has written.
+async fn reopen(name: &str, written_unix_s: i64) -> (Cluster, Session, Value) {
+    let (mut node, expected) = unpack(name);
     keep_time(&mut node, written_unix_s);
 
     node[0].launch();

@@ -1,10 +1,10 @@
-//! How nodes and the command line report the version of each node, and which nodes prevent the use of newer
-//! formats.
+//! How nodes and the command line report the version of each node, and when a cluster switches to newer formats.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use odgm_harness::{Cluster, Node, Setup, until};
+use odgm_shard_server::cluster::program::FORMATS;
 use odgm_transport::Session;
 use odgm_transport::link::{LinkOptions, Links, PeerId};
 use odgm_transport::options::SessionOptions;
@@ -37,7 +37,11 @@ async fn later_node(nodes: &[Node], status: &Value) -> (Arc<ZenohSession>, Arc<L
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
-    let mut cluster = Cluster::start(&Setup { partitions: 1, ..Setup::default() });
+    let mut cluster = Cluster::start(&Setup {
+        partitions: 1,
+        settings: vec!["cluster.upgrade=manual".into()],
+        ..Setup::default()
+    });
     let versions = |node: &Node| {
         let status = node.status().unwrap();
         let versions = status["cluster"]["versions"].as_object().unwrap().clone();
@@ -45,6 +49,7 @@ async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
     };
     until("all nodes know all versions", || cluster.iter().all(|node| versions(node) == 3));
     let third = cluster[2].status().unwrap();
+    assert_eq!(third["cluster"]["formats"], FORMATS, "a new cluster needs no finalizing");
     assert_eq!(cluster[2].terminate(), Some(0));
     until("it is away", || cluster[0].done(&["node", "list"]).contains("absent"));
     let listed = cluster[0].json(&["node", "list"]);
@@ -60,6 +65,7 @@ async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
     let (session, links) = later_node(&cluster[..2], &third).await;
     until("the others are named", || waits_for(&cluster[0]) == Some([true, true, false]));
     assert!(cluster[0].done(&["node", "list"]).contains("9.0.0"));
+    assert!(cluster[0].refused(&["cluster", "finalize"]).contains("older version: odgm-"));
     let is_logged = |node: usize| cluster[node].log().contains("newer formats are not in use yet");
     until("the log names them", || is_logged(0) || is_logged(1));
     links.close();
@@ -68,4 +74,30 @@ async fn reports_all_versions_and_the_nodes_that_block_newer_formats() {
     assert_eq!(waits_for(&cluster[0]), Some([true, true, false]), "what it said last counts");
     cluster[2].restart();
     until("all read the same formats", || waits_for(&cluster[0]).is_none());
+}
+
+#[test]
+fn a_manual_upgrade_keeps_the_released_formats_until_it_is_finalized() {
+    let (mut cluster, _) = crate::released::unpack("application-killed");
+    let node = &mut cluster[0];
+    let identity = node.data_dir().join("node.json");
+    let marked =
+        || serde_json::from_slice::<Value>(&std::fs::read(&identity).unwrap()).unwrap()["format"].clone();
+    let formats = |node: &Node| {
+        let cluster = &node.status().unwrap()["cluster"];
+        json!([cluster["formats"], cluster["formats_pending"]])
+    };
+    node.set_environment([("ODGM_UPGRADE".to_owned(), "manual".to_owned())]);
+    node.restart();
+    until("the upgrade is pending", || formats(node) == json!([5, FORMATS]));
+    assert!(node.done(&["cluster", "status"]).contains("odgm cluster finalize"));
+    assert_eq!(marked(), 1, "released versions start only with this format");
+
+    for _ in 0..2 {
+        assert_eq!(node.json(&["cluster", "finalize"]), json!({"formats": FORMATS}));
+    }
+    until("the directory is marked", || marked() == FORMATS);
+    node.kill();
+    node.restart();
+    until("the formats are kept", || formats(node) == json!([FORMATS, null]));
 }

@@ -33,20 +33,30 @@ pub const MARKED_LOCKS: u32 = 6;
 pub struct Program {
     /// The release version; empty if the node does not report it.
     pub version: String,
-    /// The node's [`FORMATS`]; 1 if the node does not report it.
+    /// The newest format that the node allows the cluster to use: its [`FORMATS`], unless it holds back an
+    /// upgrade. 1 if the node does not report it.
     pub formats: u32,
+    /// The [`FORMATS`] of a node whose upgrades are finalized manually. Earlier versions ignore this field, and so
+    /// treat the node as one of their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub manual: Option<u32>,
 }
 
 impl Default for Program {
     fn default() -> Self {
-        Program { version: String::new(), formats: 1 }
+        Program { version: String::new(), formats: 1, manual: None }
     }
 }
 
 impl Program {
     /// Returns the description of the running program.
     pub fn this() -> Self {
-        Program { version: env!("CARGO_PKG_VERSION").to_owned(), formats: FORMATS }
+        Program { version: env!("CARGO_PKG_VERSION").to_owned(), formats: FORMATS, manual: None }
+    }
+
+    /// Returns the newest format that the node can read.
+    pub fn reads(&self) -> u32 {
+        self.manual.unwrap_or(self.formats)
     }
 
     /// Returns whether the node becomes ready as a learner of the system shard, as it does from version 0.3.

@@ -61,12 +61,7 @@ pub fn begin(
     if record.is_restoring() {
         return Err(Refused::Invalid(format!("collection {name} is being restored")));
     }
-    let older = formats::without(map, APPLICATION_COMMANDS).join(", ");
-    if !older.is_empty() {
-        return Err(Refused::NotNow(format!(
-            "a repartition requires a newer version on {older}; upgrade first"
-        )));
-    }
+    formats::require(map, APPLICATION_COMMANDS, "a repartition")?;
     let counters = map.counters.as_ref().ok_or(Refused::NotBootstrapped)?;
     let (mut next, replicas) = (counters.record.clone(), record.spec.replicas_on(map.nodes.len())?);
     let shards = layout::place(map, name, (partitions, replicas), &mut next, replicas_per_node)?;

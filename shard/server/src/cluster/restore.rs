@@ -24,11 +24,7 @@ pub fn begin(
     incarnation: [u8; 16],
     replicas_per_node: usize,
 ) -> Result<Operation, Refused> {
-    let older = formats::without(map, APPLICATION_COMMANDS);
-    if !older.is_empty() {
-        let nodes = older.join(", ");
-        return Err(Refused::NotNow(format!("a restore requires a newer version on {nodes}; upgrade first")));
-    }
+    formats::require(map, APPLICATION_COMMANDS, "a restore")?;
     let name = description.spec.validate()?;
     let restore = Some(RestoreRecord { source: source.to_owned(), complete: false });
     let Some(existing) = map.collections.get(&name) else {

@@ -40,7 +40,7 @@ pub fn describe_node(
     if map.node_named(name).is_some_and(|named| named.id != node) {
         return Err(Refused::Exists(format!("node {name}")));
     }
-    let (name, zone, program) = (name.to_owned(), zone.to_owned(), program.clone());
+    let (name, zone, program) = (name.to_owned(), zone.to_owned(), formats::hold(map, program.clone()));
     let record = NodeRecord { name, zone, program, ..known.record.clone() };
     let key = records::node_key(node);
     let mut checks = vec![records::unchanged(key.clone(), Some(known.revision))];
@@ -125,13 +125,7 @@ pub(super) fn create(
 
 /// Checks that all nodes can read the spec: an older version cannot read a record with newer fields.
 fn all_read(map: &ClusterMap, spec: &CollectionSpec) -> Result<(), Refused> {
-    match formats::without(map, spec.limits.formats()).as_slice() {
-        [] => Ok(()),
-        nodes => Err(Refused::NotNow(format!(
-            "limits: quotas require a newer version on {}; upgrade first",
-            nodes.join(", ")
-        ))),
-    }
+    formats::require(map, spec.limits.formats(), "limits: a quota")
 }
 
 /// Returns the captures to record for a collection. The transaction must check and write the counters, so that
@@ -147,10 +141,8 @@ pub(super) fn claim_keys(
         let (taken, owner) = (&collection.record.capture, format!("collection {other}"));
         resolved.iter().try_for_each(|spec| capture::check_disjoint(spec, taken, &owner))?;
     }
-    let older = formats::without(map, APPLICATION_COMMANDS);
-    if !resolved.is_empty() && !older.is_empty() {
-        let nodes = older.join(", ");
-        return Err(Refused::NotNow(format!("capture requires a newer version on {nodes}; upgrade first")));
+    if !resolved.is_empty() {
+        formats::require(map, APPLICATION_COMMANDS, "capture")?;
     }
     Ok(resolved)
 }

@@ -83,7 +83,7 @@ impl<R: Runtime> RequestHandler<R> {
             operation => matches!(operation, Operation::Fail { .. }),
         };
         if counts_attempts && !self.share.upgrades() {
-            let message = "a node runs a version that counts no attempts: upgrade the nodes that `odgm cluster status` names";
+            let message = "attempts are not counted until the upgrade is complete: `odgm cluster status` shows what it waits for";
             return Err(Refusal::new(Code::Unsupported, message));
         }
         let formats = self.formats.load(Ordering::Relaxed);
@@ -91,7 +91,7 @@ impl<R: Runtime> RequestHandler<R> {
             return Ok(());
         }
         Err(refusal::busy(
-            "a node runs a version without this command or condition: upgrade the nodes that `odgm cluster status` names",
+            "this command or condition is unavailable until the upgrade is complete: `odgm cluster status` shows what it waits for",
         ))
     }
 

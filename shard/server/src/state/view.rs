@@ -99,7 +99,10 @@ impl ObjectView {
     }
 
     /// Returns whether [`Upkeep::Upgrade`](crate::state::Upkeep::Upgrade) was applied.
-    pub(crate) fn is_upgraded(&self) -> Result<bool> {
+    ///
+    /// # Errors
+    /// Fails if the counters cannot be read.
+    pub fn is_upgraded(&self) -> Result<bool> {
         Ok(read_counters(self.healthy()?)?.upgraded.is_some())
     }
 

@@ -114,6 +114,11 @@ pub enum Cluster {
         #[arg(value_parser = collection)]
         collection: Option<CollectionName>,
     },
+    /// Switch to the formats of the new version after an upgrade. The nodes can then no longer be rolled back.
+    #[command(
+        after_help = "Needed only with `cluster.upgrade: manual`. All nodes must be running the new version."
+    )]
+    Finalize,
 }
 
 /// `odgm cluster status`.

@@ -59,6 +59,7 @@ const EXAMPLES: &[&str] = &[
     "cluster status",
     "cluster status --watch",
     "cluster check users",
+    "cluster finalize",
     "node list",
     "node slow",
     "node slow odgm-2 --limit 5",
