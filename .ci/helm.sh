@@ -119,6 +119,13 @@ with_access() { helm template grid helm --set access.enabled=true; }
 [[ $(with_access) == "$(with_access)" ]]
 echo "rendered: the same twice with access control"
 
+# A rollback restores the earlier Services at once, while the present pods still run.
+with_access | grep -cE 'name: (client|cluster), containerPort: .*protocol: UDP' | grep -qx 2
+grep -cE 'name: (client|cluster), containerPort: .*protocol: TCP' "$rendered/default.yaml" | grep -qx 2
+accepted manual --set config.cluster.upgrade=manual
+[[ $(grep -c 'ODGM_UPGRADE, value: "manual"' "$rendered/manual.yaml") == 2 && $(<"$rendered/manual.yaml") != *"upgrade: manual"* ]]
+echo "rendered: ports and settings that earlier charts and images accept"
+
 # A missing Secret that pods would wait for aborts the upgrade.
 says() { # the expected error, then a command that must fail with it
     local reason=$1

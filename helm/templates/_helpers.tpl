@@ -73,7 +73,7 @@ app.kubernetes.io/component: tool
 {{- if dig "create" true (default dict .Values.rbac) }}yes{{ end -}}
 {{- end -}}
 
-{{/* The client ports of a Service. The targets are numeric because pods of the previous chart use the name for a UDP port. */}}
+{{/* The client ports of a Service. The targets are numeric because pods that accept QUIC use the name for the UDP port. */}}
 {{- define "odgm.clientPorts" -}}
 {{- $port := .Values.ports.client -}}
 {{- if include "odgm.usesQuic" . -}}
@@ -85,6 +85,7 @@ app.kubernetes.io/component: tool
 {{/* The node's configuration: `config` plus the settings from `access`. It refers to files and contains no secrets. */}}
 {{- define "odgm.config" -}}
 {{- $config := deepCopy .Values.config -}}
+{{- $_ := unset (default dict $config.cluster) "upgrade" -}}
 {{- with .Values.access -}}
 {{- if .enabled -}}
 {{- $users := dict "admin" (dict "password_file" "/etc/odgm-access/admin" "roles" (list "admin")) -}}
@@ -111,6 +112,10 @@ app.kubernetes.io/component: tool
 - { name: ODGM_CLUSTER__PEERS, value: {{ include "odgm.endpoints" (list . .Values.ports.cluster "tcp") | squote }} }
 - { name: ODGM_CLUSTER__BOOTSTRAP, value: {{ printf "%s-0" $name }} }
 - { name: ODGM_CLUSTER__AUTO_JOIN, value: "true" }
+{{- with (.Values.config.cluster).upgrade }}
+# Not in the configuration file, where it would keep an earlier image from starting.
+- { name: ODGM_UPGRADE, value: {{ . | quote }} }
+{{- end }}
 {{- if .Values.clusterSecret.name }}
 - { name: ODGM_CLUSTER__SECRET_FILE, value: /etc/odgm-secret/secret }
 {{- else if .Values.access.enabled }}

@@ -91,8 +91,11 @@ spec:
               valueFrom: { configMapKeyRef: { name: {{ $name }}, key: expectedNodes } }
             {{- include "odgm.environment" . | nindent 12 }}
           ports:
-            - { name: client, containerPort: {{ .Values.ports.client }}, protocol: TCP }
-            - { name: cluster, containerPort: {{ .Values.ports.cluster }}, protocol: TCP }
+            # After a rollback, the Services and the NetworkPolicy of chart 0.1.0 select the QUIC ports by these names.
+            # Later charts use numbers. Each number is listed once, because Kubernetes merges this list by number.
+            {{- $protocol := include "odgm.usesQuic" . | empty | ternary "TCP" "UDP" }}
+            - { name: client, containerPort: {{ .Values.ports.client }}, protocol: {{ $protocol }} }
+            - { name: cluster, containerPort: {{ .Values.ports.cluster }}, protocol: {{ $protocol }} }
             - { name: http, containerPort: {{ .Values.ports.http }} }
           startupProbe:
             httpGet: { path: /livez, port: http{{ if (.Values.httpTls).secret }}, scheme: HTTPS{{ end }} }
