@@ -70,6 +70,7 @@ class Node:
 
     def __init__(self, directory: Path, name: str = "odgm-0") -> None:
         self.name, self.directory = name, directory / name
+        self.program = PROGRAM
         self.port, self._http = free_port(), free_port()
         self.endpoint, self.peer = (
             f"tcp/127.0.0.1:{self.port}",
@@ -88,7 +89,7 @@ class Node:
         self.directory.mkdir(exist_ok=True)
         (self.directory / "odgm.yaml").write_text(json.dumps(self.config))
         with open(self.directory / "log", "wb") as log:
-            command = [str(PROGRAM), "start", "--config", "odgm.yaml"]
+            command = [str(self.program), "start", "--config", "odgm.yaml"]
             self._process = subprocess.Popen(
                 command, cwd=self.directory, stdout=log, stderr=log
             )
@@ -96,6 +97,14 @@ class Node:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
+
+    def stop(self) -> int:
+        """Stops the node gracefully, and returns its exit code."""
+        self._process.terminate()
+        return self.wait()
+
+    def wait(self) -> int:
+        return self._process.wait(DEADLINE)
 
     def kill(self) -> None:
         self._process.kill()

@@ -1,0 +1,156 @@
+"""Upgrades three nodes from a released commit under load, rolls them back, upgrades them again, and finalizes.
+
+Run it with `.ci/run upgrade`. The variable ODGM names the new program.
+"""
+
+import argparse
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from nodes import PROGRAM, REPOSITORY, Node, prepare_cluster, running, until
+from upgrade_load import COLLECTIONS, Load
+
+# An unoptimized build takes the least time in total.
+PROFILE = ["debug=false", "debug-assertions=false", "package.odgm-shard.opt-level=0", "package.odgm-storage.opt-level=0"]
+
+
+def build(commit: str, builds: Path) -> Path:
+    """Returns the program of a commit, which is built unless `builds` has it."""
+    program = builds / f"odgm-{commit}"
+    if not program.exists():
+        with tempfile.TemporaryDirectory() as source:
+            archive = subprocess.check_output(["git", "-C", REPOSITORY, "archive", commit])
+            subprocess.run(["tar", "-xm", "-C", source], input=archive, check=True)
+            command = ["cargo", "build", "--locked", "--bin=odgm", f"--target-dir={builds}/target"]
+            command += [f"--config=profile.dev.{setting}" for setting in PROFILE]
+            subprocess.run(command, cwd=source, env=os.environ | {"CARGO_INCREMENTAL": "0"}, check=True)
+        (builds / "target/debug/odgm").rename(program)
+    return program
+
+
+def run(program: Path, node: Node, *arguments: str | Path, code: int = 0) -> Any:
+    """Returns the last line of a command's output as JSON, or its error message."""
+    command: list[str | Path] = [program, "--connect", node.endpoint, *arguments, "--timeout=60s", "-o", "json"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
+    assert done.returncode == code, f"{arguments} exited with {done.returncode}: {done.stdout}{done.stderr}"
+    return done.stdout + done.stderr if code else json.loads(done.stdout.splitlines()[-1])
+
+
+def formats(node: Node, field: str = "formats") -> int:
+    return int((run(PROGRAM, node, "cluster", "status")["cluster"] or {}).get(field) or 1)
+
+
+def start(node: Node, program: Path) -> None:
+    node.program = program
+    node.__enter__()
+
+
+def replace(nodes: list[Node], program: Path, load: Load) -> None:
+    for node in nodes:
+        print(f"{node.name}: restart with {program.name}", flush=True)
+        assert node.stop() == 0
+        start(node, program)
+        until(node.is_ready)
+        load.check()
+
+
+def roll_back_and_forth(nodes: list[Node], old: Path, load: Load) -> None:
+    before = formats(nodes[0])
+    replace(nodes[:2], PROGRAM, load)
+    assert "older version" in run(PROGRAM, nodes[0], "cluster", "finalize", code=1)
+    run(PROGRAM, nodes[0], "backup", nodes[0].directory / "mixed.backup")
+    replace(nodes[2:], PROGRAM, load)
+    until(lambda: formats(nodes[0], "formats_pending") > before)
+    # The old version must also read the snapshots of the new one, and recover from its crash.
+    for shard in "raft/0", "counters/0", "jobs/0", "locks/0":
+        run(PROGRAM, nodes[0], "shard", "snapshot", shard)
+    print("odgm-2: kill, and roll back", flush=True)
+    nodes[2].kill()
+    assert "odgm-2" in run(PROGRAM, nodes[0], "cluster", "finalize", code=1)
+    start(nodes[2], old)
+    until(nodes[2].is_ready)
+    load.check()
+    if before >= 5:
+        run(PROGRAM, nodes[0], "cluster", "check")
+    replace(nodes[:2], old, load)
+    replace(nodes, PROGRAM, load)
+    assert formats(nodes[0]) == before
+
+
+def finalize(nodes: list[Node], old: Path, load: Load) -> None:
+    first, last = nodes[0], nodes[2]
+    before, after = formats(first), run(PROGRAM, first, "cluster", "finalize")["formats"]
+    print(f"finalized: format {before} to {after}", flush=True)
+    assert after > before
+    load.check()
+    assert last.stop() == 0
+    start(last, old)
+    assert last.wait() != 0 and f"has format {after}" in (last.directory / "log").read_text()
+    load.check(without=last)
+    assert formats(first) == after
+    start(last, PROGRAM)
+    until(last.is_ready)
+    load.check()
+    run(PROGRAM, first, "cluster", "check")
+
+
+def copy_before(source: Node, standby: Node, old: Path) -> None:
+    """Leaves a backup and the position of a mirror, both written by the old version."""
+    contexts = Path(os.environ["XDG_CONFIG_HOME"], "odgm/contexts.yaml")
+    contexts.parent.mkdir()
+    contexts.write_text(json.dumps({"contexts": {"standby": {"connect": [standby.endpoint]}}}))
+    run(old, source, "backup", source.directory / "old.backup")
+    run(old, source, "mirror", "raft", "--to=standby", "--once")
+
+
+def copy_after(source: Node, standby: Node) -> None:
+    assert standby.stop() == 0
+    start(standby, PROGRAM)
+    until(standby.is_ready)
+    mirrored = run(PROGRAM, source, "mirror", "raft", "--to=standby", "--once")
+    assert mirrored["puts"] and not mirrored["compared"], f"the mirror did not continue: {mirrored}"
+    assert run(PROGRAM, source, "list", "raft", "--count") == run(PROGRAM, standby, "list", "raft", "--count")
+    assert run(PROGRAM, standby, "restore", source.directory / "old.backup", "--only=raft", "--as=old")["objects"]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit", help="the released commit")
+    parser.add_argument("--builds", type=Path, required=True, help="the directory that keeps the program odgm-COMMIT")
+    arguments = parser.parse_args()
+    old = build(arguments.commit, arguments.builds.resolve())
+    directory = Path(tempfile.mkdtemp(prefix="odgm-upgrade-"))
+    print(f"after a failure, the logs remain in {directory}", flush=True)
+    # Both versions run with the same configuration and environment.
+    os.environ.update(ODGM_UPGRADE="manual", XDG_CONFIG_HOME=str(directory))
+    nodes, standby = prepare_cluster(directory, *COLLECTIONS), Node(directory, "standby")
+    for node in nodes:
+        node.config["zenoh"]["connect"] = [other.endpoint for other in nodes if other is not node]
+        # Unoptimized programs on a busy machine miss the default timeouts.
+        node.config["raft"] = {"heartbeat": "300ms", "election": "1500ms..2500ms"}
+        node.program = old
+    standby.program = old
+    with running([*nodes, standby]):
+        until(lambda: formats(nodes[0]) == formats(standby))
+        released = formats(nodes[0])
+        with Load(nodes, released) as load:
+            load.check()
+            if released >= 5:
+                copy_before(nodes[0], standby, old)
+            roll_back_and_forth(nodes, old, load)
+            finalize(nodes, old, load)
+        if released >= 5:
+            copy_after(nodes[0], standby)
+        mixed = nodes[0].directory / "mixed.backup"
+        assert run(PROGRAM, nodes[0], "restore", mixed, "--only=mst", "--as=restored")["objects"]
+    shutil.rmtree(directory)
+    print(f"no lost write, stale read or missed event in these rounds: {dict(load.rounds)}")
+
+
+if __name__ == "__main__":
+    main()
