@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::time::{Duration, SystemTime};
 
 use futures_util::{StreamExt, TryStreamExt};
+use odgm_shard_client::{ClientError, GridClient};
 use odgm_shard_protocol::object::CollectionName;
 
 use super::contents::Header;
@@ -49,7 +50,8 @@ impl Catalog {
         let named = directory.names().await?.into_iter().filter_map(|name| Some((time_in(&name)?, name)));
         let reads = futures_util::stream::iter(named).map(async |(time, name)| {
             let file = directory.join(&name);
-            let label = label_of(&file).await?.unwrap_or(Label { order: time, collections: None });
+            let label =
+                label_of(&file).await?.unwrap_or(Label { order: time, lineage: None, collections: None });
             io::Result::Ok((time, file, label))
         });
         let mut backups: Vec<_> = reads.buffer_unordered(CONCURRENCY).try_collect().await?;
@@ -67,6 +69,20 @@ impl Catalog {
     pub(crate) fn next_file(&self, directory: &Location, now_unix_ms: u64) -> Location {
         let mut files = (now_unix_ms..).map(|time| directory.join(&name_at(time)));
         files.find(|file| !self.files.contains(file)).expect("a directory has finitely many files")
+    }
+
+    /// Protects the backups of clones of the cluster's disks, and of states that a restored disk has lost.
+    pub(crate) async fn set_clones_apart(
+        &mut self,
+        client: &GridClient,
+        collection: &CollectionName,
+    ) -> Result<(), ClientError> {
+        for label in self.labels.iter_mut().filter(|label| label.lineage.is_some()) {
+            if client.identity(collection, label.lineage.as_deref()).await?.diverged {
+                label.set_apart();
+            }
+        }
+        Ok(())
     }
 
     /// Deletes the backups that are superseded `keep` times. `current` was taken after the catalog was read.

@@ -24,6 +24,8 @@ pub(crate) struct Header {
     /// The source of each collection, by name. Earlier versions recorded none.
     #[serde(default)]
     pub(crate) sources: BTreeMap<String, Source>,
+    /// The lineage of the node that described the collections, if it was running and reports one.
+    pub(crate) lineage: Option<String>,
     /// The collections that were left out because they were being restored.
     #[serde(default)]
     pub(crate) left_out: Vec<String>,
@@ -53,6 +55,7 @@ impl Header {
             collections: Vec::new(),
             order,
             sources: BTreeMap::new(),
+            lineage: None,
             left_out: Vec::new(),
         }
     }

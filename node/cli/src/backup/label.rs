@@ -10,6 +10,8 @@ use super::contents::Header;
 pub(super) struct Label {
     /// See [`Header::order`].
     pub(super) order: u64,
+    /// See [`Header::lineage`].
+    pub(super) lineage: Option<String>,
     /// `None` if the file is unreadable.
     pub(super) collections: Option<Vec<Held>>,
 }
@@ -37,7 +39,19 @@ impl Label {
                 has_objects: source.is_none_or(|source| source.has_objects),
             }
         });
-        Label { order: header.order.max(header.created_unix_ms), collections: Some(collections.collect()) }
+        Label {
+            order: header.order.max(header.created_unix_ms),
+            lineage: header.lineage.clone(),
+            collections: Some(collections.collect()),
+        }
+    }
+
+    /// Gives the collections other origins, because they come from another copy of the same data directory.
+    pub(super) fn set_apart(&mut self) {
+        self.collections
+            .iter_mut()
+            .flatten()
+            .for_each(|held| held.origin = held.origin.map(|origin| !origin));
     }
 
     pub(super) fn held(&self) -> &[Held] {

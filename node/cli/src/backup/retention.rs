@@ -15,7 +15,7 @@ pub(super) enum Verdict {
 const UNREADABLE: Verdict = Verdict::Protected("the header is unreadable");
 const UNIDENTIFIED: Verdict = Verdict::Protected("written by a version that did not record the source");
 const OTHER_DATA: Verdict =
-    Verdict::Protected("data of another collection or cluster, or from before a loss or re-creation");
+    Verdict::Protected("data of another collection, cluster or disk, or from before a loss or re-creation");
 const LAST_OBJECTS: Verdict = Verdict::Protected("the last objects of a collection that is now empty");
 
 /// Decides about a backup. The last of the `newer` ones was just taken.
@@ -80,6 +80,7 @@ mod tests {
             has_objects: text.starts_with(char::is_uppercase),
         };
         let label = |text: &str| Label {
+            lineage: None,
             order: 0,
             collections: (text != "?").then(|| text.split('+').map(held).collect()),
         };

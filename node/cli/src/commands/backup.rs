@@ -33,7 +33,7 @@ pub(super) async fn run(common: &Common, arguments: Backup) -> Result<(), Failur
         false => Ok(Catalog::default()),
     };
     // Credentials that may only write still get their backup.
-    let (catalog, listed) = match listed {
+    let (mut catalog, listed) = match listed {
         Ok(catalog) => (catalog, Ok(())),
         Err(error) if error.kind() == ErrorKind::TimedOut => return Err(failed(place)(error)),
         Err(error) => (Catalog::default(), Err(error)),
@@ -41,7 +41,8 @@ pub(super) async fn run(common: &Common, arguments: Backup) -> Result<(), Failur
     let header = Header::new(catalog.next_order());
     let file =
         if place.is_directory() { catalog.next_file(place, header.created_unix_ms) } else { place.clone() };
-    let (header, sections, bytes) = Box::pin(take(common, &arguments, &file, header, &stop)).await?;
+    let (header, sections, bytes) =
+        Box::pin(take(common, &arguments, &file, header, &mut catalog, &stop)).await?;
 
     let mut fields = describe(&header, &sections);
     (fields["file"], fields["file_bytes"]) = (json!(file.to_string()), json!(bytes));
@@ -69,6 +70,7 @@ async fn take(
     arguments: &Backup,
     file: &Location,
     header: Header,
+    catalog: &mut Catalog,
     stop: &CancellationToken,
 ) -> Result<(Header, Vec<Section>, u64), Failure> {
     let destination = until(stop, Destination::create(file)).await?.map_err(failed(file))?;
@@ -77,7 +79,9 @@ async fn take(
     let (writer, header, sections) = match &arguments.data {
         Some(data) => stopped::copy(data, &arguments.collections, backup, stop).await?,
         None => {
-            let copy = async |client: &_| cluster::copy(client, &arguments.collections, backup).await;
+            let to_prune = arguments.keep.map(|_| catalog);
+            let copy =
+                async |client: &_| cluster::copy(client, &arguments.collections, backup, to_prune).await;
             until(stop, Box::pin(Connected::run(common, copy))).await??
         }
     };

@@ -11,7 +11,7 @@ use odgm_shard_protocol::protocol::Code;
 use odgm_shard_server::cluster::description::CollectionDescription;
 use serde_json::Value;
 
-use crate::backup::{BackupWriter, Header, NewBackup, Section, SectionWriter, Source, blocking};
+use crate::backup::{BackupWriter, Catalog, Header, NewBackup, Section, SectionWriter, Source, blocking};
 use crate::commands::description;
 use crate::commands::progress::{self, Unit};
 use crate::output::{self, Failure};
@@ -26,6 +26,7 @@ pub(super) async fn copy(
     client: &GridClient,
     names: &[CollectionName],
     mut backup: NewBackup,
+    to_prune: Option<&mut Catalog>,
 ) -> Result<(BackupWriter, Header, Vec<Section>), Failure> {
     let mut collections = Vec::new();
     for described in describe(client, names).await? {
@@ -40,6 +41,12 @@ pub(super) async fn copy(
             return Err(Failure::Refused(format!(
                 "collection {name} is being restored; name the other collections"
             )));
+        }
+    }
+    if let Some((name, ..)) = collections.first() {
+        backup.header.lineage = client.identity(name, None).await?.lineage;
+        if let Some(catalog) = to_prune {
+            catalog.set_clones_apart(client, name).await?;
         }
     }
     let (writer, header) = write(|| BackupWriter::start(backup)).await?;

@@ -14,7 +14,7 @@ fn replace_directory(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_earlier_copy_of_the_disk_does_not_continue_the_mirror() {
+async fn an_earlier_copy_of_the_disk_continues_neither_the_mirror_nor_the_backups() {
     let (mut near, far) = (Node::start(), Node::start());
     let (source, target, site) =
         (near.client().await, far.client().await, Site::new(near.endpoint(), far.endpoint()));
@@ -31,6 +31,9 @@ async fn an_earlier_copy_of_the_disk_does_not_continue_the_mirror() {
         write(&source, name, numbered(0..10), Some("first")).await;
         site.once(&[name]);
     }
+    let backups = tempfile::tempdir().unwrap();
+    let back_up = ["backup", backups.path().to_str().unwrap(), "silent", "--keep", "1"];
+    let first_backup = near.json(&back_up)["file"].clone();
     // A snapshot of the running node has its lineage, and is recognized by its revisions and commit times.
     for (copy, name) in [(&image, "silent"), (&snapshot, "logs")] {
         near.kill();
@@ -42,6 +45,7 @@ async fn an_earlier_copy_of_the_disk_does_not_continue_the_mirror() {
             assert!(site.refused(&[name]).contains("same disk image"), "{name}");
             assert_eq!(contents(&target, name).await, mirrored);
         }
+        assert_eq!(near.json(&back_up)["protected"][0]["file"], first_backup);
     }
 }
 
