@@ -16,11 +16,7 @@ use crate::state::Operation;
 pub fn set_role(map: &ClusterMap, name: &CollectionName, role: CollectionRole) -> Result<Operation, Refused> {
     let collection =
         map.collections.get(name).ok_or_else(|| Refused::NoCollection(name.as_str().to_owned()))?;
-    if formats::common_formats(map) < MARKED_LOCKS {
-        return Err(Refused::NotNow(
-            "a standby requires that the upgrade of the cluster is complete".to_owned(),
-        ));
-    }
+    formats::require(map, MARKED_LOCKS, "a standby")?;
     if collection.record.is_restoring() {
         return Err(Refused::Invalid(format!("collection {name} is being restored")));
     }
