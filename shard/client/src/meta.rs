@@ -47,6 +47,9 @@ pub struct Identity {
     /// Whether that directory never had the lineage in the request, and is thus a clone or an earlier copy.
     #[serde(default)]
     pub diverged: bool,
+    /// The cluster format in use, or 0 if it is not reported.
+    #[serde(default)]
+    pub formats: u32,
     /// Who may write.
     #[serde(default)]
     pub role: CollectionRole,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odgm_shard_protocol::object::CollectionName;
 use odgm_shard_protocol::protocol::{Code, Refusal};
+use odgm_shard_server::cluster::formats::common_formats;
 use odgm_shard_server::cluster::{ClusterMap, CollectionRecord};
 use odgm_shard_server::replication::volume::VolumeGuard;
 use odgm_transport::session::{Declaration, Query, QueryHandler, Sample};
@@ -110,6 +111,7 @@ fn sample(
 ) -> Option<Sample> {
     let mut description = describe(member, map, name, collection);
     description.as_object_mut()?.extend(node.as_object()?.clone());
+    description["formats"] = common_formats(map).into();
     if !collection.capture.is_empty() {
         description["capture"] = json!(collection.capture);
     }

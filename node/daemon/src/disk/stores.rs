@@ -37,6 +37,12 @@ pub(crate) struct Stores {
 }
 
 impl Stores {
+    /// Returns a counter that changes whenever a replica writes.
+    pub(crate) fn bytes_written(&self) -> u64 {
+        let metrics = self.storage.metrics();
+        metrics.log.bytes_written.wrapping_add(metrics.data.bytes_written)
+    }
+
     /// Opens the data directory of a node, creating it if necessary. Blocks on disk I/O.
     ///
     /// # Errors

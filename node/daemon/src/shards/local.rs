@@ -33,8 +33,7 @@ pub(crate) struct LocalReplicas {
 
 impl VolumeHost<CoreRuntime> for LocalReplicas {
     fn writes(&self) -> u64 {
-        let metrics = self.stores.storage.metrics();
-        metrics.log.bytes_written.wrapping_add(metrics.data.bytes_written)
+        self.stores.bytes_written()
     }
 
     fn raft(&self, group: GroupId) -> Option<Arc<RaftShard<CoreRuntime>>> {

@@ -28,10 +28,26 @@ const FIRST_COMPARISON: Duration = Duration::from_millis(300);
 /// Interval at which a node whose system replica is recovering checks whether it was removed from the
 /// cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between the generations of a node without peers. Each costs a sync.
+const LONE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Compares the data directory with what the other nodes have recorded about it, until the node stops.
 pub(crate) async fn watch(host: Arc<ShardHost>) {
-    host.member.stop.run_until_cancelled(host.supervisor.watch_volume()).await;
+    let tasks = futures_util::future::join(host.supervisor.watch_volume(), advance_for_clients(&host));
+    host.member.stop.run_until_cancelled(tasks).await;
+}
+
+/// Advances the generation of a node that writes without peers, because mirrors and backups record it too.
+async fn advance_for_clients(host: &ShardHost) {
+    let mut covered = host.stores.bytes_written();
+    loop {
+        tokio::time::sleep(LONE_INTERVAL / 4).await;
+        let written = host.stores.bytes_written();
+        if std::mem::replace(&mut covered, written) != written && host.member.links.peers().is_empty() {
+            host.volume.advance();
+            tokio::time::sleep(LONE_INTERVAL * 3 / 4).await;
+        }
+    }
 }
 
 /// Queries the connected nodes before the first replica starts, and deletes forked replicas.

@@ -52,6 +52,11 @@ pub fn replace_node(
     for (name, collection) in &map.collections {
         let mut moved = collection.record.clone();
         moved.end_repartition();
+        if moved.shards.iter().any(|shard| shard.nodes().eq([old.id])) {
+            // That partition may start empty, so the copies of the collection must not be replaced.
+            let origin = records::replica_incarnation(moved.incarnation_bytes(), record.system_replica);
+            moved.origin = Some(records::hexadecimal(origin));
+        }
         for replica in moved.shards.iter_mut().flat_map(|shard| &mut shard.replicas) {
             if replica.node == old.id {
                 *replica = ReplicaRecord { replica: next.replica(), node: new };

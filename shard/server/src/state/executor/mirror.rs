@@ -29,6 +29,12 @@ impl Executor<'_, '_> {
             }
         }
         self.set_mirrored(mirrored);
+        // A lock from before the takeover is replaced like any other object.
+        for object in steps.iter().map(|step| &step.key().object) {
+            if let Some(head) = self.overlay.head(object)?.filter(|head| head.is_lock) {
+                self.overlay.set_head(object, Some(Head { is_lock: false, ..head }), self.counters.format)?;
+            }
+        }
         self.load(steps)
     }
 

@@ -60,7 +60,7 @@ fn objects_of_other_clients_stay_until_they_are_deleted_or_a_mirror_may_overwrit
     fixture.run(delete("c"));
     assert_eq!(mirror(fixture, "1.1", None, &["own", "c"]), None);
 
-    assert_eq!(mirror(fixture, "1.2", Some(Takeover::Overwrite), &["a"]), None);
+    assert_eq!(mirror(fixture, "1.2", Some(Takeover::Overwrite), &["a", "lock"]), None);
     fixture.run(delete("b/y"));
     assert_eq!(mirror(fixture, "1.3", Some(Takeover::Keep), &["a", "-b"]), None);
     fixture.run(put("a", "2"));
