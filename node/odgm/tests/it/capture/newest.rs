@@ -40,7 +40,8 @@ async fn overload_keeps_the_last_values_and_a_wildcard_reaches_more_keys_than_fi
     );
     delete(&client, "fleet/**").await;
     put(&client, "fleet/tag/4/999", "later").await;
-    ask(&client, "odgm/@cmd/fleet/0/tag%2F4%2F998?op=put", Some(b"command")).await.one();
+    // The command waits for the deletes of all keys before it.
+    ask(&client, "odgm/@cmd/fleet/0/tag%2F4%2F998?op=put;timeout=30s", Some(b"command")).await.one();
     assert_eq!(Vec::from_iter(values(&client, "fleet/**").await.into_values()), ["command", "later"]);
     assert!(
         ask(&client, "fleet/map?_time=[..]", None).await.refused("COMPACTED")["complete_since_unix_ms"]
