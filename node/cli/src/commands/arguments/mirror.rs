@@ -38,7 +38,7 @@ pub struct Mirror {
     #[arg(long, default_value = "odgm-mirrors", value_parser = collection, value_name = "COLLECTION")]
     pub positions: CollectionName,
     /// How long the lock on the target outlives this program if it is killed or disconnected.
-    #[arg(long, default_value = "15s", value_parser = lock_ttl, value_name = "DURATION")]
+    #[arg(long, default_value = "20s", value_parser = lock_ttl, value_name = "DURATION")]
     pub lock_ttl: Duration,
     /// The time between status lines, and between comparisons of a source that retains no events.
     #[arg(long, default_value = "10s", value_parser = period, value_name = "DURATION")]

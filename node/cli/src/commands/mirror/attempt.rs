@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, TryStreamExt};
 use odgm_shard_client::Lock;
 use odgm_shard_protocol::object::Partition;
 use tokio::sync::watch;
 
-use super::partition::Track;
+use super::partition::{Checks, Track};
 use super::pools::Pools;
 use super::prepare::{Plan, Prepared, release};
 use super::problem::{Problem, Retry, Side};
@@ -30,7 +30,9 @@ pub(super) async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Res
     let (pools, Prepared { source, store, .. }) = (Pools::new(), prepared);
     let [busy, idle] = [CHECKS.0, plan.arguments.interval.clamp(CHECKS.0, CHECKS.1)]
         .map(|interval| interval.max(interval * source.partitions() / CHECKED_PARTITIONS));
-    let checks = watch::Sender::new(idle);
+    let checks = watch::Sender::new(Checks { interval: idle, interruptions: 0 });
+    let interrupted = checks.clone();
+    let _nodes = source.watch_nodes(move || interrupted.send_modify(|checks| checks.interruptions += 1))?;
     let track =
         |partition| Track::new(Partition(partition), prepared, plan, &pools, checks.subscribe()).run();
     let tracks: FuturesUnordered<_> = (0..source.partitions()).map(track).collect();
@@ -42,10 +44,9 @@ pub(super) async fn run(prepared: &Prepared, lock: Lock, plan: &Plan<'_>) -> Res
         Ok::<_, Problem>(())
     };
     let checkpoints = async {
-        let (mut finished, presence) = (finished, prepared.target.presence(Partition(0))?);
+        let mut finished = finished;
         while tokio::time::timeout(CHECKPOINT, &mut finished).await.is_err() {
-            let has_moved = presence.changed.notified().now_or_never().is_some();
-            if has_moved || store.is_outdated(plan.status, idle * CHECKS_PER_REFRESH).await {
+            if store.is_outdated(plan.status, idle * CHECKS_PER_REFRESH).await {
                 checkpoint(prepared, plan).await?;
             }
         }
@@ -77,13 +78,13 @@ async fn checkpoint(
 
 /// Checks often while any partition changes, because the oldest check of all partitions bounds the lag.
 async fn pace_checks(
-    checks: &watch::Sender<Duration>,
+    checks: &watch::Sender<Checks>,
     plan: &Plan<'_>,
     [busy, idle]: [Duration; 2],
 ) -> Infallible {
     loop {
         let written = tokio::time::timeout(CHECKPOINT, plan.status.written.notified()).await;
         let interval = if written.is_ok() { busy } else { idle };
-        checks.send_if_modified(|present| std::mem::replace(present, interval) != interval);
+        checks.send_if_modified(|present| std::mem::replace(&mut present.interval, interval) != interval);
     }
 }

@@ -27,10 +27,10 @@ pub(super) fn check(record: Option<&Record>, source: &Identity, target: &Identit
     let earlier = &record.source;
     let is_other_cluster =
         earlier.cluster.as_ref().zip(source.cluster.as_ref()).is_some_and(|(was, is)| was != is);
-    if record.target_promotions != target.promotions {
-        Err(Break::TargetPromoted)
-    } else if !is_same_history(record.target_origin.as_deref(), &record.target_incarnation, target) {
+    if !is_same_history(record.target_origin.as_deref(), &record.target_incarnation, target) {
         Err(Break::TargetReplaced)
+    } else if record.target_promotions != target.promotions {
+        Err(Break::TargetPromoted)
     } else if is_other_cluster || earlier.collection != source.meta.collection {
         Err(Break::OtherSource(earlier.collection.clone(), earlier.address.clone()))
     } else if !is_same_history(earlier.origin.as_deref(), &earlier.incarnation, source) {
@@ -78,25 +78,25 @@ impl NewReplica {
 impl From<Break> for Problem {
     fn from(cause: Break) -> Problem {
         let cause = match &cause {
-            Break::NotAMirror => "it is not a mirror",
+            Break::NotAMirror => "the collection has objects and is not a mirror",
             Break::OtherSource(collection, address) => &format!(
-                "they are from another source (collection {collection} at {address}). A cluster that has lost its \
+                "the objects are from another source (collection {collection} at {address}). A cluster that has lost its \
                  disks or was recovered is another source too"
             ),
             Break::SourceReplaced => {
-                "the source was created again, was restored or has lost writes since they were copied"
+                "the source was created again, was restored or has lost writes since the last mirror"
             }
             Break::SourceDiverged => {
                 "the source runs on an earlier copy of its disk, or on a second machine with the same disk image"
             }
-            Break::SourceLostKeys => "a partition of the source has a new replica that lacks them",
+            Break::SourceLostKeys => "a partition of the source has a new replica that lacks mirrored keys",
             Break::TargetReplaced => {
-                "it was created again, was restored or has lost writes since the last mirror"
+                "the collection was created again, was restored or has lost writes since the last mirror"
             }
-            Break::TargetPromoted => "it was promoted since the last mirror",
+            Break::TargetPromoted => "the collection was promoted since the last mirror",
         };
         let message = format!(
-            "stopped to keep data: the collection has objects, and {cause}. `odgm mirror --check` lists the \
+            "stopped to keep data: {cause}. `odgm mirror --check` lists the \
              differences. Use --as for another name, or --overwrite to replace the objects"
         );
         Side::Target.problem(Retry::Never, &message)

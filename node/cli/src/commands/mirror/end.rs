@@ -9,9 +9,10 @@ use odgm_shard_client::{
 };
 use odgm_shard_protocol::object::{CollectionName, Partition};
 use odgm_shard_protocol::protocol::Code;
+use odgm_shard_server::cluster::program::MARKED_LOCKS;
 use odgm_storage::unpoisoned::Unpoisoned;
+use odgm_transport::KeyExpr;
 use odgm_transport::session::Declaration;
-use tokio::sync::Notify;
 
 use super::problem::{At, Problem, Retry, Side};
 
@@ -32,12 +33,6 @@ pub(super) struct End {
     checked: tokio::sync::Mutex<Instant>,
     /// The lineage that the check returned.
     lineage: Mutex<Option<String>>,
-}
-
-/// Reports that a partition appears or disappears, as it does when its node restarts or the link fails.
-pub(super) struct Presence {
-    pub(super) changed: Arc<Notify>,
-    _watch: Box<dyn Declaration>,
 }
 
 impl End {
@@ -88,6 +83,8 @@ impl End {
             "has a new origin"
         } else if self.side == Side::Target && now.promotions != known.promotions {
             "was promoted"
+        } else if self.side == Side::Target && now.formats > known.formats {
+            "is in a cluster that was upgraded"
         } else {
             *checked = began;
             *self.lineage.lock().unpoisoned() = now.lineage;
@@ -96,12 +93,17 @@ impl End {
         Err(self.side.problem(Retry::Anew, &format!("collection {} {change}", self.name)))
     }
 
-    pub(super) fn presence(&self, partition: Partition) -> Result<Presence, Problem> {
-        let (key, changed) =
-            (self.client.options().keys.live_shard(&self.name, partition), Arc::new(Notify::new()));
-        let notify = changed.clone();
-        let watch = self.client.session().watch(&key, Arc::new(move |_, _| notify.notify_one()));
-        Ok(Presence { changed, _watch: watch.map_err(ClientError::from).at(self.side)? })
+    /// Calls `changed` when a node appears or disappears, as it does when it restarts or the link fails.
+    pub(super) fn watch_nodes(
+        &self,
+        changed: impl Fn() + Send + Sync + 'static,
+    ) -> Result<Box<dyn Declaration>, Problem> {
+        let nodes = KeyExpr::try_from(format!("{}/@live/node/*", self.client.options().keys.root()));
+        let watch = self
+            .client
+            .session()
+            .watch(&nodes.expect("the root is a valid key"), Arc::new(move |_, _| changed()));
+        watch.map_err(ClientError::from).at(self.side)
     }
 
     pub(super) async fn feed(&self, partition: Partition, from: Place) -> Result<Feed, Problem> {
@@ -109,16 +111,19 @@ impl End {
         Feed::open(&client, &self.name, partition, from).await.at(self.side)
     }
 
-    /// Ends the writes of earlier mirrors. Leaves `fence` unset if the cluster does not support that.
-    pub(super) async fn take_over(&mut self, lock: &Lock, takeover: Takeover) -> Result<(), Problem> {
-        let sequence = u128::from_be_bytes(lock.incarnation()) as u64;
-        self.fence = Some(Fence { sequence, token: lock.token() });
-        match self.loader().await?.take_over(takeover).await {
-            Err(error) if matches!(error.code(), Some(Code::Unsupported | Code::InvalidParameter)) => {
-                self.fence = None;
-                Ok(())
+    /// Ends the writes of earlier mirrors. Returns the fence, or `None` if the cluster does not support that.
+    pub(super) async fn take_over(&self, lock: &Lock, takeover: Takeover) -> Result<Option<Fence>, Problem> {
+        if self.identity.formats < MARKED_LOCKS {
+            return Ok(None);
+        }
+        let fence =
+            Some(Fence { sequence: u128::from_be_bytes(lock.incarnation()) as u64, token: lock.token() });
+        match self.loader(fence).await?.take_over(takeover).await {
+            // This partition has not learned of the upgrade yet.
+            Err(error) if error.code() == Some(Code::Unsupported) => {
+                Err(self.side.problem(Retry::Anew, &error.to_string()))
             }
-            taken => taken.at(self.side),
+            taken => taken.map(|()| fence).at(self.side),
         }
     }
 
@@ -149,9 +154,9 @@ impl End {
         Reader::new(&self.client, &self.name, partition, pattern, options())
     }
 
-    pub(super) async fn loader(&self) -> Result<Loader, Problem> {
+    pub(super) async fn loader(&self, fence: Option<Fence>) -> Result<Loader, Problem> {
         let mut options = options();
-        options.fence = self.fence;
+        options.fence = fence;
         Loader::new(&self.client, &self.name, options).await.at(self.side)
     }
 }

@@ -26,13 +26,20 @@ const REPAIRS: usize = 8;
 /// The delay after a problem of the source.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// When the partitions are checked for missed changes. Every update causes a check.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Checks {
+    pub(super) interval: Duration,
+    /// How often a node of the source has appeared or disappeared.
+    pub(super) interruptions: u64,
+}
+
 pub(super) struct Track<'a> {
     partition: Partition,
     prepared: &'a Prepared,
     plan: &'a Plan<'a>,
     pools: &'a Pools,
-    /// The interval at which the partition is checked for missed changes.
-    checks: watch::Receiver<Duration>,
+    checks: watch::Receiver<Checks>,
     repairs: Repairs,
     /// A revision that the source had reached at a time, in Unix milliseconds. Passing it bounds the lag.
     mark: Option<(u64, u64)>,
@@ -49,7 +56,7 @@ impl<'a> Track<'a> {
         prepared: &'a Prepared,
         plan: &'a Plan<'a>,
         pools: &'a Pools,
-        checks: watch::Receiver<Duration>,
+        checks: watch::Receiver<Checks>,
     ) -> Self {
         Track {
             partition,
@@ -101,28 +108,25 @@ impl<'a> Track<'a> {
     /// Writes the changes until the partition must be copied again.
     async fn follow(&mut self, mut position: Position) -> Result<(), Problem> {
         let (partition, source) = (self.partition, &self.prepared.source);
-        let presence = source.presence(partition)?;
         let mut feed = source.feed(partition, position.place(position.next)).await?;
-        feed.check_every(*self.checks.borrow_and_update());
-        let (mut is_verified, mut is_replaying) = (false, false);
+        feed.check_every(self.checks.borrow_and_update().interval);
+        let (mut verified_after, mut is_replaying) = (None, false);
         while !self.is_finished() {
             let fed = tokio::select! {
                 biased;
-                () = presence.changed.notified() => {
-                    is_verified = false;
-                    None
-                }
                 Ok(()) = self.checks.changed() => None,
                 fed = feed.next() => Some(fed),
             };
             match fed {
-                None => feed.check_every(*self.checks.borrow()),
+                None => feed.check_every(self.checks.borrow().interval),
                 Some(Ok(fed)) => {
                     // After an interruption, another source may be answering.
-                    if !is_verified || (fed.was_replayed && !is_replaying) {
+                    let interruptions = self.checks.borrow().interruptions;
+                    if verified_after.replace(interruptions) != Some(interruptions)
+                        || (fed.was_replayed && !is_replaying)
+                    {
                         self.verify(&position).await?;
                     }
-                    is_verified = true;
                     is_replaying = fed.was_replayed && fed.head.is_none_or(|(head, _)| head >= fed.next);
                     self.apply(fed, &mut position).await?;
                 }
@@ -159,7 +163,7 @@ impl<'a> Track<'a> {
             if self.is_finished() {
                 return Ok(());
             }
-            let interval = *self.checks.borrow_and_update();
+            let interval = self.checks.borrow_and_update().interval;
             let _ = tokio::time::timeout(interval, self.checks.changed()).await;
         }
     }

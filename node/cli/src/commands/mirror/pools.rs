@@ -44,10 +44,14 @@ impl Pool {
         target: &End,
         write: impl AsyncFnOnce(&mut Loader) -> Result<(), Problem>,
     ) -> Result<(), Problem> {
+        if target.fence.is_none() {
+            // Once the cluster is upgraded, it would take these writes for those of a client.
+            target.check_identity().await?;
+        }
         let idle = self.idle.lock().unpoisoned().pop();
         let mut loader = match idle {
             Some(loader) => loader,
-            None => target.loader().await?,
+            None => target.loader(target.fence).await?,
         };
         let written = write(&mut loader).await;
         if !written.as_ref().is_err_and(|problem| problem.side == Side::Target) {

@@ -135,7 +135,8 @@ async fn inspect(source: &GridClient, client: &GridClient, plan: &Plan<'_>) -> R
     }
     let earlier = match continuity::check(record.as_ref(), &source.identity, &target.identity) {
         Ok(()) => record,
-        Err(_) if is_target_empty || plan.overwrites() => None,
+        // After a promotion, clients may have emptied the target on purpose.
+        Err(cause) if plan.overwrites() || (is_target_empty && cause != Break::TargetPromoted) => None,
         Err(cause) => return Err(cause.into()),
     };
     Ok(Inspected { source, target, is_target_empty, slot, earlier })
@@ -162,14 +163,15 @@ async fn lock(client: &GridClient, plan: &Plan<'_>) -> Result<Option<Lock>, Prob
 }
 
 /// Locks other writers out of the target.
-async fn take_over(target: &mut End, lock: &Lock, plan: &Plan<'_>) -> Result<(), Problem> {
+async fn take_over(target: &mut End, lock: &Lock, overwrites: bool, plan: &Plan<'_>) -> Result<(), Problem> {
     let name = plan.arguments.target_name();
     if plan.arguments.standby && target.identity.role == CollectionRole::Open {
         let demoted = target.client.admin(&format!("collections/{name}"), Some("demote"), &[], None).await;
         demoted.map_err(|error| failed_to(&format!("make collection {name} a standby"), error))?;
         plan.status.note(format!("collection {name} is now a standby in the target cluster"));
     }
-    target.take_over(lock, if plan.overwrites() { Takeover::Overwrite } else { Takeover::Keep }).await?;
+    target.fence =
+        target.take_over(lock, if overwrites { Takeover::Overwrite } else { Takeover::Keep }).await?;
     if target.fence.is_none() {
         let note =
             "the target cluster is not upgraded, so the mirror may replace what other clients write there";
@@ -181,7 +183,10 @@ async fn take_over(target: &mut End, lock: &Lock, plan: &Plan<'_>) -> Result<(),
 /// Stores the record of this mirror, with the earlier positions if they still apply.
 async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Prepared, Problem> {
     let Inspected { source, mut target, is_target_empty, slot, earlier } = inspected;
-    take_over(&mut target, lock, plan).await?;
+    let overwrites = plan.overwrites() || earlier.as_ref().is_some_and(|record| record.owns_target);
+    take_over(&mut target, lock, overwrites, plan).await?;
+    let owns_target =
+        overwrites && (plan.arguments.standby || target.identity.role == CollectionRole::Standby);
     let (origin, partitions) = (origin_of(&source, plan), source.partitions() as usize);
     let earlier = earlier.filter(|record| {
         let applies = record.source.incarnation == origin.incarnation && record.positions.len() == partitions;
@@ -200,6 +205,7 @@ async fn claim(inspected: Inspected, lock: &Lock, plan: &Plan<'_>) -> Result<Pre
         target_incarnation: target.identity.meta.incarnation.clone(),
         target_origin: target.identity.origin.clone(),
         target_promotions: target.identity.promotions,
+        owns_target,
         updated_unix_ms,
         lag_ms: synced_unix_ms.map(|synced| updated_unix_ms.saturating_sub(synced)),
         changes_behind,

@@ -41,8 +41,8 @@ impl Side {
         let (retry, failure) = match error {
             ClientError::Refused(refused) if refused.code == Code::Exists => {
                 let message = format!(
-                    "stopped to keep data: {}. `odgm mirror --check` lists the differences. Delete such objects in \
-                     the target, or use --overwrite to replace them",
+                    "stopped to keep data: {}. `odgm mirror --check` lists the differences. Save such objects. \
+                     Then use --overwrite, or delete them unless the target is a standby",
                     refused.message
                 );
                 (Retry::Never, Failure::Refused(self.label(&message)))

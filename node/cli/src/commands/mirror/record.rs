@@ -19,6 +19,10 @@ pub(super) struct Record {
     pub(super) target_origin: Option<String>,
     #[serde(default)]
     pub(super) target_promotions: u64,
+    /// Whether the target has been a standby since a run with `--overwrite`. Each takeover then repeats that
+    /// permission, which the other replicas of an `mst` or `eventual` target have not seen.
+    #[serde(default)]
+    pub(super) owns_target: bool,
     pub(super) updated_unix_ms: u64,
     /// The lag at the time of the update.
     pub(super) lag_ms: Option<u64>,

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use odgm_harness::Node;
+use odgm_harness::{Node, collection, eventually};
 use serde_json::{Value, json};
 
 use super::{Site, await_equal, contents, create, numbered, write};
@@ -24,17 +24,19 @@ async fn an_earlier_copy_of_the_disk_continues_neither_the_mirror_nor_the_backup
     near.terminate();
     replace_directory(near.data_dir(), &image);
     near.restart();
+    let lineage = async || source.identity(&collection("logs"), None).await.unwrap().lineage;
     near.freeze();
     replace_directory(near.data_dir(), &snapshot);
     near.thaw();
+    let at_snapshot = lineage().await;
     for name in ["silent", "logs"] {
         write(&source, name, numbered(0..10), Some("first")).await;
         site.once(&[name]);
     }
+    eventually("writes advance the lineage", async || lineage().await != at_snapshot).await;
     let backups = tempfile::tempdir().unwrap();
     let back_up = ["backup", backups.path().to_str().unwrap(), "silent", "--keep", "1"];
     let first_backup = near.json(&back_up)["file"].clone();
-    // A snapshot of the running node has its lineage, and is recognized by its revisions and commit times.
     for (copy, name) in [(&image, "silent"), (&snapshot, "logs")] {
         near.kill();
         replace_directory(copy, near.data_dir());
@@ -98,6 +100,7 @@ async fn a_standby_is_promoted_and_fails_back() {
     spare.done(&["collection", "promote", "default"]);
     spare.done(&["put", "default/b", "spare"]);
     main.done(&["delete", "default/a"]);
+    main.done(&["put", "default/c", "never sent"]);
     mirror.await_refusal();
     assert!(forth.refused(&["default", "--standby", "--overwrite"]).contains("was promoted"));
 
