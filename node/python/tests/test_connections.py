@@ -119,6 +119,30 @@ things.count()
     assert things.get("dock") is None
 
 
+def test_a_request_that_is_sent_during_the_exit_leaves_no_lock(node: Node, things: odgm.Collection) -> None:
+    program = f"""
+import odgm, threading, time
+things = odgm.connect().collection("{things.name}")
+asking, queued, request = threading.Event(), threading.Event(), odgm._lock._Contender._request
+def late(self, wait, timeout):
+    if wait:
+        asking.set()
+        queued.wait()
+        return request(self, wait, timeout)
+    try:
+        return request(self, wait, timeout)
+    finally:
+        queued.set()
+        time.sleep(0.1)
+odgm._lock._Contender._request = late
+threading.Thread(target=things.lock("dock", ttl=600).acquire, daemon=True).start()
+asking.wait()
+"""
+    with things.lock("dock"), python(node.endpoint, "-c", program) as process:
+        assert (process.communicate(timeout=DEADLINE), process.returncode) == (("", ""), 0)
+    assert things.get("dock") is None
+
+
 def test_waiting_threads_end_silently_while_the_exit_is_slow(node: Node, things: odgm.Collection) -> None:
     # The program ends the wait as the exit does, and holds the grid open until the thread has noticed.
     program = f"""

@@ -56,6 +56,7 @@ class Channel:
         self._closed = threading.Event()
         self._changed = threading.Condition()
         self._calls: set[object] = set()
+        self.is_closing = False
         self.cleanups: set[Callable[[], object]] = set()
         """Functions that `close` runs while requests are still possible."""
         _open.add(self)
@@ -171,6 +172,7 @@ class Channel:
     def close(self) -> None:
         if _forked.is_set():
             return
+        self.is_closing = True
         try:
             while True:
                 try:

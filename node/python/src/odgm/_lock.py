@@ -38,12 +38,13 @@ class _Contender:
 
     def __init__(self, target: Target, holder: tuple[bytes, str]) -> None:
         self._target, self._holder, self._rid = target, holder, uuid.uuid4().hex
-        self.has_left = False
+        self.has_left = self._has_asked = False
+        self.ended = threading.Event()
 
     def acquire(self, deadline: float) -> Grant:
         ttl, is_queued, late_grants = self._target.ttl, False, 0
-        while not self.has_left:
-            sent = _uptime.now()
+        while not (self.has_left or self._target.client.channel.is_closing):
+            sent, self._has_asked = _uptime.now(), True
             # The last request does not wait, which gives up the place.
             wait = round(
                 max(0, min(max(ttl / 3, _WAITS[0]), _WAITS[1], deadline - sent)), 3
@@ -79,8 +80,16 @@ class _Contender:
     def leave(self) -> None:
         """Leaves the queue, or releases the lock if it was granted meanwhile. After a failure, either expires."""
         self.has_left = True
-        with contextlib.suppress(Error):
-            self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
+        if self._has_asked:
+            with contextlib.suppress(Error):
+                self._request(0, CLEANUP_TIMEOUT).release(CLEANUP_TIMEOUT)
+
+    def dismiss(self) -> None:
+        """Leaves, and waits for the waiting thread to end, because its last request may reach the node later."""
+        deadline = _uptime.now() + CLEANUP_TIMEOUT
+        self.leave()
+        while not self.ended.wait(RETRY_PAUSE) and _uptime.now() < deadline:
+            self.leave()
 
     def _request(self, wait: float, timeout: float | None) -> Grant:
         ttl, sent = _encode.millis(self._target.ttl), _uptime.now()
@@ -162,7 +171,7 @@ class Lock:
         )
         try:
             self._contender = contender
-            channel.cleanups.add(contender.leave)
+            channel.cleanups.add(contender.dismiss)
             grant = contender.acquire(_uptime.now() + self._wait)
             with self._mutex:
                 if contender.has_left:
@@ -179,7 +188,8 @@ class Lock:
                 contender.leave()
             raise
         finally:
-            channel.cleanups.discard(contender.leave)
+            channel.cleanups.discard(contender.dismiss)
+            contender.ended.set()
         return self
 
     def release(self) -> None:
