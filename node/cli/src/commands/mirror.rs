@@ -117,7 +117,7 @@ async fn persist(source: &Common, target: &Common, plan: &Plan<'_>) -> Result<()
         let Err(problem) = with_sessions(source, target, attempt).await else { return Ok(()) };
         failures += u32::from(plan.arguments.once);
         let may_retry = match problem.retry {
-            Retry::Always | Retry::Anew => true,
+            Retry::Always | Retry::NewAttempt => true,
             Retry::AfterStart => plan.status.has_started(),
             Retry::Never => false,
         };

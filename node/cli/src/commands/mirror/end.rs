@@ -90,7 +90,7 @@ impl End {
             *self.lineage.lock().unpoisoned() = now.lineage;
             return Ok(());
         };
-        Err(self.side.problem(Retry::Anew, &format!("collection {} {change}", self.name)))
+        Err(self.side.problem(Retry::NewAttempt, &format!("collection {} {change}", self.name)))
     }
 
     /// Calls `changed` when a node appears or disappears, as it does when it restarts or the link fails.
@@ -121,7 +121,7 @@ impl End {
         match self.loader(fence).await?.take_over(takeover).await {
             // This partition has not learned of the upgrade yet.
             Err(error) if error.code() == Some(Code::Unsupported) => {
-                Err(self.side.problem(Retry::Anew, &error.to_string()))
+                Err(self.side.problem(Retry::NewAttempt, &error.to_string()))
             }
             taken => taken.map(|()| fence).at(self.side),
         }

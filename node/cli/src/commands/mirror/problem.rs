@@ -17,7 +17,7 @@ pub(super) enum Side {
 pub(super) enum Retry {
     Always,
     /// Only in a new attempt, which inspects both collections first.
-    Anew,
+    NewAttempt,
     /// Only if the mirror has worked before in this process. At the start, the cause is probably a mistake.
     AfterStart,
     Never,
