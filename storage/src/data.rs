@@ -113,6 +113,11 @@ pub trait ApplicationDataStorage: Send + Sync + Debug {
         self.write_as(&mut self.lock_writer(), batch, durability)
     }
 
+    /// Declares that the caller has a log from which it can repeat its batches. Until the store is closed, a
+    /// [`Durability::Later`] batch may then stay in memory, and a process crash loses all batches after some point.
+    /// Waits for the writer lock.
+    fn write_behind(&self) {}
+
     /// Blocks until all batches written so far would survive a power failure.
     fn sync(&self) -> Result<()>;
 

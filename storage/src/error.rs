@@ -114,6 +114,14 @@ pub enum Error {
 }
 
 impl Error {
+    /// Returns what later calls report after this failure. Damage stays recognizable, so that it is repaired.
+    pub(crate) fn as_poison(&self) -> Error {
+        match self {
+            Error::Corrupt { .. } | Error::Poisoned { .. } => self.clone(),
+            _ => Error::Poisoned { cause: self.to_string() },
+        }
+    }
+
     /// Wraps an I/O error with the operation and path. A full disk becomes [`Error::Full`], and an error of
     /// this crate that passed through a reader is unwrapped unchanged.
     pub fn io(operation: &'static str, path: impl Into<PathBuf>, source: std::io::Error) -> Self {

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::io::Read;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -31,6 +32,7 @@ pub(crate) struct CrashingData {
     inner: Arc<MemoryData>,
     kept: Arc<Kept>,
     is_damaged: IsDamaged,
+    writes_behind: AtomicBool,
 }
 
 /// Returns whether a write meets a damaged block.
@@ -73,6 +75,7 @@ impl CrashingData {
         Ok(Arc::new(CrashingData {
             inner,
             is_damaged,
+            writes_behind: AtomicBool::new(false),
             kept: Arc::new(Kept { state: Mutex::new(state), sink }),
         }))
     }
@@ -84,8 +87,11 @@ impl CrashingData {
         export(&*state.views[chosen])
     }
 
-    /// Returns the data that survives a process kill, which is all of it.
+    /// Returns the data that survives a process kill: all of it, or without a journal, the durable state.
     pub(crate) fn after_death(&self) -> Result<Remains> {
+        if self.writes_behind.load(Ordering::Relaxed) {
+            return export(&*self.kept.lock().views[0]);
+        }
         export(&*self.inner.view())
     }
 
@@ -192,6 +198,10 @@ impl ApplicationDataStorage for CrashingData {
             self.kept.synced();
         }
         Ok(())
+    }
+
+    fn write_behind(&self) {
+        self.writes_behind.store(true, Ordering::Relaxed);
     }
 
     fn sync(&self) -> Result<()> {

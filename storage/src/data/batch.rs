@@ -11,7 +11,8 @@ pub const MAX_KEY_BYTES: usize = 65_535;
 /// Maximum value length in every store.
 pub const MAX_VALUE_BYTES: usize = 256 << 20;
 
-/// When a batch becomes safe from a power failure. A batch always survives a process crash.
+/// When a batch becomes safe from a power failure. A batch survives a process crash, except after
+/// [`write_behind`](super::ApplicationDataStorage::write_behind).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// Eventually, in write order. The caller can replay lost batches from its log.

@@ -4,8 +4,10 @@
 //! maintains these invariants:
 //! - Only `memtables` rotates memtables. Fjall's own rotation can fill the queue that its workers drain, and
 //!   has no limit across databases.
-//! - A database has at least two fjall workers, or none while it is small, in which case it uses
+//! - A database has at least two fjall workers, or none while its journal is small, in which case it uses
 //!   `shared_workers`.
+//! - A store writes either to the journal and the memtables, or to a `buffer` that `write_behind` turns into
+//!   tables. The journal is emptied before the first such table is added.
 //! - All reads use a database snapshot taken after a complete batch. Direct reads, or a snapshot taken at
 //!   another time, may see a partial batch.
 //! - A fjall file that cannot grow is fatal to its database, so writes first wait for free space (`shared_space`).
@@ -20,6 +22,7 @@
 //! A store's directory holds generations, each a fjall database, and a pointer to the active one
 //! (docs/formats/data.md).
 
+mod buffer;
 mod checkpoint;
 mod database;
 mod dirs;
@@ -38,6 +41,7 @@ mod shared_space;
 mod store;
 mod view;
 pub(crate) mod workarounds;
+mod write_behind;
 
 pub(crate) use dirs::sync_dir;
 pub use engine::FjallEngine;

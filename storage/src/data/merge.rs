@@ -1,5 +1,4 @@
-//! Uncommitted rows layered over a view, so that reads see both. Part of [`Transaction`](super::Transaction),
-//! and therefore used only by tests and `odgm bench storage`.
+//! Changes layered over stored rows, so that reads see both.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -19,7 +18,10 @@ type Changes = BTreeMap<Bytes, Option<Bytes>>;
 /// Items in scan order.
 type Sorted<'a, T> = Peekable<Box<dyn Iterator<Item = T> + Send + 'a>>;
 
-/// A view with uncommitted changes on top.
+/// The rows of a scan.
+pub(super) type Rows<'a> = Box<dyn Iterator<Item = Result<Row>> + Send + 'a>;
+
+/// A view with the uncommitted changes of a [`Transaction`](super::Transaction) on top.
 pub(super) struct Pending {
     view: Box<dyn DataView>,
     changes: [Changes; 4],
@@ -68,26 +70,39 @@ impl DataView for Pending {
             return Box::new(std::iter::empty());
         }
         let changes = self.changes[keyspace.slot()].range((from.clone(), to.clone()));
-        let changes: Box<dyn Iterator<Item = _> + Send + 'a> = match direction {
-            Direction::Forward => Box::new(changes),
-            Direction::Backward => Box::new(changes.rev()),
-        };
-        let rows = self.view.scan(keyspace, from, to, direction);
-        Box::new(Merged { rows: rows.peekable(), changes: changes.peekable(), direction })
+        overlay(self.view.scan(keyspace, from, to, direction), changes, direction)
     }
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {
-        let mut stream = StreamWriter::new(into);
-        for keyspace in Keyspace::ALL {
-            stream.keyspace(keyspace)?;
-            for row in self.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
-                let (key, value) = row?;
-                stream.row(&key, &value)?;
-            }
-            stream.end_keyspace()?;
-        }
-        stream.finish()
+        export(self, into)
     }
+}
+
+/// Applies changes, which are in ascending order, to the rows of a scan.
+pub(super) fn overlay<'a>(
+    rows: Rows<'a>,
+    changes: impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)> + Send + 'a,
+    direction: Direction,
+) -> Rows<'a> {
+    let changes: Box<dyn Iterator<Item = _> + Send + 'a> = match direction {
+        Direction::Forward => Box::new(changes),
+        Direction::Backward => Box::new(changes.rev()),
+    };
+    Box::new(Merged { rows: rows.peekable(), changes: changes.peekable(), direction })
+}
+
+/// Exports a view by scanning it.
+pub(super) fn export(view: &dyn DataView, into: &mut dyn Write) -> Result<()> {
+    let mut stream = StreamWriter::new(into);
+    for keyspace in Keyspace::ALL {
+        stream.keyspace(keyspace)?;
+        for row in view.scan(keyspace, Bound::Unbounded, Bound::Unbounded, Direction::Forward) {
+            let (key, value) = row?;
+            stream.row(&key, &value)?;
+        }
+        stream.end_keyspace()?;
+    }
+    stream.finish()
 }
 
 /// Merges two sorted sequences. A change overrides the row with the same key.

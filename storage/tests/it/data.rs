@@ -30,6 +30,12 @@ fn fjall(dir: &Path) -> Arc<dyn SnapshotCapableStorage> {
     engine().open(dir).unwrap()
 }
 
+pub(crate) fn write_behind(dir: &Path) -> Arc<dyn SnapshotCapableStorage> {
+    let store = fjall(dir);
+    store.write_behind();
+    store
+}
+
 macro_rules! suite {
     ($part:ident in $at:path: $($promise:ident),* $(,)?) => {
         mod $part {
@@ -37,6 +43,9 @@ macro_rules! suite {
 
             mod memory_keeps {
                 $(#[test] fn $promise() { super::promises::$promise(&crate::data::memory); })*
+            }
+            mod write_behind_keeps {
+                $(#[test] fn $promise() { super::promises::$promise(&crate::data::write_behind); })*
             }
             mod fjall_keeps {
                 $(#[test] fn $promise() { super::promises::$promise(&crate::data::fjall); })*

@@ -16,6 +16,8 @@ use crate::child;
 use crate::data::engine;
 
 const DIR: &str = "ODGM_KILL_DIR";
+/// Whether the child bypasses the journal, so that only its synced batches count as acknowledged.
+const BEHIND: &str = "ODGM_KILL_BEHIND";
 const SLOTS: u64 = 400;
 
 fn slot(n: u64) -> u64 {
@@ -86,6 +88,10 @@ fn child() {
     let store = engine().open(&dir.join("store")).unwrap();
     build::create(&*store, "n", Keyspace::Data, "/n").unwrap();
     let from = last(&*store.view());
+    let is_behind = std::env::var(BEHIND).unwrap() == "true";
+    if is_behind {
+        store.write_behind();
+    }
     std::thread::scope(|threads| {
         threads.spawn(|| {
             for round in 0.. {
@@ -97,19 +103,29 @@ fn child() {
         for n in from + 1.. {
             let durability = if n % 8 == 0 { Durability::Now } else { Durability::Later };
             write(&*store, n, durability);
-            writeln!(out, "acknowledged {n}").unwrap();
+            writeln!(out, "acknowledged {}", if is_behind { n / 8 * 8 } else { n }).unwrap();
         }
     });
 }
 
 #[test]
 fn a_kill_at_any_moment_leaves_no_lost_or_partial_batch() {
+    kill_repeatedly(|_| false);
+}
+
+#[test]
+fn a_kill_without_a_journal_leaves_the_batches_up_to_a_flush() {
+    kill_repeatedly(|round| round % 5 != 1);
+}
+
+fn kill_repeatedly(is_behind: fn(u64) -> bool) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let path = dir.path().join("store");
     let rounds = child::number("ODGM_KILL_ROUNDS", 5);
     let (mut n, mut checkpoints) = (0, 0);
     for round in 0..rounds {
         let mut child = child::command("data_kill::child", DIR, dir.path().to_str().unwrap())
+            .env(BEHIND, is_behind(round).to_string())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -120,6 +136,11 @@ fn a_kill_at_any_moment_leaves_no_lost_or_partial_batch() {
         let mut known = n;
         for _ in 0..wanted {
             known = acknowledged.next().expect("the child writes until it is killed");
+        }
+        // Aims at the moment in which a flush has changed only some of the trees.
+        if is_behind(round) {
+            let _ = (0..100_000).any(|_| path.join("1/undo").exists());
+            std::thread::sleep(std::time::Duration::from_micros(slot(round) % 5000));
         }
         child.kill().unwrap();
         known = acknowledged.last().unwrap_or(known);

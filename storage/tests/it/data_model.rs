@@ -330,6 +330,12 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(6) })]
 
     #[test]
+    fn write_behind_store_behaves_like_a_transactional_map(steps in steps()) {
+        let dir = tempfile::tempdir().unwrap();
+        play(&*crate::data::write_behind(&dir.path().join("store")), dir.path(), &steps);
+    }
+
+    #[test]
     fn fjall_store_behaves_like_a_transactional_map(steps in steps()) {
         let dir = tempfile::tempdir().unwrap();
         let store = engine().open(&dir.path().join("store")).unwrap();

@@ -17,6 +17,7 @@ mod data_kill;
 mod data_large;
 mod data_model;
 mod data_workers;
+mod data_write_behind;
 mod doctor;
 mod doctor_migrate;
 mod failed_sync;

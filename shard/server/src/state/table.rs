@@ -154,6 +154,11 @@ impl ObjectTable {
         self.counters.revision
     }
 
+    /// Returns whether the partition uses cluster format 6, so that no earlier version opens it again.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.counters.upgraded.is_some()
+    }
+
     /// Returns a view of the current state.
     pub fn view(&self) -> ObjectView {
         self.views().view()

@@ -53,6 +53,10 @@ impl ApplicationDataStorage for MeteredData {
         Ok(())
     }
 
+    fn write_behind(&self) {
+        self.inner.write_behind();
+    }
+
     fn sync(&self) -> Result<()> {
         self.meter.run(|| self.inner.sync())
     }

@@ -15,8 +15,8 @@ use super::workarounds::layout::tree_bytes;
 use super::workarounds::merge_watch::MergeWatch;
 use super::workarounds::rotation::{self, MemtableSizes};
 use super::workarounds::shared_workers::{Member, SharedWorkers, with_workers};
-use super::workarounds::trees::Trees;
-use super::workarounds::{journal, version_files};
+use super::workarounds::trees::{MERGE_TABLES, Trees};
+use super::workarounds::{journal, tables, version_files};
 use super::{engine_error, name};
 use crate::data::{Durability, Keyspace, WriteBatch};
 use crate::unpoisoned::Unpoisoned;
@@ -26,18 +26,29 @@ use crate::{Error, Result};
 const JOURNALS_BYTES: u64 = 8 << 30;
 /// Maximum number of open tables per database. A node has hundreds of databases.
 const OPEN_FILES: usize = 128;
-/// Size of journals and tables at which a database gets its own workers.
+/// Size of journals and tables at which a database that writes to its journal gets its own workers.
 pub(super) const SMALL_BYTES: u64 = 8 << 20;
 /// Journal overhead per row.
 const ROW_BYTES: u64 = 21;
 
+/// Number of unmerged runs of tables at which no flush starts, because the merges are waiting for disk space. A
+/// version of a tree can list 255.
+const MAX_RUNS: usize = 128;
+
+/// The workers that the databases of a node share. A flush never waits for a merge.
+#[derive(Debug)]
+pub(super) struct Workers {
+    pub(super) flushes: SharedWorkers,
+    pub(super) merges: SharedWorkers,
+}
+
 /// The purpose for which a database is opened.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Purpose<'a> {
+pub(super) enum Purpose {
     /// Serving a shard, with this many flush and compaction workers.
     Serve(usize),
-    /// Serving a shard without its own workers. Holds the size of its files, which is below [`SMALL_BYTES`].
-    ServeSmall(&'a SharedWorkers, u64),
+    /// Serving a shard without its own workers. Holds the size of its files.
+    ServeSmall(u64),
     /// Reading a checkpoint, which is not modified.
     Read,
 }
@@ -45,6 +56,7 @@ pub(super) enum Purpose<'a> {
 /// A database and its four keyspaces.
 pub(super) struct Database {
     small: Option<Small>,
+    merges: Arc<Member>,
     trees: Trees,
     space: Arc<SharedSpace>,
 }
@@ -69,10 +81,12 @@ impl Database {
         path: &Path,
         cache: &SharedCache,
         space: &Arc<SharedSpace>,
-        purpose: Purpose<'_>,
+        shared: &Workers,
+        purpose: Purpose,
     ) -> Result<Arc<Self>> {
         let fail = |error| engine_error("open", path, error);
         check_current_dir()?;
+        tables::undo(path)?;
         version_files::check_versions(path)?;
         let workers = match purpose {
             Purpose::Serve(workers) => workers,
@@ -89,14 +103,38 @@ impl Database {
             Keyspace::ALL.map(|keyspace| db.keyspace(name(keyspace), keyspace_options));
         let keyspaces =
             [data.map_err(fail)?, index.map_err(fail)?, history.map_err(fail)?, meta.map_err(fail)?];
-        let trees = Trees { path: path.to_owned(), keyspaces, db };
+        let trees = Trees::new(path, keyspaces, db);
+        let merged = trees.clone();
+        let merges = Arc::new(shared.merges.add(move || merged.merge_all()));
         let small = match purpose {
-            Purpose::ServeSmall(workers, bytes) => {
-                Some(Small { workers: workers.add(trees.clone()), bytes: Mutex::new(bytes) })
+            Purpose::ServeSmall(bytes) => {
+                // The previous process may have exited before a merge.
+                if trees.unmerged_runs() >= MERGE_TABLES {
+                    merges.wake();
+                }
+                let (trees, merges) = (trees.clone(), merges.clone());
+                let workers = shared.flushes.add(move || {
+                    trees.forget_versions();
+                    trees.keyspaces.iter().try_for_each(|keyspace| trees.flush_sealed(keyspace))?;
+                    merges.wake();
+                    Ok(())
+                });
+                Some(Small { workers, bytes: Mutex::new(bytes) })
             }
             Purpose::Serve(_) | Purpose::Read => None,
         };
-        Ok(Arc::new(Database { small, trees, space: space.clone() }))
+        Ok(Arc::new(Database { small, merges, trees, space: space.clone() }))
+    }
+
+    /// Fails once a job of the shared workers has failed.
+    pub(super) fn check(&self) -> Result<()> {
+        self.small.iter().try_for_each(|small| small.workers.check())?;
+        self.merges.check()
+    }
+
+    /// Asks the shared workers to merge the new tables.
+    pub(super) fn merge_soon(&self) {
+        self.merges.wake();
     }
 
     /// Returns whether the database uses the shared workers.
@@ -151,7 +189,7 @@ impl Database {
         }
         let mut writing = None;
         if let Some(small) = &self.small {
-            small.workers.check()?;
+            self.check()?;
             **writing.insert(small.bytes.lock().unpoisoned()) +=
                 bytes + ROW_BYTES * batch.operations.len() as u64;
         }
@@ -174,10 +212,14 @@ impl Database {
         merge_bytes(self.trees.keyspaces.iter().map(fjall::Keyspace::disk_space).max().unwrap_or(0))
     }
 
-    /// Returns whether there is enough disk space to flush all memtables.
-    pub(super) fn has_space_to_flush(&self) -> bool {
-        let memtables = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
-        self.space.fits_flush(self.path(), memtables)
+    /// Returns whether there is enough disk space to flush all memtables, and a buffer of this size.
+    pub(super) fn has_space_to_flush(&self, buffer_bytes: u64) -> bool {
+        let memtables: u64 = Keyspace::ALL.iter().map(|&keyspace| self.memtable_sizes(keyspace).all).sum();
+        if self.trees.unmerged_runs() >= MAX_RUNS {
+            self.merge_soon();
+            return false;
+        }
+        self.space.fits_flush(self.path(), memtables + buffer_bytes)
     }
 
     /// Returns whether there are enough inodes for a checkpoint.
@@ -202,7 +244,7 @@ impl Database {
     /// Hands the active memtable to a worker, which syncs the journal and writes a table.
     pub(super) fn rotate(&self, keyspace: Keyspace) -> Result<()> {
         if let Some(small) = &self.small {
-            small.workers.check()?;
+            self.check()?;
             let _writing = small.bytes.lock().unpoisoned();
             if rotation::seal(self.keyspace(keyspace)) {
                 small.workers.wake();
@@ -220,7 +262,7 @@ impl Database {
     /// # Errors
     /// [`Error::Full`] if there is no disk space for the tables. Nothing was started in that case.
     pub(super) fn flush(&self) -> Result<()> {
-        if !self.has_space_to_flush() {
+        if !self.has_space_to_flush(0) {
             return Err(Error::Full { path: self.path().to_owned() });
         }
         for (_, path) in journal::journals(self.path())? {

@@ -1,12 +1,12 @@
 //! Resources shared by the stores of a node: the block cache, the write buffers and their thread, and the
-//! workers for small stores.
+//! shared workers.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::JoinHandle;
 
-use super::database::{Database, Purpose, SMALL_BYTES};
+use super::database::{Database, Purpose, SMALL_BYTES, Workers};
 use super::memtables::WriteBuffers;
 use super::shared_space::SharedSpace;
 use super::workarounds::cache::SharedCache;
@@ -18,6 +18,9 @@ use crate::data::DataStoreOptions;
 use crate::disk::Space;
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
+
+/// What some file systems report as the disk usage of an empty file.
+const EMPTY_FILE_BYTES: u64 = 512;
 
 /// The Fjall engine of a node.
 ///
@@ -41,7 +44,7 @@ pub struct FjallEngine {
     /// Checkpoints held open by a view. A directory can only be opened once at a time.
     checkpoints: Mutex<HashMap<PathBuf, Weak<Database>>>,
     workers: usize,
-    shared_workers: SharedWorkers,
+    pub(super) shared_workers: Workers,
     /// Template captured from the first new database.
     empty: OnceLock<EmptyDatabase>,
     thread: Option<JoinHandle<()>>,
@@ -54,7 +57,10 @@ impl FjallEngine {
     /// [`Error::Options`], or [`Error::Io`] if a thread cannot be spawned.
     pub fn new(options: &DataStoreOptions) -> Result<Arc<Self>> {
         options.validate()?;
-        let shared_workers = SharedWorkers::start()?;
+        let shared_workers = Workers {
+            flushes: SharedWorkers::start("data-worker")?,
+            merges: SharedWorkers::start("data-merger")?,
+        };
         let space = Arc::<SharedSpace>::default();
         let buffers = WriteBuffers::new(options.write_buffer_bytes, space.clone());
         let thread = std::thread::Builder::new()
@@ -127,19 +133,20 @@ impl FjallEngine {
 
     /// Opens a database with shared or dedicated workers, depending on its size.
     pub(super) fn database(&self, path: &Path) -> Result<Arc<Database>> {
-        let bytes = journal::stored_bytes(path)? + tree_bytes(path).sum::<u64>();
-        // Only fjall's workers remove an older journal.
-        if bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1 {
+        let journaled = journal::stored_bytes(path)?;
+        let bytes = journaled + tree_bytes(path).sum::<u64>();
+        // Only fjall's workers remove an older journal. A database with an empty one may never write to it.
+        if journaled > EMPTY_FILE_BYTES && (bytes >= SMALL_BYTES || journal::journals(path)?.len() > 1) {
             return self.large_database(path);
         }
         version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.space, Purpose::ServeSmall(&self.shared_workers, bytes))
+        Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::ServeSmall(bytes))
     }
 
     /// Opens a database with its own workers.
     pub(super) fn large_database(&self, path: &Path) -> Result<Arc<Database>> {
         version_files::repair_pointers(path)?;
-        Database::open(path, &self.cache, &self.space, Purpose::Serve(self.workers))
+        Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::Serve(self.workers))
     }
 
     /// Opens the database of a checkpoint, which all concurrent readers share.
@@ -150,7 +157,7 @@ impl FjallEngine {
             return Ok(database);
         }
         journal::inspect(path)?;
-        let database = Database::open(path, &self.cache, &self.space, Purpose::Read)?;
+        let database = Database::open(path, &self.cache, &self.space, &self.shared_workers, Purpose::Read)?;
         open.insert(path.to_owned(), Arc::downgrade(&database));
         Ok(database)
     }

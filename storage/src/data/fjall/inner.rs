@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use super::engine::FjallEngine;
 use super::generation::{Gate, Generation, close_gate};
 use super::pointer;
-use super::workarounds::batches::last_of_each_key;
 use super::workarounds::journal;
 use crate::data::statistics::Operations;
 use crate::data::{Durability, Keyspace, WriteBatch, Writer, WriterLock};
@@ -77,7 +76,9 @@ impl Inner {
 
     /// Like [`Inner::replace`], for a caller that has closed the gate.
     pub(super) fn serve(&self, writer: &mut Writer<'_>, next: Arc<Generation>) -> Result<()> {
-        self.writable()?;
+        if self.writable()?.behind().is_some() {
+            next.write_behind(&self.engine.shared_workers.flushes);
+        }
         match pointer::switch(&self.dir, next.number) {
             // There was no disk space for the new pointer, so the old one is still valid.
             Err(full @ Error::Full { .. }) if pointer::read(&self.dir)? != Some(next.number) => {
@@ -107,6 +108,7 @@ impl Inner {
             // close.
             return Ok(());
         }
+        generation.behind().map_or(Ok(()), |behind| behind.close())?;
         generation.db().sync()?;
         match journal::newest_end(generation.db().path())? {
             Some(end) => pointer::mark_closed(&self.dir, generation.number, &end),
@@ -116,19 +118,13 @@ impl Inner {
 
     pub(super) fn write(&self, batch: WriteBatch, durability: Durability) -> Result<()> {
         batch.validate()?;
-        let batch = last_of_each_key(batch);
         let bytes =
             batch.operations.iter().map(|(_, key, value)| key.len() + value.as_ref().map_or(0, |v| v.len()));
         let bytes = bytes.sum::<usize>() as u64;
         let rows = batch.operations.iter().filter(|(keyspace, ..)| *keyspace == Keyspace::Data).count();
         let gate = close_gate(&self.gate);
         let generation = self.writable()?;
-        let written = if batch.operations.is_empty() && durability == Durability::Now {
-            generation.db().sync()
-        } else {
-            generation.write(batch, durability)
-        };
-        self.poison_on_error(written)?;
+        self.poison_on_error(generation.write(batch, durability))?;
         drop(gate);
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.written_rows.fetch_add(rows as u64, Ordering::Relaxed);

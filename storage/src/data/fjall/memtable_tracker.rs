@@ -15,6 +15,8 @@ const RELEASE_DELAY: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub(super) struct MemtableTracker {
     memtables: HashMap<(usize, Keyspace), TrackedMemtable>,
+    /// For each generation, the bytes written to its buffer, and since when they are unchanged.
+    buffers: HashMap<usize, (u64, Instant)>,
     /// For each generation, the time of the next release attempt and the bytes held at the last one.
     releases: HashMap<usize, (Instant, u64)>,
 }
@@ -57,6 +59,15 @@ impl MemtableTracker {
         seen
     }
 
+    /// Records the bytes written to a buffer, and returns the time since its last write.
+    pub(super) fn see_buffer(&mut self, generation: usize, written_bytes: u64, now: Instant) -> Duration {
+        let seen = self.buffers.entry(generation).or_insert((written_bytes, now));
+        if seen.0 != written_bytes {
+            *seen = (written_bytes, now);
+        }
+        now.duration_since(seen.1)
+    }
+
     /// Returns whether a generation that holds `kept` flushed bytes in memory should release them now. Never
     /// true below `least` bytes.
     pub(super) fn may_release(&mut self, generation: usize, kept: u64, least: u64, now: Instant) -> bool {
@@ -82,6 +93,7 @@ impl MemtableTracker {
     pub(super) fn forget_unseen(&mut self, now: Instant) {
         self.memtables.retain(|_, seen| seen.at == now);
         let memtables = &self.memtables;
+        self.buffers.retain(|&generation, _| memtables.contains_key(&(generation, Keyspace::Data)));
         self.releases.retain(|&generation, _| memtables.contains_key(&(generation, Keyspace::Data)));
     }
 }

@@ -1,5 +1,5 @@
-//! The write buffers of a node. One thread decides which memtable of which shard is flushed next, within a
-//! single budget, and stalls writers when the disk cannot keep up.
+//! The write buffers of a node. One thread decides which memtable or buffer of which shard is flushed next,
+//! within a single budget, and stalls writers when the disk cannot keep up.
 
 use std::cell::LazyCell;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,6 +31,12 @@ const MANY_JOURNALS: usize = 3;
 /// Below this size, a shard's flushed memtables stay in memory until its next rotation, unless there are many
 /// shards.
 const KEPT_BYTES: u64 = 1 << 20;
+/// Bytes written to a buffer at which it is flushed, to keep the replay of the log short.
+const REPLAY_BYTES: u64 = 32 << 20;
+/// The same for an idle buffer. A smaller one is cheaper to replay than to flush.
+const IDLE_REPLAY_BYTES: u64 = 1 << 20;
+/// Number of unmerged runs of tables at which a buffer waits for the merges, and so eventually stalls its writer.
+const BACKLOG_RUNS: usize = 20;
 /// Bytes written after which the thread measures again.
 const STEP_BYTES: u64 = 1 << 20;
 /// Maximum time for which one write is stalled.
@@ -171,19 +177,41 @@ impl WriteBuffers {
         let budget = self.flush_bytes();
         let least_kept = KEPT_BYTES.min(self.most / 16 / (generations.len() as u64 + 1));
         let (mut held, mut pending, mut merge, mut sealed) = (0, 0, 0, 0);
+        // The bytes of the buffers whose flush was requested.
+        let mut leaving = 0;
         let mut candidates = Vec::new();
         let (now, lacks_space) = (Instant::now(), self.space.was_wanted());
         for generation in &generations {
             let db = generation.db();
-            if lacks_space && !db.is_small() {
+            let holds_tables = generation.behind().is_some() && db.trees().has_old_versions();
+            if lacks_space && (holds_tables || !db.is_small()) {
                 // Releasing the memtables also removes tables replaced by a merge, which would otherwise stay
                 // until the next flush.
                 generation.release_memtables();
             }
             merge = merge.max(db.merge_bytes());
             let journals = db.journals() >= MANY_JOURNALS;
-            let fits = LazyCell::new(|| db.has_space_to_flush());
-            let mut kept = 0;
+            let fits = LazyCell::new(|| db.has_space_to_flush(0));
+            let mut kept = if holds_tables { least_kept } else { 0 };
+            let state = generation.state();
+            let (bytes, written, is_flushing) =
+                (state.bytes(), state.active.written_bytes, state.sealed.is_some());
+            drop(state);
+            (held, pending) = (held + bytes, pending + bytes);
+            if is_flushing {
+                sealed += Keyspace::ALL.len() as u64;
+                leaving += bytes;
+            } else if bytes > 0 && db.trees().unmerged_runs() >= BACKLOG_RUNS {
+                db.merge_soon();
+            } else if bytes > 0 {
+                let is_idle = tracker.see_buffer(id(generation), written, now) >= IDLE;
+                if written >= if is_idle { IDLE_REPLAY_BYTES } else { REPLAY_BYTES } || bytes >= budget / 4 {
+                    generation.flush_soon();
+                    leaving += bytes;
+                } else {
+                    candidates.push((bytes, generation, None));
+                }
+            }
             for keyspace in Keyspace::ALL {
                 let sizes = db.memtable_sizes(keyspace);
                 let seen = tracker.see(id(generation), keyspace, sizes, now);
@@ -202,7 +230,7 @@ impl WriteBuffers {
                         sealed += 1;
                     }
                 } else {
-                    candidates.push((sizes, generation, keyspace));
+                    candidates.push((sizes.active, generation, Some((keyspace, sizes))));
                 }
             }
             if tracker.may_release(id(generation), kept, least_kept, now) && !generation.release_memtables() {
@@ -215,16 +243,24 @@ impl WriteBuffers {
         self.merge.store(merge, Ordering::Relaxed);
         self.space.set_queued_flushes(sealed);
         let small = SMALL_BYTES.min(budget / 2 / (candidates.len() as u64 + 1));
-        candidates.sort_unstable_by_key(|&(sizes, ..)| std::cmp::Reverse(sizes.active));
-        for (sizes, generation, keyspace) in candidates {
-            if pending <= budget || sizes.active < small {
+        candidates.sort_unstable_by_key(|&(bytes, ..)| std::cmp::Reverse(bytes));
+        for (bytes, generation, memtable) in candidates {
+            if pending - leaving <= budget || bytes < small {
                 break;
             }
-            if !generation.db().has_space_to_flush() {
-                continue;
+            match memtable {
+                None => generation.flush_soon(),
+                Some(_) if !generation.db().has_space_to_flush(0) => continue,
+                Some((keyspace, sizes)) => {
+                    self.rotate(
+                        generation,
+                        keyspace,
+                        tracker.see(id(generation), keyspace, sizes, now),
+                        sizes,
+                    );
+                }
             }
-            self.rotate(generation, keyspace, tracker.see(id(generation), keyspace, sizes, now), sizes);
-            pending -= sizes.active;
+            pending -= bytes;
         }
         // Drop the references while `known` is still locked: see `deregister`.
         drop(generations);

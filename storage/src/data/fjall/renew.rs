@@ -27,16 +27,23 @@ pub(super) fn renew(store: &Inner) -> Result<()> {
     if journal::stored_bytes(before.db().path())? < LEAST_BYTES {
         return Ok(());
     }
-    before.db().flush()?;
+    before.flush()?;
+    // The flush of a buffer empties the journal.
+    if before.behind().is_some() {
+        return Ok(());
+    }
+    let open = if before.db().is_small() { FjallEngine::database } else { FjallEngine::large_database };
     drop(before);
-    reopen(store, &mut store.lock_writer(), FjallEngine::database)
+    reopen(store, &mut store.lock_writer(), open)
 }
 
 /// Gives a database that is no longer small its own workers. On failure it continues with the shared workers.
 pub(super) fn grow(store: &Inner, writer: &mut Writer<'_>) {
     // The holder of this lock may be waiting for the writer.
     let Ok(_one) = store.checkpointing.try_lock() else { return };
-    let outgrown = store.writable().is_ok_and(|generation| generation.db().take_outgrown());
+    let outgrown = store
+        .writable()
+        .is_ok_and(|generation| generation.behind().is_none() && generation.db().take_outgrown());
     if outgrown && let Err(error) = reopen(store, writer, FjallEngine::large_database) {
         tracing::warn!(%error, "failed to start dedicated workers for a shard that has grown; will retry");
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use super::dirs::{remove_dir, sync_dir};
 use super::engine::FjallEngine;
-use super::generation::{Gate, Generation};
+use super::generation::{Gate, Generation, close_gate};
 use super::import::FjallImport;
 use super::inner::Inner;
 use super::view::FjallView;
@@ -182,10 +182,18 @@ impl ApplicationDataStorage for FjallData {
         taken
     }
 
+    fn write_behind(&self) {
+        let inner = &self.inner;
+        let _alone = (inner.checkpointing.lock().unpoisoned(), inner.lock_writer(), close_gate(&inner.gate));
+        if let Some(generation) = inner.serving() {
+            generation.write_behind(&inner.engine.shared_workers.flushes);
+        }
+    }
+
     fn sync(&self) -> Result<()> {
         self.inner.operations.syncs.add(1);
         let generation = self.inner.writable()?;
-        self.inner.poison_on_error(generation.db().sync())
+        self.inner.poison_on_error(generation.sync())
     }
 
     fn import(&self) -> Result<Box<dyn DataImport>> {
@@ -194,7 +202,7 @@ impl ApplicationDataStorage for FjallData {
     }
 
     fn size_bytes(&self) -> u64 {
-        self.inner.serving().map_or(0, |generation| generation.db().size_bytes())
+        self.inner.serving().map_or(0, |generation| generation.db().size_bytes() + generation.state().bytes())
     }
 
     fn statistics(&self) -> DataStatistics {
@@ -202,12 +210,16 @@ impl ApplicationDataStorage for FjallData {
         let Some(generation) = self.inner.serving() else {
             return DataStatistics { operations, ..DataStatistics::default() };
         };
-        let db = generation.db();
-        let unflushed = Keyspace::ALL.iter().map(|&keyspace| db.memtable_sizes(keyspace).all).sum();
+        let (db, state) = (generation.db(), generation.state());
+        let memtables: u64 = Keyspace::ALL.iter().map(|&keyspace| db.memtable_sizes(keyspace).all).sum();
+        let mut rows = db.approximate_rows();
+        for keyspace in Keyspace::ALL {
+            rows[keyspace.slot()] += state.changes(keyspace).map(|changes| changes.len() as u64).sum::<u64>();
+        }
         DataStatistics {
-            rows: db.approximate_rows(),
-            bytes: db.size_bytes(),
-            unflushed_bytes: unflushed,
+            rows,
+            bytes: db.size_bytes() + state.bytes(),
+            unflushed_bytes: memtables + state.bytes(),
             tables: db.trees().tables(),
             operations,
         }
@@ -226,7 +238,7 @@ impl ApplicationDataStorage for FjallData {
 
     fn flush(&self) -> Result<()> {
         let generation = self.inner.writable()?;
-        match generation.db().flush() {
+        match generation.flush() {
             // The flush was not started.
             Err(full @ Error::Full { .. }) => Err(full),
             flushed => self.inner.poison_on_error(flushed),
@@ -254,7 +266,12 @@ impl SnapshotCapableStorage for FjallData {
         let inner = &self.inner;
         let _one = inner.checkpointing.lock().unpoisoned();
         let generation = inner.writable()?;
-        let manifest = checkpoint::take(&inner.dir, generation.db(), &inner.gate, target, request)?;
+        let take = |gate: &Gate| checkpoint::take(&inner.dir, generation.db(), gate, target, request);
+        let manifest = match generation.behind() {
+            // Writes go to the buffer, so they need not wait.
+            Some(behind) => behind.flush_then(|| take(&Gate::default()))?,
+            None => take(&inner.gate)?,
+        };
         inner.operations.checkpoints.add(1);
         Ok(manifest)
     }

@@ -5,11 +5,13 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use fjall::{Readable, Snapshot};
+use fjall::Readable;
 
+use super::buffer::State;
 use super::database::Database;
 use super::engine_error;
 use super::generation::Generation;
+use crate::data::merge::{self, Rows};
 use crate::data::statistics::Operations;
 use crate::data::stream::StreamWriter;
 use crate::data::{DataView, Direction, Keyspace, MAX_KEY_BYTES, Row, is_empty_range};
@@ -33,23 +35,23 @@ impl Source {
 /// A view. A view of a closed store returns [`Error::Closed`].
 pub(super) struct FjallView {
     /// The snapshot must be dropped before the database.
-    open: Option<(Snapshot, Source)>,
+    open: Option<(Arc<State>, Source)>,
     operations: Arc<Operations>,
 }
 
 impl FjallView {
     pub(super) fn of(generation: Option<Arc<Generation>>, operations: Arc<Operations>) -> Self {
-        let open = generation.map(|generation| (generation.snapshot(), Source::Serving(generation)));
+        let open = generation.map(|generation| (generation.state(), Source::Serving(generation)));
         FjallView { open, operations }
     }
 
     pub(super) fn of_checkpoint(database: Arc<Database>) -> Self {
-        let open = Some((database.snapshot(), Source::Checkpoint(database)));
+        let open = Some((State::new(database.snapshot()), Source::Checkpoint(database)));
         FjallView { open, operations: Arc::default() }
     }
 
-    fn open(&self) -> Result<(&Snapshot, &Database)> {
-        self.open.as_ref().map(|(snapshot, source)| (snapshot, source.db())).ok_or(Error::Closed)
+    fn open(&self) -> Result<(&State, &Database)> {
+        self.open.as_ref().map(|(state, source)| (&**state, source.db())).ok_or(Error::Closed)
     }
 }
 
@@ -67,23 +69,29 @@ fn within(bound: Bound<Bytes>, cut: fn(Bytes) -> Bound<Bytes>) -> Bound<Bytes> {
 impl DataView for FjallView {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>> {
         self.operations.gets.add(1);
-        let (snapshot, db) = self.open()?;
+        let (state, db) = self.open()?;
         // Fjall panics on an oversized key.
         if key.len() > MAX_KEY_BYTES {
             return Ok(None);
         }
-        let value = snapshot.get(db.keyspace(keyspace), key);
+        if let Some(change) = state.change(keyspace, key) {
+            return Ok(change.clone());
+        }
+        let value = state.snapshot.get(db.keyspace(keyspace), key);
         let value = value.map_err(|error| engine_error("read", db.path(), error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     fn exists(&self, keyspace: Keyspace, key: &[u8]) -> Result<bool> {
         self.operations.gets.add(1);
-        let (snapshot, db) = self.open()?;
+        let (state, db) = self.open()?;
         if key.len() > MAX_KEY_BYTES {
             return Ok(false);
         }
-        let found = snapshot.contains_key(db.keyspace(keyspace), key);
+        if let Some(change) = state.change(keyspace, key) {
+            return Ok(change.is_some());
+        }
+        let found = state.snapshot.contains_key(db.keyspace(keyspace), key);
         found.map_err(|error| engine_error("read", db.path(), error))
     }
 
@@ -95,7 +103,7 @@ impl DataView for FjallView {
         direction: Direction,
     ) -> Box<dyn Iterator<Item = Result<Row>> + Send + 'a> {
         self.operations.scans.add(1);
-        let (snapshot, db) = match self.open() {
+        let (state, db) = match self.open() {
             Ok(open) => open,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
@@ -107,23 +115,30 @@ impl DataView for FjallView {
         if is_empty_range(&from, &to) {
             return Box::new(std::iter::empty());
         }
-        let rows = snapshot.range(db.keyspace(keyspace), (from, to));
+        let range = (from, to);
+        let rows = state.snapshot.range(db.keyspace(keyspace), range.clone());
         let row = |guard: fjall::Guard| match guard.into_inner() {
             Ok((key, value)) => Ok((Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value))),
             Err(error) => Err(engine_error("read", db.path(), error)),
         };
-        match direction {
+        let rows: Rows<'a> = match direction {
             Direction::Forward => Box::new(rows.map(row)),
             Direction::Backward => Box::new(rows.rev().map(row)),
-        }
+        };
+        state
+            .changes(keyspace)
+            .fold(rows, |rows, changes| merge::overlay(rows, changes.range(range.clone()), direction))
     }
 
     fn export(&self, into: &mut dyn Write) -> Result<()> {
-        let (snapshot, db) = self.open()?;
+        let (state, db) = self.open()?;
+        if state.bytes() > 0 {
+            return merge::export(self, into);
+        }
         let mut stream = StreamWriter::new(into);
         for keyspace in Keyspace::ALL {
             stream.keyspace(keyspace)?;
-            for guard in snapshot.iter(db.keyspace(keyspace)) {
+            for guard in state.snapshot.iter(db.keyspace(keyspace)) {
                 let row = guard.into_inner();
                 let (key, value) = row.map_err(|error| engine_error("read", db.path(), error))?;
                 stream.row(&key, &value)?;

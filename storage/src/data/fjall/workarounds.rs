@@ -19,5 +19,6 @@ pub(crate) mod mirror;
 mod old_versions;
 pub(crate) mod rotation;
 pub(super) mod shared_workers;
+pub(super) mod tables;
 pub(super) mod trees;
 pub(crate) mod version_files;

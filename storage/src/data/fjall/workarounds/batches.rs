@@ -3,14 +3,10 @@
 //! Causes: all operations of a batch have the same sequence number (fjall, `commit` in `batch/mod.rs`), so
 //! nothing orders two operations on one key. A flush or merge advances the visible sequence number (lsm-tree,
 //! `upgrade_version_with_seqno` in `version/super_version.rs`), even past a batch that is still being applied,
-//! so a snapshot taken at an arbitrary time may see part of a batch.
-
-use std::sync::RwLock;
-
-use fjall::Snapshot;
+//! so a snapshot taken at an arbitrary time may see part of a batch. All readers therefore share the
+//! snapshot that the writer took after its last batch.
 
 use crate::data::WriteBatch;
-use crate::unpoisoned::Unpoisoned;
 
 /// Keeps the last operation on each key. Also sorts the keys, because a memtable inserts adjacent keys faster.
 pub(crate) fn last_of_each_key(mut batch: WriteBatch) -> WriteBatch {
@@ -20,32 +16,11 @@ pub(crate) fn last_of_each_key(mut batch: WriteBatch) -> WriteBatch {
     batch
 }
 
-/// The snapshot that the writer took after its last complete batch. All readers use clones of it.
-pub(crate) struct PublishedSnapshot(RwLock<Snapshot>);
-
-impl PublishedSnapshot {
-    pub(crate) fn new(snapshot: Snapshot) -> Self {
-        PublishedSnapshot(RwLock::new(snapshot))
-    }
-
-    pub(crate) fn get(&self) -> Snapshot {
-        self.0.read().unpoisoned().clone()
-    }
-
-    /// Replaces the snapshot with one that was taken while no batch was being written.
-    pub(crate) fn publish(&self, next: Snapshot) {
-        let old = std::mem::replace(&mut *self.0.write().unpoisoned(), next);
-        // Closed after the lock is released.
-        drop(old);
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use fjall::{AbstractTree, Readable};
+    use fjall::{AbstractTree, Readable, Snapshot};
 
     use super::super::{fixture, rotation};
-    use super::*;
 
     #[test]
     fn all_operations_of_a_batch_have_one_sequence_number() {
@@ -65,13 +40,13 @@ mod tests {
         let [flushed, written, ..] = &trees.keyspaces;
         fixture::put(&trees, "key");
         assert!(rotation::seal(flushed));
-        let published = PublishedSnapshot::new(trees.db.snapshot());
+        let published = trees.db.snapshot();
         // The first steps of a commit.
         written.tree.insert("half", "value", trees.db.supervisor.seqno.next());
         let sees_half = |snapshot: Snapshot| snapshot.contains_key(written, "half").unwrap();
         assert!(!sees_half(trees.db.snapshot()));
         trees.flush_sealed(flushed).unwrap();
         assert!(sees_half(trees.db.snapshot()));
-        assert!(!sees_half(published.get()));
+        assert!(!sees_half(published));
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn open(path: &Path) -> Trees {
 
 pub(super) fn trees(path: &Path, db: Fjall) -> Trees {
     let keyspaces = ["a", "b", "c", "d"].map(|name| db.keyspace(name, rotation::keyspace_options).unwrap());
-    Trees { path: path.to_owned(), keyspaces, db }
+    Trees::new(path, keyspaces, db)
 }
 
 /// Writes a key to the first keyspace.

@@ -22,7 +22,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::disk::{self, RealDisk};
+use crate::disk::{self, Disk, RealDisk};
 use crate::unpoisoned::Unpoisoned;
 use crate::{Error, Result};
 
@@ -88,6 +88,21 @@ pub(crate) fn write_again(dir: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Durably empties the journals of an open database, oldest first. All their batches must be in tables.
+///
+/// Fjall replays the rows that are newer than all tables of their keyspace (`recover` in `db.rs`). An old row would
+/// thus return once a tombstone that bypassed the journal has been merged away.
+pub(crate) fn truncate_all(dir: &Path) -> Result<()> {
+    for (_, path) in journals(dir)? {
+        match File::options().write(true).truncate(true).open(&path).and_then(|file| file.sync_all()) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+            truncated => truncated.map_err(|error| Error::io("truncate", path, error))?,
+        }
+    }
+    // A journal that fjall has just removed must not return either.
+    RealDisk.sync_dir(dir)
 }
 
 /// Returns the disk usage of a database's journals, in bytes.

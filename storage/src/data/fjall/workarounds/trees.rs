@@ -3,12 +3,18 @@
 //! Cause: fjall flushes and merges only on the workers of a database (fjall, `worker_pool.rs`). These functions
 //! repeat the steps of `flush/worker.rs` and `compaction/worker.rs` on the hidden tree of a keyspace.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
-use fjall::{AbstractTree, Database as Fjall, PersistMode};
+use fjall::{AbstractTree, Database as Fjall, PersistMode, Readable};
 
-use crate::Result;
+use crate::data::Keyspace;
 use crate::data::fjall::engine_error;
+use crate::unpoisoned::Unpoisoned;
+use crate::{Error, Result};
+
+/// Number of new tables at which fjall's strategy merges them (lsm-tree, `compaction/leveled/mod.rs`).
+pub(crate) const MERGE_TABLES: usize = 4;
 
 /// Handles of an open database. It stays locked until all clones are dropped.
 #[derive(Clone)]
@@ -16,9 +22,15 @@ pub(crate) struct Trees {
     pub(crate) path: PathBuf,
     pub(crate) keyspaces: [fjall::Keyspace; 4],
     pub(crate) db: Fjall,
+    /// Locked while tables of the history are merged or dropped.
+    history: Arc<Mutex<()>>,
 }
 
 impl Trees {
+    pub(crate) fn new(path: &Path, keyspaces: [fjall::Keyspace; 4], db: Fjall) -> Self {
+        Trees { path: path.to_owned(), keyspaces, db, history: Arc::default() }
+    }
+
     pub(crate) fn sync(&self) -> Result<()> {
         self.db.persist(PersistMode::SyncAll).map_err(|error| engine_error("fsync", &self.path, error))
     }
@@ -54,8 +66,69 @@ impl Trees {
         }
     }
 
+    /// Merges the tables of all keyspaces. Those of the history are merged only if several of them overlap.
+    pub(crate) fn merge_all(&self) -> Result<()> {
+        let merged =
+            Keyspace::ALL.into_iter().zip(&self.keyspaces).try_for_each(|(name, keyspace)| match name {
+                Keyspace::History if keyspace.tree.l0_run_count() < MERGE_TABLES => Ok(()),
+                Keyspace::History => {
+                    let _history = self.history.lock().unpoisoned();
+                    self.merge(keyspace)
+                }
+                _ => self.merge(keyspace),
+            });
+        match merged {
+            // The tree keeps its version and its tables (lsm-tree, `compaction/worker.rs`), so the merge is repeated
+            // after the next flush.
+            Err(error @ Error::Full { .. }) => {
+                tracing::warn!(%error, "postponing a merge of tables until the disk has free space");
+                Ok(())
+            }
+            merged => merged,
+        }
+    }
+
+    /// Removes the tables of the history that lie before its first row, without rewriting any. All rows must be
+    /// durable in tables, and no table may be added meanwhile.
+    pub(crate) fn drop_deleted_history(&self) -> Result<()> {
+        let Ok(_history) = self.history.try_lock() else { return Ok(()) };
+        let history = &self.keyspaces[Keyspace::History.slot()];
+        let fail = |error| engine_error("compact", &self.path, error);
+        let version = history.tree.current_version();
+        let mut tables: Vec<_> = version.iter_tables().map(|table| &table.metadata).collect();
+        if tables.iter().all(|table| table.tombstone_count == 0) {
+            return Ok(());
+        }
+        let Some(first) = self.db.snapshot().first_key_value(history) else {
+            return history.tree.drop_range::<&[u8], _>(..).map_err(|error| fail(error.into()));
+        };
+        // A table of rows that stays needs the tombstones of all its keys.
+        let mut end = first.key().map_err(fail)?;
+        tables.sort_by(|a, b| b.key_range.max().cmp(a.key_range.max()));
+        for table in tables.iter().filter(|table| table.item_count > table.tombstone_count) {
+            if *table.key_range.max() >= end {
+                end = end.min(table.key_range.min().clone());
+            }
+        }
+        if tables.last().is_some_and(|oldest| *oldest.key_range.max() < end) {
+            history.tree.drop_range(..end).map_err(|error| fail(error.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the greatest number of overlapping tables that wait for a merge in one keyspace.
+    pub(crate) fn unmerged_runs(&self) -> usize {
+        self.keyspaces.iter().map(|keyspace| keyspace.tree.l0_run_count()).max().unwrap_or(0)
+    }
+
+    /// Returns whether earlier versions of a tree, and with them replaced tables, are still kept.
+    pub(crate) fn has_old_versions(&self) -> bool {
+        self.keyspaces.iter().any(|keyspace| keyspace.tree.version_free_list_len() > 0)
+    }
+
     /// Rewrites all tables of all keyspaces.
     pub(crate) fn compact(&self) -> Result<()> {
+        let _history = self.history.lock().unpoisoned();
         let compacted = self.keyspaces.iter().try_for_each(fjall::Keyspace::major_compact);
         compacted.map_err(|error| engine_error("compact", &self.path, error))
     }

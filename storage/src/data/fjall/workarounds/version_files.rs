@@ -15,7 +15,7 @@ use crate::{Error, Result};
 /// Contents of a database's `version` file.
 const FORMAT: &[u8] = b"FJL\x03";
 /// Size of a tree's `current` file: version id, xxh3-128 of the version file, and checksum type.
-const CURRENT_BYTES: usize = 25;
+pub(super) const CURRENT_BYTES: usize = 25;
 
 /// Verifies the checksum of each tree's version file.
 pub(crate) fn check_versions(dir: &Path) -> Result<()> {
@@ -39,17 +39,29 @@ pub(crate) fn check_versions(dir: &Path) -> Result<()> {
 pub(crate) fn repair_pointers(dir: &Path) -> Result<()> {
     for (path, content) in corrupt_pointers(dir)? {
         tracing::warn!(path = %path.display(), "repairing one corrupt byte");
-        let partial = path.with_extension("partial");
-        let written = File::create(&partial).and_then(|mut file| {
-            file.write_all(&content)?;
-            file.sync_all()
-        });
-        written
-            .and_then(|()| std::fs::rename(&partial, &path))
-            .map_err(|error| Error::io("write", &path, error))?;
-        sync_dir(path.parent().unwrap_or(dir))?;
+        replace(&path, &content)?;
     }
     Ok(())
+}
+
+/// Writes a small file atomically. Durable on return.
+pub(super) fn replace(path: &Path, content: &[u8]) -> Result<()> {
+    let partial = path.with_extension("partial");
+    let written = File::create(&partial).and_then(|mut file| {
+        file.write_all(content)?;
+        file.sync_all()
+    });
+    written
+        .and_then(|()| std::fs::rename(&partial, path))
+        .map_err(|error| Error::io("write", path, error))?;
+    path.parent().map_or(Ok(()), sync_dir)
+}
+
+/// Returns the contents of a `current` file that names this version of a tree.
+pub(super) fn pointer_to(tree: &Path, version: u64) -> Result<Vec<u8>> {
+    let path = tree.join(format!("v{version}"));
+    let sum = xxh3_128(&std::fs::read(&path).map_err(|error| Error::io("read", path, error))?);
+    Ok([&version.to_le_bytes()[..], &sum.to_le_bytes(), &[0]].concat())
 }
 
 /// Returns the files that [`repair_pointers`] rewrites, with their correct contents.
@@ -79,8 +91,7 @@ pub(crate) fn corrupt_pointers(dir: &Path) -> Result<Vec<(PathBuf, Vec<u8>)>> {
             let Some(id) = name.to_str().and_then(|name| name.strip_prefix('v')?.parse::<u64>().ok()) else {
                 continue;
             };
-            let sum = xxh3_128(&read(&version.path()));
-            let wanted = [&id.to_le_bytes()[..], &sum.to_le_bytes(), &[0]].concat();
+            let Ok(wanted) = pointer_to(&tree, id) else { continue };
             if differ_in_one(&found, &wanted) {
                 spoiled.push((tree.join("current"), wanted));
             }

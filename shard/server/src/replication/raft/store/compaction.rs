@@ -104,7 +104,7 @@ async fn snapshot<R: Runtime>(raft: &Raft<R>, state: &Arc<ReplicaState>, timeout
     }
     // Most of the data reaches the disk here, while further commands are applied.
     let data = state.snapshots.data();
-    R::blocking(move || data.sync()).await?;
+    R::blocking(move || data.flush()).await?;
     raft.trigger().snapshot().await.map_err(|fatal| Error::Unavailable(fatal.to_string()))?;
     wait_until(raft, timeout, |metrics| metrics.snapshot.is_some_and(|id| id.index >= applied)).await
 }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, Once, RwLock};
 
 use futures_util::{Stream, TryStreamExt};
 use odgm_storage::data::{ApplicationDataStorage, Durability, Keyspace, WriteBatch};
@@ -57,6 +57,7 @@ pub(crate) struct ReplicaState {
     pub(crate) quarantine: Arc<Quarantine>,
     pub(crate) timeline: Arc<Timeline>,
     pub(crate) unapplied: Unapplied,
+    write_behind: Once,
 }
 
 impl ReplicaState {
@@ -67,7 +68,18 @@ impl ReplicaState {
         let (pins, quarantine) = (Pins::default(), Arc::<Quarantine>::default());
         quarantine.load(&*snapshots.data())?;
         let (table, timeline, unapplied) = (Mutex::new(table), Arc::default(), Unapplied::default());
-        Ok(ReplicaState { table, views, applied, snapshots, growth, pins, quarantine, timeline, unapplied })
+        Ok(ReplicaState {
+            table,
+            views,
+            applied,
+            snapshots,
+            growth,
+            pins,
+            quarantine,
+            timeline,
+            unapplied,
+            write_behind: Once::new(),
+        })
     }
 
     /// Returns a view of the current state.
@@ -88,6 +100,11 @@ impl ReplicaState {
     /// Applies a prefix of the inputs and removes it from the queue.
     fn apply(&self, inputs: &mut VecDeque<(Position, Input)>) -> crate::Result<Applied> {
         let mut table = self.table();
+        // An earlier version cannot undo an interrupted flush. The system shard is never upgraded, and so keeps
+        // its journal: a node acts on its records before it has heard from a leader.
+        if table.is_upgraded() {
+            self.write_behind.call_once(|| self.snapshots.data().write_behind());
+        }
         let applied = table.apply_some(inputs)?;
         self.set_applied(table.applied());
         Ok(applied)

@@ -1,0 +1,124 @@
+//! The state that readers see: rows that exist only in memory, on top of a snapshot of the database.
+
+use std::sync::{Arc, RwLock};
+
+use bytes::Bytes;
+use fjall::Snapshot;
+use imbl::OrdMap;
+
+use super::workarounds::trees::Trees;
+use crate::data::{Keyspace, WriteBatch};
+use crate::unpoisoned::Unpoisoned;
+
+/// Memory overhead of a row: two handles in a half-full node of the map, and their reference counts.
+const ROW_OVERHEAD_BYTES: u64 = 160;
+
+/// The newest value of each key; `None` marks a delete.
+pub(super) type Changes = OrdMap<Bytes, Option<Bytes>>;
+
+/// The result of consecutive batches. A copy shares the rows.
+#[derive(Clone, Default)]
+pub(super) struct Buffer {
+    pub(super) changes: [Changes; 4],
+    /// The memory that the rows use.
+    pub(super) bytes: u64,
+    /// Like `bytes`, but with the overwritten rows. It measures the work of repeating the batches.
+    pub(super) written_bytes: u64,
+}
+
+impl Buffer {
+    fn apply(&mut self, batch: WriteBatch) {
+        let length = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len) as u64;
+        for (keyspace, key, value) in batch.operations {
+            let (fixed, new) = (ROW_OVERHEAD_BYTES + key.len() as u64, length(&value));
+            let old = self.changes[keyspace.slot()].insert(key, value);
+            self.bytes = self.bytes + fixed + new - old.map_or(0, |old| fixed + length(&old));
+            self.written_bytes += fixed + new;
+        }
+    }
+}
+
+/// The data after some batch.
+#[derive(Clone)]
+pub(super) struct State {
+    pub(super) active: Buffer,
+    /// The buffer that is being written to the database.
+    pub(super) sealed: Option<Arc<Buffer>>,
+    pub(super) snapshot: Arc<Snapshot>,
+}
+
+impl State {
+    pub(super) fn new(snapshot: Snapshot) -> Arc<Self> {
+        Arc::new(State { active: Buffer::default(), sealed: None, snapshot: Arc::new(snapshot) })
+    }
+
+    /// Returns the changes that override the snapshot, oldest first.
+    pub(super) fn changes(&self, keyspace: Keyspace) -> impl DoubleEndedIterator<Item = &Changes> {
+        let buffers = self.sealed.as_deref().into_iter().chain([&self.active]);
+        buffers.map(move |buffer| &buffer.changes[keyspace.slot()]).filter(|changes| !changes.is_empty())
+    }
+
+    /// Returns the change of a key that overrides the snapshot.
+    pub(super) fn change(&self, keyspace: Keyspace, key: &[u8]) -> Option<&Option<Bytes>> {
+        self.changes(keyspace).rev().find_map(|changes| changes.get(key))
+    }
+
+    /// Returns the memory that both buffers use.
+    pub(super) fn bytes(&self) -> u64 {
+        self.active.bytes + self.sealed.as_ref().map_or(0, |sealed| sealed.bytes)
+    }
+}
+
+/// The state after the last complete batch. It is copied on write while a view holds it.
+pub(super) struct Published(RwLock<Arc<State>>);
+
+impl Published {
+    pub(super) fn new(trees: &Trees) -> Arc<Self> {
+        // Fjall's watermark treats a snapshot with the sequence number 0 as absent (`gc` in `snapshot_tracker.rs`).
+        trees.advance();
+        Arc::new(Published(RwLock::new(State::new(trees.db.snapshot()))))
+    }
+
+    pub(super) fn get(&self) -> Arc<State> {
+        self.0.read().unpoisoned().clone()
+    }
+
+    /// Adds a batch to the active buffer.
+    pub(super) fn write(&self, mut batch: WriteBatch) {
+        // A slice would keep its entire source message alive.
+        for (_, key, value) in &mut batch.operations {
+            (*key, *value) = (Bytes::copy_from_slice(key), value.as_deref().map(Bytes::copy_from_slice));
+        }
+        self.change(|state| state.active.apply(batch));
+    }
+
+    /// Seals the active buffer. No buffer may be sealed already.
+    pub(super) fn seal(&self) -> Arc<Buffer> {
+        self.change(|state| {
+            assert!(state.sealed.is_none(), "buffers are flushed one at a time");
+            state.sealed.insert(Arc::new(std::mem::take(&mut state.active))).clone()
+        })
+    }
+
+    /// Drops the sealed buffer, whose rows the database now has.
+    pub(super) fn release_sealed(&self, trees: &Trees) {
+        self.renew_snapshot(trees);
+        drop(self.change(|state| state.sealed.take()));
+    }
+
+    /// Takes a new snapshot. No batch may be on its way to the memtables: see `workarounds::batches`.
+    pub(super) fn renew_snapshot(&self, trees: &Trees) {
+        drop(self.change(|state| std::mem::replace(&mut state.snapshot, Arc::new(trees.db.snapshot()))));
+    }
+
+    /// Frees the memtables and tables that no view needs, under the condition of [`Published::renew_snapshot`].
+    pub(super) fn forget_versions(&self, trees: &Trees) {
+        trees.advance();
+        self.renew_snapshot(trees);
+        trees.forget_versions();
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        change(Arc::make_mut(&mut self.0.write().unpoisoned()))
+    }
+}

@@ -1,0 +1,149 @@
+//! Adds tables to all trees of a database, atomically even across a crash.
+//!
+//! Cause: fjall's ingestion is atomic for one keyspace only, because each tree has its own version (lsm-tree,
+//! `register_tables` in `tree/mod.rs`). While the trees change, the file `undo` therefore holds their earlier
+//! pointers. An open that finds it puts them back, and fjall then deletes the newer versions and tables as orphans
+//! (`recover_levels`).
+
+use std::path::Path;
+
+use bytes::Bytes;
+use fjall::{AbstractTree, Keyspace as Tree};
+use lsm_tree::{InternalValue, Table, ValueType};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::layout::frozen_tree;
+use super::trees::Trees;
+use super::version_files::{CURRENT_BYTES, pointer_to, replace};
+use crate::data::Keyspace;
+use crate::data::fjall::{engine_error, sync_dir};
+use crate::disk::{Disk, RealDisk};
+use crate::{Error, Result};
+
+const UNDO: &str = "undo";
+/// Size of a record of the undo file: the id of a tree, and its pointer.
+const RECORD_BYTES: usize = 8 + CURRENT_BYTES;
+
+/// Adds the changes of each keyspace; `None` deletes a key. Durable on return. The memtables and the journal must be
+/// empty. After an error, the database must be reopened.
+pub(crate) fn add(trees: &Trees, changes: &[imbl::OrdMap<Bytes, Option<Bytes>>; 4]) -> Result<()> {
+    let sequence = trees.db.supervisor.seqno.next();
+    let mut runs = Vec::new();
+    for ((keyspace, tree), changes) in Keyspace::ALL.into_iter().zip(&trees.keyspaces).zip(changes) {
+        // The deletes at the old end of the history get their own table, so that its tables of rows never overlap.
+        let apart =
+            changes.values().take_while(|value| keyspace == Keyspace::History && value.is_none()).count();
+        let mut run = write(tree, changes.iter().take(apart), sequence)?;
+        run.extend(write(tree, changes.iter().skip(apart), sequence)?);
+        runs.extend((!run.is_empty()).then_some((tree, run)));
+    }
+    // The snapshot keeps the files of these versions, and the frozen trees keep their tables.
+    let earlier = (trees.db.snapshot(), trees.keyspaces.each_ref().map(frozen_tree));
+    let registered = register(trees, earlier.1.each_ref().map(|tree| tree.version), &runs);
+    if registered.is_err() {
+        // The next open needs the tables, even if a merge replaces them.
+        std::mem::forget(earlier);
+    }
+    registered
+}
+
+fn write<'a>(
+    tree: &Tree,
+    changes: impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
+    sequence: u64,
+) -> Result<Vec<Table>> {
+    let row = |(key, value): (&Bytes, &Option<Bytes>)| match value {
+        Some(value) => Ok(InternalValue::from_components(&key[..], &value[..], sequence, ValueType::Value)),
+        None => Ok(InternalValue::new_tombstone(&key[..], sequence)),
+    };
+    let mut rows = changes.map(row).peekable();
+    if rows.peek().is_none() {
+        return Ok(Vec::new());
+    }
+    let written =
+        tree.tree.flush_to_tables(rows).map_err(|error| engine_error("flush", tree.path(), error.into()))?;
+    Ok(written.map(|(tables, _)| tables).unwrap_or_default())
+}
+
+fn register(trees: &Trees, versions: [u64; 4], runs: &[(&Tree, Vec<Table>)]) -> Result<()> {
+    let (path, mut undo) = (trees.path.join(UNDO), Vec::new());
+    for (tree, version) in trees.keyspaces.iter().zip(versions) {
+        undo.extend(tree.id().to_le_bytes());
+        undo.extend(pointer_to(tree.path(), version)?);
+    }
+    undo.extend(xxh3_64(&undo).to_le_bytes());
+    replace(&path, &undo)?;
+    for (tree, run) in runs {
+        let registered = tree.tree.register_tables(run, None, None, &[], 0);
+        registered.map_err(|error| engine_error("flush", tree.path(), error.into()))?;
+    }
+    RealDisk.remove(&path)?;
+    sync_dir(&trees.path)
+}
+
+/// Undoes an interrupted [`add`], before fjall opens the database.
+///
+/// # Errors
+/// [`Error::Locked`] if the database is open, or [`Error::Corrupt`].
+pub(crate) fn undo(dir: &Path) -> Result<()> {
+    let path = dir.join(UNDO);
+    if !path.try_exists().map_err(|error| Error::io("read", &path, error))? {
+        return Ok(());
+    }
+    let _lock = RealDisk.lock(&dir.join("lock"))?;
+    let undo = std::fs::read(&path).map_err(|error| Error::io("read", &path, error))?;
+    let intact =
+        undo.split_last_chunk().filter(|(records, sum)| xxh3_64(records) == u64::from_le_bytes(**sum));
+    let Some((records, _)) = intact else {
+        return Err(Error::Corrupt { path, offset: 0, what: "undo file of a flush".to_owned() });
+    };
+    for (tree, pointer) in records.chunks_exact(RECORD_BYTES).filter_map(<[u8]>::split_first_chunk) {
+        replace(&dir.join(format!("keyspaces/{}/current", u64::from_le_bytes(*tree))), pointer)?;
+    }
+    RealDisk.remove(&path)?;
+    sync_dir(dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use fjall::Readable;
+
+    use super::super::fixture;
+    use super::*;
+
+    fn set(trees: &Trees, value: &'static str) -> Result<()> {
+        add(trees, &std::array::from_fn(|_| imbl::OrdMap::unit(Bytes::from("key"), Some(Bytes::from(value)))))
+    }
+
+    fn values(trees: &Trees) -> [Vec<u8>; 4] {
+        trees.keyspaces.each_ref().map(|tree| trees.db.snapshot().get(tree, "key").unwrap().unwrap().to_vec())
+    }
+
+    #[test]
+    fn a_flush_that_ends_at_any_tree_is_undone_even_after_a_merge() {
+        for failing in 0..4 {
+            let dir = tempfile::tempdir().unwrap();
+            let trees = fixture::open(dir.path());
+            set(&trees, "old").unwrap();
+            let tree = &trees.keyspaces[failing];
+            let next_version = tree.path().join(format!("v{}", tree.tree.current_version().id() + 1));
+            std::fs::create_dir(&next_version).unwrap();
+            set(&trees, "new").unwrap_err();
+            std::fs::remove_dir(next_version).unwrap();
+            assert_eq!(values(&trees).iter().filter(|value| *value == b"new").count(), failing);
+            trees.compact().unwrap();
+            trees.advance();
+            trees.forget_versions();
+            assert!(matches!(undo(dir.path()), Err(Error::Locked { .. })));
+            drop(trees);
+
+            undo(dir.path()).unwrap();
+            let trees = fixture::open(dir.path());
+            assert_eq!(values(&trees), [b"old"; 4]);
+            set(&trees, "new").unwrap();
+            drop(trees);
+            undo(dir.path()).unwrap();
+            assert_eq!(values(&fixture::open(dir.path())), [b"new"; 4]);
+        }
+    }
+}
