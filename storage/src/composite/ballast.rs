@@ -12,6 +12,9 @@ use crate::{Error, Result};
 
 /// Number of empty files in the inode ballast: enough to leave the state [`DiskSpaceState::Full`].
 const INODES: u64 = 128;
+/// The size of the ballast, and its size while a node has little data to flush and merge.
+const FULL_BYTES: u64 = 64 << 20;
+const FIRST_BYTES: u64 = 16 << 20;
 /// Delay before retrying after a failure to create the ballast.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -20,15 +23,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Ballast {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Whether each part is known to exist.
-    has_bytes: bool,
+    /// The size of the file, or 0 if it is not known to exist.
+    bytes: u64,
     has_inodes: bool,
     retry_at: Duration,
 }
 
 impl Ballast {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Ballast { disk, dir: dir.to_owned(), has_bytes: false, has_inodes: false, retry_at: Duration::ZERO }
+        Ballast { disk, dir: dir.to_owned(), bytes: 0, has_inodes: false, retry_at: Duration::ZERO }
     }
 
     /// Releases the bytes or the inodes, if less than the margin of them is free. Returns whether anything
@@ -39,7 +42,7 @@ impl Ballast {
             let path = self.dir.join(BALLAST);
             tracing::warn!(path = %path.display(), "the disk is full: removing the ballast");
             self.disk.remove(&path)?;
-            (self.has_bytes, released) = (false, true);
+            (self.bytes, released) = (0, true);
         }
         let path = self.dir.join(INODE_BALLAST);
         if free.inodes < margin.space().inodes && remove_files(&*self.disk, &path)? {
@@ -70,12 +73,16 @@ impl Ballast {
     fn create(&mut self, measured: &DiskMeasurement) -> Result<()> {
         let spare = measured.free().minus(DiskMeasurement { was_low: true, ..*measured }.kept());
         // Enough for a start and many deletes, and no more than a small disk can spare.
-        let bytes = (measured.total.bytes / 32).clamp(Margin::Log.space().bytes, 64 << 20);
-        if !self.has_bytes && spare.bytes >= 2 * bytes {
-            if !self.file_exists()? {
-                self.disk.allocate(&self.dir.join(BALLAST), bytes)?;
+        let most = if measured.rewrite.bytes < FIRST_BYTES / 4 { FIRST_BYTES } else { FULL_BYTES };
+        let bytes = (measured.total.bytes / 32).clamp(Margin::Log.space().bytes, most);
+        if self.bytes < bytes && spare.bytes >= 2 * bytes {
+            let path = self.dir.join(BALLAST);
+            if !self.file_exists()? || self.disk.open(&path, OpenMode::Read)?.len()? < bytes {
+                self.bytes = 0;
+                self.disk.remove(&path)?;
+                self.disk.allocate(&path, bytes)?;
             }
-            self.has_bytes = true;
+            self.bytes = bytes;
         }
         if !self.has_inodes && spare.inodes >= 2 * INODES {
             let dir = self.dir.join(INODE_BALLAST);

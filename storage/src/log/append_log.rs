@@ -20,6 +20,7 @@ mod replay;
 mod segments;
 mod shared;
 mod writer;
+mod zeroes;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -148,7 +149,7 @@ impl AppendLog {
             if segment.spoiled {
                 segment.write_header()?;
             }
-            segment.write_again(durable, end)?;
+            segment.write_again(&*disk, durable, end)?;
             segment.file.sync_data()?;
         }
         let mut spares = found.spares;

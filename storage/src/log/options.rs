@@ -28,14 +28,14 @@ pub enum SyncPolicy {
 pub struct AppendLogOptions {
     /// When an append counts as durable; default `batch`.
     pub sync: SyncPolicy,
-    /// Size of a segment file in bytes, 16 KiB to 1 GiB. An append that does not fit gets a larger segment.
-    /// Default 64 MiB.
+    /// Size in bytes to which segment files grow with the log, 16 KiB to 1 GiB. An append that does not fit gets
+    /// a larger segment. Default 64 MiB.
     pub segment_bytes: u64,
     /// Segments kept ready in addition to the active one, 1 to 16. They can still be written when the disk is
     /// full. Default 2.
     pub reserve_segments: usize,
     /// Freed segment files kept for reuse in addition to the reserve, 1 to 64. If more segments are purged at
-    /// once, the log has to zero-fill new files later. Default 4.
+    /// once, the log has to allocate new files later. Default 4.
     pub spare_segments: usize,
     /// Payload bytes of recent entries cached in memory, across all groups. Entries that are not yet durable
     /// are held in addition. Default 64 MiB.

@@ -244,8 +244,8 @@ fn a_quota_hidden_by_the_file_system_is_detected_and_reported() {
             .unwrap();
     assert_eq!(storage.measure_disk(0).unwrap().shortage(), None);
 
-    // Only 12 MiB of the 32 MiB ballast fit within the quota.
-    disk.set_capacity(disk.used_bytes() - (20 << 20));
+    // Only 12 MiB of the 16 MiB ballast fit within the quota.
+    disk.set_capacity(disk.used_bytes() - (4 << 20));
     let measured = storage.measure_disk(0).unwrap();
     assert!(!disk.list(Path::new("/data")).unwrap().contains(&"ballast".into()));
     assert_eq!((measured.state(), measured.shortage()), (DiskSpaceState::Short, Some(Shortage::Quota)));

@@ -9,7 +9,8 @@ use odgm_storage::Error;
 use odgm_storage::disk::{RealDisk, SimDisk};
 use odgm_storage::log::suite::entry;
 use odgm_storage::log::{
-    AppendLog, AppendOnlyLogStorage, GroupId, LogPosition, LogSpace, SyncPolicy, wait_durable,
+    AppendLog, AppendLogOptions, AppendOnlyLogStorage, GroupId, LogPosition, LogSpace, SyncPolicy,
+    wait_durable,
 };
 
 use crate::log_script::{DIR, held, open, options, settle};
@@ -182,4 +183,27 @@ fn old_entries_are_read_from_the_file_and_recent_ones_from_the_cache() {
     assert!(a.cached_from() > 50 && a.cached_from() < 100, "{}", a.cached_from());
     assert_eq!(a.read(0, 100, u64::MAX).unwrap(), all);
     assert_eq!(b.read(10, 99, 1000).unwrap(), all[10..15]);
+}
+
+#[test]
+fn a_log_starts_small_and_its_segments_grow_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let open =
+        || AppendLog::open_stepped(Arc::new(RealDisk), dir.path(), AppendLogOptions::default()).unwrap();
+    let log = open();
+    settle(&log);
+    assert_eq!(log.disk_bytes(), 6 << 20);
+    let group = log.group(GroupId(1)).unwrap();
+    for index in 0..200 {
+        let bytes = if index == 3 { 5 << 20 } else { 200 << 10 };
+        group.append(vec![entry(1, index, &vec![index as u8; bytes])], Box::new(|o| o.unwrap())).unwrap();
+        // The step that finds the next segment too small replaces it.
+        settle(&log);
+    }
+    let sizes: Vec<u64> =
+        dir.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().len()).collect();
+    assert_eq!((sizes.iter().max(), sizes.iter().sum()), (Some(&(8 << 20)), log.disk_bytes()));
+    let expected = held(&*log);
+    drop((group, log));
+    assert!(held(&*open()) == expected);
 }

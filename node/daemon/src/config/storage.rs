@@ -39,7 +39,7 @@ pub struct LogOptions {
     pub backend: LogBackend,
     /// When an append is durable. Default `batch`.
     pub sync: SyncPolicy,
-    /// Size of a segment file, 1 MiB to 1 GiB. Default 64 MiB.
+    /// Size to which segment files grow with the log, 1 MiB to 1 GiB. Default 64 MiB.
     pub segment_bytes: Size,
     /// Maximum number of entries that `memory_log` keeps per shard, at least 1000. Default 100000.
     pub max_entries: u64,

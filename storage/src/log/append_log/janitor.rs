@@ -118,9 +118,9 @@ fn free_one(shared: &Arc<LogShared>) -> Result<bool> {
 /// would fill. A segment filled by moving is at least about half full, so moving everything always ends below
 /// the threshold and the janitor becomes idle.
 fn mostly_garbage(shared: &LogShared, groups: &[Arc<Group>]) -> bool {
-    let used = shared.segments.used_count() as u64;
+    let used = shared.segments.used_count();
     let live: u64 = groups.iter().map(|group| group.lock().live_bytes() + GROUP_BYTES).sum();
-    let half = (shared.options.segment_bytes - 2 * MARK_RESERVE_BYTES) / 2;
+    let half = (shared.segments.size() - 2 * MARK_RESERVE_BYTES) / 2;
     let filled = live.div_ceil(half);
     used > filled + filled / 2 + 2
 }

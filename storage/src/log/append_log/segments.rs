@@ -1,7 +1,8 @@
 //! Segment files: in use, prepared in advance, or kept for reuse.
 //!
-//! A file is zero-filled only once. A reused file keeps its old bytes, which a new random nonce in its header
-//! invalidates. A file is given a segment name only after its header is durable.
+//! New files are allocated without being written, and get larger as the log grows. A reused file keeps its old
+//! bytes, which a new random nonce in its header invalidates. A file is given a segment name only after its header
+//! is durable.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 use super::frame::{LogOffset, SegmentHeader};
-use crate::disk::{ALIGNED, Disk, DiskFile, Margin, OpenMode};
+use crate::disk::{self, Disk, DiskFile, Margin, OpenMode};
 use crate::log::options::{AppendLogOptions, SyncPolicy};
 use crate::repair::one_byte;
 use crate::unpoisoned::Unpoisoned;
@@ -20,7 +21,10 @@ use crate::{Error, Result};
 const SEGMENT: &str = ".log";
 /// File name suffix of a file kept for reuse, preceded by a unique id.
 const SPARE: &str = ".spare";
-const ZEROES: usize = 1 << 20;
+/// Size of the segments of an empty log.
+const FIRST_BYTES: u64 = 2 << 20;
+/// The size of new segments doubles when the log would fill this many of the larger ones.
+const GROWTH_SEGMENTS: u64 = 4;
 /// Maximum size of the first segment when opening on a full disk; enough for votes and deletes until space is
 /// freed.
 const SMALL_BYTES: u64 = 1 << 20;
@@ -35,6 +39,8 @@ pub(super) struct Segment {
     pub file: Arc<dyn DiskFile>,
     /// One byte of the header was corrupt when it was read.
     pub spoiled: bool,
+    /// The file is known to have been written before.
+    pub is_reused: bool,
 }
 
 impl Segment {
@@ -44,28 +50,24 @@ impl Segment {
         self.file.write_at(&SegmentHeader { sequence, nonce, bytes }.encode(), 0)
     }
 
-    /// Rewrites the segment's contents between two log offsets, so that a sync flushes them to disk. Writing
-    /// in place through the page cache is sufficient: the file was zero-filled and synced earlier, so the
-    /// file system already treats every block as written.
-    pub(super) fn write_again(&self, from: LogOffset, to: LogOffset) -> Result<()> {
-        let mut at = match self.sequence.cmp(&from.sequence) {
+    /// Rewrites the segment's contents between two log offsets: see [`disk::write_again`].
+    pub(super) fn write_again(&self, disk: &dyn Disk, from: LogOffset, to: LogOffset) -> Result<()> {
+        let start = match self.sequence.cmp(&from.sequence) {
             std::cmp::Ordering::Less => return Ok(()),
             std::cmp::Ordering::Equal => from.offset,
             std::cmp::Ordering::Greater => 0,
         };
         let end = if self.sequence == to.sequence { to.offset } else { self.bytes };
-        let mut bytes = vec![0; ZEROES.min(usize::try_from(end.saturating_sub(at)).unwrap_or(ZEROES))];
-        while at < end {
-            let wanted = bytes.len().min(usize::try_from(end - at).unwrap_or(usize::MAX));
-            let read = self.file.read_at(&mut bytes[..wanted], at)?;
-            if read == 0 {
-                break;
-            }
-            self.file.write_at(&bytes[..read], at)?;
-            at += read as u64;
-        }
-        Ok(())
+        disk::write_again(disk, &self.path, start..end)
     }
+}
+
+/// A file that can become a segment.
+#[derive(Debug)]
+struct Spare {
+    path: PathBuf,
+    bytes: u64,
+    is_reused: bool,
 }
 
 /// All segment files of a log.
@@ -75,7 +77,9 @@ pub(super) struct Segments {
     dir: PathBuf,
     /// The open mode of the active segment.
     mode: OpenMode,
-    bytes: u64,
+    /// The size of new segments, which only grows, up to `max_bytes`.
+    bytes: AtomicU64,
+    max_bytes: u64,
     reserve: usize,
     /// Free space to leave for other writers on the disk.
     keep: AtomicU64,
@@ -92,7 +96,7 @@ pub(super) struct Segments {
 #[derive(Debug, Default)]
 struct Pool {
     ready: VecDeque<Arc<Segment>>,
-    spares: Vec<PathBuf>,
+    spares: Vec<Spare>,
     /// Already renamed to spares, but possibly still being read.
     retired: Vec<(Arc<Segment>, PathBuf)>,
     next_sequence: u64,
@@ -131,6 +135,12 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Found> {
     Ok(found)
 }
 
+/// Returns the size of a new segment for a log with these segments.
+fn next_size(used: &BTreeMap<u64, Arc<Segment>>, max_bytes: u64) -> u64 {
+    let share = used.values().map(|segment| segment.bytes).sum::<u64>() / GROWTH_SEGMENTS;
+    max_bytes.min(1 << share.max(FIRST_BYTES).ilog2())
+}
+
 fn random() -> u64 {
     uuid::Uuid::new_v4().as_u64_pair().0
 }
@@ -145,14 +155,15 @@ impl Segments {
         used: BTreeMap<u64, Arc<Segment>>,
         spares: Vec<PathBuf>,
     ) -> Result<Self> {
-        let bytes = options.segment_bytes;
+        let max_bytes = options.segment_bytes;
         let next_sequence = used.keys().next_back().map_or(1, |last| last + 1);
         let mut kept = Vec::new();
-        for spare in spares {
-            if disk.open(&spare, OpenMode::Read)?.len()? == bytes {
-                kept.push(spare);
+        for path in spares {
+            let bytes = disk.open(&path, OpenMode::Read)?.len()?;
+            if bytes == max_bytes || (bytes.is_power_of_two() && (FIRST_BYTES..max_bytes).contains(&bytes)) {
+                kept.push(Spare { path, bytes, is_reused: false });
             } else {
-                disk.remove(&spare)?;
+                disk.remove(&path)?;
             }
         }
         Ok(Segments {
@@ -163,7 +174,8 @@ impl Segments {
                 // The page cache is faster for writers that do not wait for the disk.
                 SyncPolicy::None => OpenMode::Write,
             },
-            bytes,
+            bytes: AtomicU64::new(next_size(&used, max_bytes)),
+            max_bytes,
             reserve: options.reserve_segments,
             keep: AtomicU64::new(0),
             spare: options.spare_segments,
@@ -194,8 +206,15 @@ impl Segments {
         (first, used.keys().next_back().copied().unwrap_or(0))
     }
 
-    pub(super) fn used_count(&self) -> usize {
-        self.used.read().unpoisoned().len()
+    /// Returns the size of new segments.
+    pub(super) fn size(&self) -> u64 {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of segments in use. Those below [`Segments::size`] count in proportion.
+    pub(super) fn used_count(&self) -> u64 {
+        let size = self.size();
+        self.used.read().unpoisoned().values().map(|segment| segment.bytes.min(size)).sum::<u64>() / size
     }
 
     pub(super) fn ready_count(&self) -> usize {
@@ -206,7 +225,11 @@ impl Segments {
     pub(super) fn disk_bytes(&self) -> u64 {
         let used: u64 = self.used.read().unpoisoned().values().map(|s| s.bytes).sum();
         let pool = self.pool();
-        used + (pool.ready.len() + pool.spares.len() + pool.retired.len()) as u64 * self.bytes
+        let others = pool.ready.iter().chain(pool.retired.iter().map(|(segment, _)| segment));
+        used + others
+            .map(|segment| segment.bytes)
+            .chain(pool.spares.iter().map(|spare| spare.bytes))
+            .sum::<u64>()
     }
 
     /// Activates the next prepared segment, if it has at least `bytes`. Otherwise the next preparation provides
@@ -219,6 +242,7 @@ impl Segments {
         drop(pool);
         let mut used = self.used.write().unpoisoned();
         used.insert(segment.sequence, Arc::clone(&segment));
+        self.bytes.fetch_max(next_size(&used, self.max_bytes), Ordering::Relaxed);
         Some(segment)
     }
 
@@ -263,37 +287,36 @@ impl Segments {
     }
 
     fn prepare_next(&self, keep: u64) -> Result<bool> {
-        let (sequence, spare, bytes) = {
+        let (sequence, spare, least) = {
             let mut pool = self.pool();
-            if !pool.has_next() && pool.needed_bytes > self.bytes {
-                // A frame never spans segments, so a larger file takes the place of the next one.
-                let next = pool.ready.front().map_or(pool.next_sequence, |next| next.sequence);
-                (next, None, pool.needed_bytes)
-            } else if pool.ready.len() < self.reserve {
-                (pool.next_sequence, pool.spares.pop(), self.bytes)
-            } else {
-                return Ok(false);
-            }
+            // A frame never spans segments, so a file that holds it takes the place of the next one.
+            let (sequence, least) = match pool.ready.front() {
+                next if !pool.has_next() => {
+                    (next.map_or(pool.next_sequence, |next| next.sequence), pool.needed_bytes)
+                }
+                _ if pool.ready.len() < self.reserve => (pool.next_sequence, 0),
+                _ => return Ok(false),
+            };
+            (sequence, pool.spares.pop_if(|spare| spare.bytes >= least), least)
         };
         let spare = match spare {
             Some(spare) => spare,
-            None => self.fill_new(bytes, keep)?,
+            None => self.allocate(self.size().max(least), keep)?,
         };
-        self.make_ready(sequence, &spare, bytes)?;
+        self.make_ready(sequence, &spare)?;
         Ok(true)
     }
 
     /// Prepares a small segment when the disk has no space for a full-sized one.
     pub(super) fn prepare_small(&self) -> Result<()> {
         let _alone = self.preparing.lock().unpoisoned();
-        let bytes = SMALL_BYTES.min(self.bytes);
-        let spare = self.fill_new(bytes, self.keep.load(Ordering::Relaxed))?;
+        let spare = self.allocate(SMALL_BYTES.min(self.max_bytes), self.keep.load(Ordering::Relaxed))?;
         let sequence = self.pool().next_sequence;
-        self.make_ready(sequence, &spare, bytes)
+        self.make_ready(sequence, &spare)
     }
 
-    fn make_ready(&self, sequence: u64, spare: &Path, bytes: u64) -> Result<()> {
-        let nonce = random();
+    fn make_ready(&self, sequence: u64, spare: &Spare) -> Result<()> {
+        let (&Spare { path: ref spare, bytes, is_reused }, nonce) = (spare, random());
         let path = self.dir.join(format!("{sequence:016x}{SEGMENT}"));
         let file = self.disk.open(spare, OpenMode::Write)?;
         file.write_at(&SegmentHeader { sequence, nonce, bytes }.encode(), 0)?;
@@ -301,7 +324,7 @@ impl Segments {
         self.disk.rename(spare, &path)?;
         self.disk.sync_dir(&self.dir)?;
         let file = self.disk.open(&path, self.mode)?;
-        let segment = Arc::new(Segment { sequence, nonce, bytes, path, file, spoiled: false });
+        let segment = Arc::new(Segment { sequence, nonce, bytes, path, file, spoiled: false, is_reused });
         let mut pool = self.pool();
         pool.next_sequence = pool.next_sequence.max(sequence + 1);
         match pool.ready.front_mut().filter(|next| next.sequence == sequence) {
@@ -313,19 +336,15 @@ impl Segments {
         Ok(())
     }
 
-    /// Creates a zero-filled file, or fails if that would leave less than `keep` bytes free.
-    fn fill_new(&self, bytes: u64, keep: u64) -> Result<PathBuf> {
+    /// Creates a file, or fails if that would leave less than `keep` bytes free.
+    fn allocate(&self, bytes: u64, keep: u64) -> Result<Spare> {
         // Check instead of trying: a failing attempt would temporarily use space that other writers need.
         if !self.has_free(bytes.saturating_add(keep)) {
             return Err(Error::Full { path: self.dir.clone() });
         }
-        let path = self.dir.join(format!("{:016x}{SPARE}", random()));
-        let filled = self.fill(&path, bytes);
-        if filled.is_err() {
-            // A leftover file is removed at the next open because its size is wrong.
-            let _ = self.disk.remove(&path);
-        }
-        filled.map(|()| path)
+        let path = spare_path(&self.dir);
+        self.disk.allocate(&path, bytes)?;
+        Ok(Spare { path, bytes, is_reused: false })
     }
 
     /// Returns whether enough space is free for other writers.
@@ -343,22 +362,6 @@ impl Segments {
     pub(super) fn keep_free(&self, bytes: u64) -> bool {
         self.keep.store(bytes, Ordering::Relaxed);
         !self.pool().spares.is_empty() && !self.leaves_enough()
-    }
-
-    /// Writes zeroes in the mode of the active segment. With direct I/O, they do not pass through the page cache.
-    fn fill(&self, path: &Path, bytes: u64) -> Result<()> {
-        self.disk.open(path, OpenMode::CreateNew)?;
-        let file = self.disk.open(path, self.mode)?;
-        let chunk = ZEROES.min(bytes as usize);
-        let buffer = vec![0; ALIGNED + chunk];
-        let zeroes = &buffer[buffer.as_ptr().align_offset(ALIGNED)..][..chunk];
-        let mut offset = 0;
-        while offset < bytes {
-            let len = zeroes.len().min((bytes - offset) as usize);
-            file.write_at(&zeroes[..len], offset)?;
-            offset += len as u64;
-        }
-        file.sync_all()
     }
 
     /// Retires a segment. The rename is durable on return.
@@ -383,15 +386,17 @@ impl Segments {
             pool.retired = read;
             for (segment, path) in free {
                 let wanted = spare + self.reserve.saturating_sub(pool.ready.len());
-                if segment.bytes == self.bytes && pool.spares.len() < wanted {
-                    pool.spares.push(path);
+                // A file that the log has outgrown is still better than none on a full disk.
+                let suits = segment.bytes == self.size() || (pool.full && segment.bytes < self.size());
+                if suits && pool.spares.len() < wanted {
+                    pool.spares.push(Spare { path, bytes: segment.bytes, is_reused: true });
                 } else {
                     surplus.push(path);
                 }
             }
             let wanted = spare + self.reserve.saturating_sub(pool.ready.len());
             if spare == 0 && pool.spares.len() > wanted {
-                surplus.extend(pool.spares.split_off(wanted));
+                surplus.extend(pool.spares.drain(wanted..).map(|spare| spare.path));
             }
         }
         for path in surplus {
@@ -441,5 +446,5 @@ pub(super) fn open_segment(
         return Err(corrupt("segment name or length, groups: all"));
     }
     let SegmentHeader { nonce, bytes, .. } = header;
-    Ok(Segment { sequence, nonce, bytes, path: path.to_owned(), file, spoiled })
+    Ok(Segment { sequence, nonce, bytes, path: path.to_owned(), file, spoiled, is_reused: false })
 }

@@ -13,6 +13,7 @@ use super::queue::{Change, Queued};
 use super::record::{SLOTS, record_bytes};
 use super::segments::Segment;
 use super::shared::LogShared;
+use super::zeroes::Zeroes;
 use crate::Result;
 use crate::disk::ALIGNED;
 use crate::log::Durable;
@@ -49,6 +50,7 @@ pub(super) struct Writer {
     current: Vec<Queued>,
     frame: Vec<u8>,
     sums: BodySum,
+    zeroes: Zeroes,
     evictable: Evictable<Group>,
 }
 
@@ -83,6 +85,7 @@ impl Writer {
             current: Vec::new(),
             frame: Vec::new(),
             sums: BodySum::default(),
+            zeroes: Zeroes::default(),
             evictable: Evictable::new(),
         }
     }
@@ -156,6 +159,7 @@ impl Writer {
     /// Syncs the current segment and switches to the next one.
     fn rotate(&mut self, next: Arc<Segment>) -> Result<()> {
         self.sync()?;
+        self.zeroes.written = if next.is_reused { next.bytes } else { 0 };
         self.segment = next;
         self.offset = super::frame::BLOCK as u64;
         Ok(())
@@ -188,7 +192,10 @@ impl Writer {
     fn write(&mut self, sync: bool) -> Result<u64> {
         let slots = self.slots();
         let body: usize = self.current.iter().map(|item| item.bytes).sum();
-        let start = self.begin_frame(FrameHeader::frame_bytes(slots.len(), body));
+        let planned = FrameHeader::frame_bytes(slots.len(), body) as u64;
+        let zeroes =
+            if sync { self.zeroes.after(planned, self.offset + planned, self.segment.bytes) } else { 0 };
+        let start = self.begin_frame((planned + zeroes) as usize);
         let records_at = start + FrameHeader::header_bytes(slots.len());
         self.frame.resize(records_at, 0);
         let mut flags = 0;
@@ -204,7 +211,7 @@ impl Writer {
         encoder::seal(&mut self.frame[records_at..], &slots, &mut self.sums);
         let body_bytes = u32::try_from(self.frame.len() - records_at).expect("a frame fits into a segment");
         let bytes = FrameHeader::frame_bytes(slots.len(), body_bytes as usize);
-        self.frame.resize(start + bytes, 0);
+        self.frame.resize(start + bytes + zeroes as usize, 0);
         let frame = &mut self.frame[start..];
         let mut sealed = FrameHeader {
             nonce: self.segment.nonce,
