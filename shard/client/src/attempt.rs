@@ -1,6 +1,7 @@
 //! One attempt of a request: as a query of its own, or as part of a batch.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,7 +9,7 @@ use odgm_shard_protocol::object::{CollectionName, ObjectKey, Partition};
 use odgm_shard_protocol::protocol::reply::{Answer, decode};
 use odgm_shard_protocol::protocol::{Body, Code, Effect, Plane, Refusal, batch};
 use odgm_transport::Session;
-use odgm_transport::session::{Call, Reply, Sample};
+use odgm_transport::session::{Call, Priority, Reply, Sample};
 
 use super::batcher::{Destination, Outcome, Turn};
 use super::endpoints::Exchange;
@@ -72,9 +73,17 @@ impl GridClient {
         let Target { plane, collection, partition, key } = target;
         let bytes: usize = [&call.payload, &call.attachment].into_iter().flatten().map(Bytes::len).sum();
         let whole = || self.options.keys.partition(plane, collection, partition);
-        let pattern = self.permissions.batch_pattern(whole, &call.key).filter(|_| bytes <= MAX_BATCHED_BYTES);
+        let may_wait = bytes <= MAX_BATCHED_BYTES && call.priority == Priority::Data;
+        let pattern = self.permissions.batch_pattern(whole, &call.key).filter(|_| may_wait);
         let Some(pattern) = pattern else { return self.direct_attempt(collection, partition, call).await };
-        let destination = Destination { plane, collection: collection.clone(), partition, pattern };
+        let first = self.first_partition_of_node(target);
+        let destination = Destination {
+            plane,
+            collection: collection.clone(),
+            partition: first.unwrap_or(partition),
+            is_for_node: first.is_some(),
+            pattern,
+        };
         let request = || {
             let Call { parameters, payload, encoding, attachment, .. } = call.clone();
             batch::Request { key: key.clone(), parameters, body: Body { payload, encoding, attachment } }
@@ -91,15 +100,40 @@ impl GridClient {
             return Ok(Attempt::Nothing);
         };
         match &*outcome {
-            Outcome::Answered(replies) => Ok(match replies.get(position).cloned().flatten() {
-                Some(reply) => Attempt::Nothing
-                    .with(reply.map(|sample| Sample { key: call.key, ..sample }), &call.parameters),
-                None => Attempt::Nothing,
-            }),
-            Outcome::Refused(refused) => Ok(Attempt::Refused(refused.clone())),
-            Outcome::Unsupported => self.attempt_on(&self.session, call).await,
-            Outcome::Unknown => Ok(Attempt::Nothing),
+            Outcome::Answered(replies) => {
+                let Some(reply) = replies.get(position).cloned().flatten() else {
+                    return Ok(Attempt::Nothing);
+                };
+                let reply = reply.map(|sample| Sample { key: call.key.clone(), ..sample });
+                match Attempt::Nothing.with(reply, &call.parameters) {
+                    Attempt::Refused(refused)
+                        if refused.code == Code::NotLeader && destination.is_for_node => {}
+                    attempt => return Ok(attempt),
+                }
+            }
+            Outcome::Refused(refused) if destination.partition == partition => {
+                return Ok(Attempt::Refused(refused.clone()));
+            }
+            Outcome::Refused(_) | Outcome::Unsupported => {}
+            Outcome::Unknown => return Ok(Attempt::Nothing),
         }
+        // The request did not reach its partition, which may have moved.
+        self.poll_meta(collection).await;
+        self.attempt_on(&self.session, call).await
+    }
+
+    /// Returns the first partition on the node that serves a target, if one batch may be for all of them.
+    fn first_partition_of_node(&self, target: Target<'_>) -> Option<Partition> {
+        if target.plane == Plane::Near || self.formats.load(Ordering::Relaxed) < batch::NODE_SCOPE_FORMATS {
+            return None;
+        }
+        let known = self.lock();
+        let shards = &known.get(target.collection)?.1.shards;
+        let node = shards.get(target.partition.0 as usize)?.serving.as_ref()?;
+        shards
+            .iter()
+            .find(|shard| shard.serving.as_ref() == Some(node))
+            .map(|shard| Partition(shard.partition))
     }
 
     async fn send_batch(self, to: Destination, requests: Vec<batch::Request>, timeout: Duration) -> Outcome {
@@ -110,7 +144,11 @@ impl GridClient {
         };
         let Ok(key) = key else { return Outcome::Unsupported };
         let id = Some(Bytes::copy_from_slice(uuid::Uuid::new_v4().as_bytes()));
-        let (parameters, payload) = (batch::PARAMETER.to_owned(), Some(batch::encode(&requests)));
+        let parameters = match to.is_for_node {
+            true => format!("{};{}", batch::PARAMETER, batch::NODE_SCOPE),
+            false => batch::PARAMETER.to_owned(),
+        };
+        let payload = Some(batch::encode(&requests));
         let call = Call { parameters, payload, attachment: id.clone(), ..Call::new(key, timeout) };
         match self.direct_attempt(&to.collection, to.partition, call).await {
             Ok(Attempt::Answered(reply)) if reply.attachment == id => {
@@ -145,15 +183,19 @@ impl GridClient {
         Ok(outcome)
     }
 
+    /// Updates the cached metadata, unless another request has just done so.
+    async fn poll_meta(&self, collection: &CollectionName) {
+        let is_old = self.lock().get(collection).is_none_or(|(at, _)| at.elapsed() >= PROBE_INTERVAL);
+        if is_old && let Ok(_turn) = self.refreshing.try_lock() {
+            drop(Box::pin(self.refresh(collection, Duration::MAX)).await);
+        }
+    }
+
     /// Completes when a request is overdue, and the client's own node reports that its route no longer serves.
     async fn outdated(&self, route: &Arc<Route>, collection: &CollectionName, partition: Partition) {
         tokio::time::sleep(OVERDUE).await;
         loop {
-            // One request polls for all.
-            let is_old = self.lock().get(collection).is_none_or(|(at, _)| at.elapsed() >= PROBE_INTERVAL);
-            if is_old && let Ok(_turn) = self.refreshing.try_lock() {
-                drop(Box::pin(self.refresh(collection, Duration::MAX)).await);
-            }
+            self.poll_meta(collection).await;
             if self.route(collection, partition).is_none_or(|now| !Arc::ptr_eq(&now, route)) {
                 return;
             }

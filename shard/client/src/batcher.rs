@@ -1,6 +1,6 @@
-//! Gathers concurrent requests for one partition into batches.
+//! Gathers concurrent requests for one node into batches.
 //!
-//! A request is sent at once, as an ordinary query, unless several are already in flight for its partition. Further
+//! A request is sent at once, as an ordinary query, unless several are already in flight for its node. Further
 //! requests wait until they are as many as those in flight, and are then sent together. The callers drive their batch
 //! themselves, so there is no background task, and a batch is abandoned with its last caller.
 
@@ -31,7 +31,10 @@ const SUSPENSION: Duration = Duration::from_secs(5);
 pub(super) struct Destination {
     pub(super) plane: Plane,
     pub(super) collection: CollectionName,
+    /// The partition whose key the batch is sent to.
     pub(super) partition: Partition,
+    /// Whether the batch is also for the other partitions that its node serves.
+    pub(super) is_for_node: bool,
     /// The objects that the login may use, if it may not use all.
     pub(super) pattern: Option<String>,
 }

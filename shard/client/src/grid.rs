@@ -1,7 +1,7 @@
 //! The client and the state that its clones share. Each kind of request is in its own module.
 
 use std::collections::HashMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -36,6 +36,8 @@ pub struct GridClient {
     known: Arc<Mutex<Known>>,
     /// How long the nodes remember a request id, as last reported.
     pub(super) rid_window_ms: Arc<AtomicU64>,
+    /// The cluster format that `@meta` last reported, or 0.
+    pub(super) formats: Arc<AtomicU32>,
     pub(super) permissions: Arc<Permissions>,
     /// Held while the metadata is fetched because a request got no reply.
     pub(super) refreshing: Arc<tokio::sync::Mutex<()>>,
@@ -80,6 +82,7 @@ impl GridClient {
             options,
             known,
             rid_window_ms,
+            formats: Arc::default(),
             permissions,
             refreshing,
             buffer_bytes: usize::MAX,

@@ -18,6 +18,8 @@ use super::{CollectionMeta, GridClient, Identity, Result, wire};
 struct Remembers {
     /// How long request ids are remembered. Nodes of the first version do not report it.
     rid_window_ms: Option<u64>,
+    #[serde(default)]
+    formats: u32,
 }
 
 impl GridClient {
@@ -101,7 +103,9 @@ impl GridClient {
         let repeats = Repeats::Harmless;
         let question = Question { call, collection: None, rid: None, changes: false, repeats };
         let answer = self.ask(&question).await?;
-        if let Some(window) = wire::json::<Remembers>(&answer)?.rid_window_ms {
+        let Remembers { rid_window_ms, formats } = wire::json(&answer)?;
+        self.formats.store(formats, Ordering::Relaxed);
+        if let Some(window) = rid_window_ms {
             self.rid_window_ms.store(window, Ordering::Relaxed);
         }
         Ok(answer)

@@ -33,6 +33,7 @@ mod reads;
 mod refusal;
 mod replay;
 mod request;
+mod serving;
 mod share;
 mod succession;
 mod tally;

@@ -6,7 +6,8 @@
 //! `(u8 format = 1, bytes clock, [(u8 status, u64 time, str encoding, bytes payload, bytes attachment)])`.
 //!
 //! Access control sees only the key of a query. So a batch on a pattern may name only keys that the pattern includes,
-//! and its plane decides whether it has commands or reads.
+//! and its plane decides whether it has commands or reads. Roles do not distinguish partitions, so a batch
+//! with [`NODE_SCOPE`] may name the objects of all of them.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use odgm_transport::KeyExpr;
@@ -18,7 +19,7 @@ use super::pack::put_key;
 use super::parameters::{ParameterParser, shown};
 use super::refusal::{Code, Refusal};
 use super::serialized::{Rest, put_length, put_sequence};
-use crate::object::ObjectKey;
+use crate::object::{ObjectKey, Partition, partition_of};
 
 /// Maximum number of requests in a batch.
 pub const MAX_REQUESTS: usize = 1024;
@@ -26,6 +27,10 @@ pub const MAX_REQUESTS: usize = 1024;
 pub const MAX_REPLY_BYTES: usize = 8 << 20;
 /// The parameter that marks a batch.
 pub const PARAMETER: &str = "op=batch";
+/// The parameter of a batch for all partitions that the receiving node serves.
+pub const NODE_SCOPE: &str = "scope=node";
+/// The first cluster format in which all nodes accept [`NODE_SCOPE`].
+pub const NODE_SCOPE_FORMATS: u32 = 6;
 
 const FORMAT: u8 = 1;
 const SUCCEEDED: u8 = 0;
@@ -80,14 +85,34 @@ pub fn encode(requests: &[Request]) -> Bytes {
 /// # Errors
 /// Returns a refusal that states what is invalid. No request of the batch may then run.
 pub fn parse(
-    (keys, shard): (&Keys, &ShardAddress),
+    shard: (&Keys, &ShardAddress),
     plane: Plane,
     key: &KeyExpr<'static>,
     parameters: &str,
     payload: &Bytes,
 ) -> Result<Batch, Refusal> {
+    parse_with_partitions(shard, plane, key, parameters, payload).map(|(batch, _)| batch)
+}
+
+/// Like [`parse`], and also returns the partition that each request is for.
+///
+/// # Errors
+/// See [`parse`].
+pub fn parse_with_partitions(
+    (keys, shard): (&Keys, &ShardAddress),
+    plane: Plane,
+    key: &KeyExpr<'static>,
+    parameters: &str,
+    payload: &Bytes,
+) -> Result<(Batch, Vec<Partition>), Refusal> {
     let mut parser = ParameterParser::new(parameters)?;
     parser.text("op");
+    let is_for_node = match parser.text("scope") {
+        None => false,
+        Some(_) if plane == Plane::Near => return Err(Refusal::parameter("a batch on @near has no scope")),
+        Some(scope) if scope == "node" => true,
+        Some(scope) => return Err(Refusal::parameter(format!("scope is {}, must be node", shown(&scope)))),
+    };
     parser.finish(PARAMETER)?;
     let partition = keys.partition(plane, &shard.collection, shard.partition);
     let pattern = match key.as_str().strip_prefix(partition.as_str()) {
@@ -107,22 +132,27 @@ pub fn parse(
         let message = format!("the batch has {count} requests, the limit is {MAX_REQUESTS}");
         return Err(Refusal::new(Code::TooLarge, message).with("limit", MAX_REQUESTS));
     }
-    let mut requests = Vec::with_capacity(count);
+    let (mut requests, mut owners) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut reply_key = pattern.is_none().then_some(partition);
     for index in 0..count {
         let mut take = || Some((rest.take_text()?, rest.take_text()?, take_body(payload, &mut rest)?));
         let (name, parameters, body) = take().ok_or_else(malformed)?;
         let object: ObjectKey = name.parse().map_err(|error| Refusal::from(error).with("request", index))?;
-        let own = keys.object(plane, &shard.collection, shard.partition, &object);
-        if pattern.is_some_and(|pattern| !pattern.includes(&own)) {
+        let key_in = |partition| keys.object(plane, &shard.collection, partition, &object);
+        if pattern.is_some_and(|pattern| !pattern.includes(&key_in(shard.partition))) {
             let message = format!("the key of the batch does not include {}", shown(name));
             return Err(Refusal::new(Code::Forbidden, message).with("request", index));
         }
-        requests.push((own, parameters.to_owned(), body));
+        reply_key.get_or_insert_with(|| key_in(shard.partition));
+        let owner =
+            if is_for_node { partition_of(&object.object, shard.partitions) } else { shard.partition };
+        owners.push(owner);
+        requests.push((key_in(owner), parameters.to_owned(), body));
     }
-    match requests.first() {
+    match reply_key.filter(|_| count > 0) {
         _ if !rest.is_empty() => Err(malformed()),
         None => Err(Refusal::parameter("the batch has no requests")),
-        Some((first, ..)) => Ok(Batch { reply_key: pattern.map_or(partition, |_| first.clone()), requests }),
+        Some(reply_key) => Ok((Batch { reply_key, requests }, owners)),
     }
 }
 

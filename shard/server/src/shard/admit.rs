@@ -1,6 +1,7 @@
 //! Admission: parses a request, and rejects it if it is invalid or cannot be served now. Requests for another
 //! partition get no reply from this shard.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use super::handler::{Finished, RequestHandler, Task};
 use super::intake::{Incoming, QueuedRequest, REQUEST_OVERHEAD_BYTES};
 use super::refusal;
 use super::request::{AdmittedRead, ReadKind, read_kind};
-use super::traffic::Phase;
+use super::traffic::{Phase, Stopwatch};
 use super::write::AdmittedWrite;
 use crate::containment::{contain, planted_panic};
 use crate::runtime::Runtime;
@@ -53,6 +54,7 @@ impl<R: Runtime> RequestHandler<R> {
             Incoming::Sample(sample) => return self.admit_sample(sample, ticket),
             Incoming::Cache(query) => return self.admit_cache(query, ticket),
             Incoming::Flush(done) => return self.admit_flush(done),
+            Incoming::Parts(plane, parts) => return self.admit_parts(plane, parts, &ticket.stopwatch),
             Incoming::Query(plane, query) => (plane, query),
         };
         if plane != Plane::Event && batch::is_batch(&query.parameters) {
@@ -64,14 +66,28 @@ impl<R: Runtime> RequestHandler<R> {
     fn admit_batch(self: &Arc<Self>, plane: Plane, query: Query, ticket: Ticket) -> Admitted<R> {
         let (shard, payload) =
             ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
-        let parsed = batch::parse(shard, plane, &query.key, &query.parameters, &payload)
+        let parsed = batch::parse_with_partitions(shard, plane, &query.key, &query.parameters, &payload)
             .and_then(|batch| self.check_role(plane).map(|()| batch));
-        let batch = match parsed {
+        let (batch, owners) = match parsed {
             Ok(batch) => batch,
             Err(refused) => return self.reject(plane, query, refused),
         };
         self.metrics.batches.increment(1);
-        let stopwatch = ticket.stopwatch.clone();
+        let (stopwatch, shard) = (ticket.stopwatch.clone(), self.encoder.shard());
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for (part, owner) in super::batch::split(batch, query, self.encoder.clock(), ticket).zip(owners) {
+            parts.entry(owner).or_default().push(part);
+        }
+        let own = parts.remove(&shard.partition).unwrap_or_default();
+        for (owner, parts) in parts {
+            for part in self.budget.serving.pass(shard, owner, plane, parts).err().unwrap_or_default() {
+                self.refuse(plane, part, refusal::not_leader(None));
+            }
+        }
+        self.admit_parts(plane, own, &stopwatch)
+    }
+
+    fn admit_parts(self: &Arc<Self>, plane: Plane, parts: Vec<Query>, stopwatch: &Stopwatch) -> Admitted<R> {
         let admit = |query: Query| {
             let Some(mut ticket) = self.budget.reserve(REQUEST_OVERHEAD_BYTES).map(Ticket::from) else {
                 return self.reject(plane, query, refusal::busy("too many requests in flight"));
@@ -88,7 +104,7 @@ impl<R: Runtime> RequestHandler<R> {
             });
             self.admit_parsed(parsed, plane, query, ticket)
         };
-        Admitted::Batch(super::batch::split(batch, query, self.encoder.clock(), ticket).map(admit).collect())
+        Admitted::Batch(parts.into_iter().map(admit).collect())
     }
 
     /// Commands are proposed in the order of their admission, so an empty one is applied after all earlier ones.

@@ -13,6 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::near::NearQueryables;
 use super::quota::Quota;
+use super::serving::ServingPartitions;
 use super::traffic::{Stopwatch, Traffic};
 use crate::state::Mode;
 
@@ -88,6 +89,7 @@ pub struct Budget {
     refusers: Mutex<(u64, u32)>,
     traffic: Traffic,
     pub(super) near: Arc<NearQueryables>,
+    pub(super) serving: Arc<ServingPartitions>,
 }
 
 impl Budget {
@@ -105,6 +107,7 @@ impl Budget {
             refusers: Mutex::default(),
             traffic: Traffic::default(),
             near: Arc::default(),
+            serving: Arc::default(),
         })
     }
 

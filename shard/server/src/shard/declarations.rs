@@ -203,7 +203,9 @@ impl KeyDeclarations {
         let intake = self.intake.clone();
         let caches: QueryHandler = Arc::new(move |query| intake.offer_cache(query));
         let cache = self.encoder.keys().cache(&shard.collection, shard.partition, self.encoder.clock());
+        let intake = self.intake.clone();
         Ok(vec![
+            self.budget.serving.add(shard, Arc::new(move |plane, parts| intake.offer_parts(plane, parts))),
             self.session.serve(&cache, false, caches)?,
             self.session.announce(&self.encoder.keys().live_shard(&shard.collection, shard.partition))?,
         ])

@@ -29,6 +29,8 @@ pub(super) const REQUEST_OVERHEAD_BYTES: usize = 512;
 pub(super) enum Incoming {
     /// A query on one of the planes.
     Query(Plane, Query),
+    /// Requests of a batch that another partition has received.
+    Parts(Plane, Vec<Query>),
     /// An advanced subscriber's query for history.
     Cache(Query),
     /// A plain put or delete.
@@ -85,6 +87,17 @@ impl Intake {
             + query.payload.as_ref().map_or(0, |payload| payload.len())
             + query.attachment.as_ref().map_or(0, |attachment| attachment.len());
         self.offer(Incoming::Query(plane, query), bytes);
+    }
+
+    /// Returns the requests during a hand-over, because the other replica has no copy of them.
+    pub(super) fn offer_parts(&self, plane: Plane, parts: Vec<Query>) -> Result<(), Vec<Query>> {
+        let handover = self.handover();
+        // The batch holds the budget for their bytes.
+        let Some(reservation) = self.budget.reserve(0).filter(|_| handover.is_idle()) else {
+            return Err(parts);
+        };
+        self.enqueue(QueuedRequest { incoming: Incoming::Parts(plane, parts), ticket: reservation.into() });
+        Ok(())
     }
 
     pub(super) fn offer_cache(&self, query: Query) {
@@ -161,6 +174,9 @@ impl Intake {
     fn reject(&self, incoming: Incoming) {
         let (plane, query) = match incoming {
             Incoming::Query(plane, query) => (plane, query),
+            Incoming::Parts(plane, parts) => {
+                return parts.into_iter().for_each(|part| self.reject(Incoming::Query(plane, part)));
+            }
             Incoming::Sample(_) => return self.metrics.sample_refused("BUSY"),
             // An advanced subscriber continues with live events.
             Incoming::Cache(_) | Incoming::Flush(_) => return,
@@ -183,7 +199,7 @@ impl Intake {
     fn identify(&self, incoming: &Incoming) -> Identity {
         let has_rid = |parameters: &str| parameters.split(';').any(|parameter| parameter.starts_with("rid="));
         let is_repeatable = match incoming {
-            Incoming::Sample(_) => false,
+            Incoming::Sample(_) | Incoming::Parts(..) => false,
             Incoming::Query(Plane::Command, query) if batch::is_batch(&query.parameters) => {
                 let (shard, payload) =
                     ((self.encoder.keys(), self.encoder.shard()), query.payload.clone().unwrap_or_default());
@@ -217,7 +233,7 @@ impl Intake {
             Incoming::Sample(Sample { key, encoding, payload, attachment, .. }) => {
                 (key, if payload.is_some() { "put" } else { "delete" }, encoding, payload, attachment)
             }
-            Incoming::Cache(_) | Incoming::Flush(_) => return None,
+            Incoming::Parts(..) | Incoming::Cache(_) | Incoming::Flush(_) => return None,
         };
         let (payload, attachment) =
             (payload.as_deref().unwrap_or_default(), attachment.as_deref().unwrap_or_default());
